@@ -132,8 +132,15 @@ def check_open_files(clients_max: int) -> PreflightResult:
 def check_disk(subject: str, directory: Path) -> PreflightResult:
     """Check a data directory's file system type, free space and fsync latency."""
     kind = _file_system_type(directory, MOUNT_TABLE_PATH)
-    free = shutil.disk_usage(directory).free
-    fsync_latency_s = _fsync_latency_s(directory)
+    try:
+        free = shutil.disk_usage(directory).free
+        fsync_latency_s = _fsync_latency_s(directory)
+    except OSError as error:
+        problem = Diagnostic(
+            f"cannot write in {directory}: {error.strerror}",
+            "give the node a writable directory with free space, and run this as the node's user",
+        )
+        return PreflightResult(subject, "not writable", (problem,))
     diagnostics = []
     if kind in MEMORY_FILE_SYSTEMS:
         diagnostics.append(

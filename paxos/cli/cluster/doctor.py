@@ -23,11 +23,13 @@ from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.ids import NodeId
+from paxos.formation.settings import resolve_data_path
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
+from paxos.runtime.options import NodeOptions
 from paxos.security.settings import CredentialsInvalid
 
 EXAMPLES = [
@@ -42,12 +44,14 @@ def doctor(target: Target) -> None:
     """Check this machine and the cluster for problems.
 
     Checks disks, clocks, open file limits, addresses and certificates on this machine, and the
-    health of the reachable replicas. Run it on each machine. It changes nothing.
+    health of the reachable replicas. Run it on each machine, with the node's PAXOS_DATA and
+    PAXOS_PEERS. Addresses and certificates are checked once the node has run. It changes nothing.
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
+    A stopped cluster is not one; `paxos status --check` detects outages.
     """
     responses = run(partial(fetch_statuses, target, use_full_timeout=True))
-    checks = [] if target.file is None else _check_host(target.file, responses)
+    checks = _check_new_host() if target.file is None else _check_host(target.file, responses)
     checks += run(_check_cluster, target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
     if target.json:
@@ -70,6 +74,20 @@ def _format_verdict(check: PreflightResult) -> str:
 def _json_fields(check: PreflightResult) -> dict[str, Any]:
     diagnostics = [{"text": each.text, "remedy": each.remedy} for each in check.diagnostics]
     return {"what": check.subject, "found": check.summary, "findings": diagnostics}
+
+
+def _check_new_host() -> list[PreflightResult]:
+    """Check what needs no cluster file, which a node with a peer list gets at its first start."""
+    data = os.environ.get("PAXOS_DATA", "").strip()
+    if not data:
+        warn("this machine was not checked", hint="If it runs a node, set PAXOS_DATA.")
+        return []
+    directory = resolve_data_path(data)
+    existing = next(filter(os.path.lexists, (directory, *directory.parents)))
+    return [
+        preflight.check_open_files(NodeOptions().clients_max),
+        preflight.check_disk("disk", existing),
+    ]
 
 
 def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
@@ -112,7 +130,7 @@ def _check_certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterat
 async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[PreflightResult]:
     documents = [response.document for response in responses if response.document is not None]
     if not documents:
-        warn("no replica responded, so only this machine was checked")
+        warn("no replica responded, so the cluster was not checked")
         stuck = [
             each
             for each in responses

@@ -8,6 +8,7 @@ import pytest
 
 from paxos import connect
 from paxos.errors import NoReplicaReachable
+from paxos.operations import preflight
 from tests.cli.replicas import json_lines, paxos, replicas
 
 
@@ -83,3 +84,42 @@ def test_doctor_ignores_the_files_of_a_removed_node(tmp_path: Path) -> None:
         checks = [check["what"] for check in json_lines(cluster("doctor", "--json"))[0]["checks"]]
     assert "certificate of node 2" in checks
     assert [each for each in checks if "node 3" in each] == []
+
+
+@pytest.fixture
+def stopped_peers(monkeypatch):
+    async def no_answer(*_, **__):
+        raise NoReplicaReachable("no answer")
+
+    monkeypatch.setattr(connect, "node_status", no_answer)
+    monkeypatch.setenv("PAXOS_PEERS", "tcp://127.0.0.1:7001")
+
+
+@pytest.mark.usefixtures("stopped_peers")
+@pytest.mark.parametrize("directory", [".", "not/yet/created"])
+def test_doctor_checks_the_disk_before_the_first_start_from_peers(tmp_path, monkeypatch, directory):
+    (volume := tmp_path / "volume").mkdir()
+    (tmp_path / "mounts").write_text(f"tmpfs {volume} tmpfs rw 0 0\n")
+    monkeypatch.setattr(preflight, "MOUNT_TABLE_PATH", tmp_path / "mounts")
+    monkeypatch.setenv("PAXOS_DATA", str(volume / directory))
+    seen = paxos("doctor")
+    assert seen.exit_code == 1
+    assert "a reboot loses" in seen.stderr
+    assert "open files" in seen.stdout
+    assert list(volume.iterdir()) == []
+
+
+@pytest.mark.usefixtures("stopped_peers")
+def test_doctor_reports_a_data_directory_that_cannot_be_written(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("PAXOS_DATA", str(tmp_path / "file" / "a"))
+    seen = paxos("doctor", "--json")
+    assert seen.exit_code == 1
+    assert "Not a directory" in json_lines(seen)[0]["checks"][-1]["findings"][0]["text"]
+
+
+@pytest.mark.usefixtures("stopped_peers")
+def test_doctor_says_what_it_did_not_check():
+    seen = paxos("doctor")
+    assert "this machine was not checked" in seen.stderr and "PAXOS_DATA" in seen.stderr
+    assert "the cluster was not checked" in seen.stderr
