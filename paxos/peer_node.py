@@ -77,6 +77,8 @@ async def run_from_peers(
         RestartNeeded: The node must be opened again, with new state machines.
         ConfigurationInvalid, StorageError, TransportError: As for ``service.run_from_file``.
     """
+    for variable, intended in settings.misspelled.items():
+        logger().error("unknown variable", variable=variable, hint=f"did you mean {intended}?")
     if options.storage is not None:
         raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
     if options.machines is not None:

@@ -10,10 +10,11 @@ from typing import Unpack
 from urllib.parse import urlsplit
 
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
-from paxos.cluster import FOUNDERS_MAX
+from paxos.cluster import FILE_NAME, FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.placement import Placement
+from paxos.formation.variables import find_misspelled
 from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
@@ -33,6 +34,7 @@ class NodeSettings:
         classes: Additional state machines, as ``module:Class`` by name.
         tls: The node's certificates, or None to use the file's.
         archive: Where to archive the log, if at all.
+        misspelled: The correct name for each variable that seems misspelled.
     """
 
     data: Path
@@ -42,6 +44,7 @@ class NodeSettings:
     classes: Mapping[str, str] = field(default_factory=dict)
     tls: TlsSettings | None = None
     archive: ArchiveSettings | None = None
+    misspelled: Mapping[str, str] = field(default_factory=dict)
 
 
 def read_settings(
@@ -68,6 +71,13 @@ def read_settings(
             f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
             f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
         )
+    misspelled = find_misspelled(
+        {"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster}
+        | {"http": http, "archive": archive}
+        | {name: tls.get(name) for name in TlsOptions.__optional_keys__}
+    )
+    if not os.path.exists(resolve_data_path(directory) / FILE_NAME):
+        _reject_misspelled_peers(misspelled, own_url)
     if peers is None or isinstance(peers, str):
         peers = _value_or_env("peers", peers).replace(",", " ").split()
     own_url = _parse_node_url("url", own_url)
@@ -92,7 +102,18 @@ def read_settings(
         _validate_setting("http", _value_or_env("http", http), check_http_address),
         tls=read_options(tls),
         archive=read_archive_setting(archive, resolve_data_path(directory)),
+        misspelled=misspelled,
     )
+
+
+def _reject_misspelled_peers(misspelled: Mapping[str, str], own_url: str) -> None:
+    """Keep each new node from forming its own cluster, since their data could never be merged."""
+    for variable, intended in misspelled.items():
+        if intended == "PAXOS_PEERS" and "://" in os.environ[variable].replace(own_url, ""):
+            raise ConfigurationInvalid(
+                f"{variable} is not a setting, so this node would form a cluster of its own. Rename"
+                f" it to PAXOS_PEERS, or for a cluster of one, set PAXOS_PEERS={own_url}"
+            )
 
 
 def resolve_data_path(text: str) -> Path:

@@ -1,0 +1,71 @@
+"""A misspelled variable must not silently turn off replication, TLS or the archive."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from structlog.testing import capture_logs
+
+import paxos
+from paxos.formation.settings import read_settings
+from paxos.testing.processes import free_base_port
+
+URL = "tcp://127.0.0.1:7001"
+
+
+@pytest.mark.parametrize(
+    ("variable", "intended"),
+    [
+        ("PAXOS_ARCHIEVE", "PAXOS_ARCHIVE"),
+        ("PAXOS_ARCHIVE_URL", "PAXOS_ARCHIVE"),
+        ("paxos_archive", "PAXOS_ARCHIVE"),
+        ("PAXOS_CLUSTER_ID", "PAXOS_CLUSTER"),
+        ("PAXOS_TLS_CERT_FILE", "PAXOS_TLS_CERT"),
+        ("PAXOS_TLS_CERTIFICATE", "PAXOS_TLS_CERT"),
+        ("PAXOS_CERT", "PAXOS_TLS_CERT"),
+        ("PAXOS_TOKEN", None),
+        ("PAXOS_CONFIG", None),
+        ("PAXOS_TASK_NODE", None),
+        ("PAXOS_LOCK_TOKEN", None),
+        ("PAXOS_PEERS_PORT", None),
+        ("PAXOS_CLUSTER_SERVICE_HOST", None),
+        ("PAXOS_DATA_DIR", None),  # the application passes ``data`` itself
+        ("ARCHIVE", None),
+    ],
+)
+def test_variable_is_matched_to_an_unset_setting(tmp_path, monkeypatch, variable, intended):
+    monkeypatch.setenv(variable, URL)
+    assert read_settings(data=tmp_path, url=URL).misspelled.get(variable) == intended
+
+
+def test_variable_is_ignored_if_the_setting_has_a_value(tmp_path, monkeypatch):
+    monkeypatch.setenv("PAXOS_PEER", "tcp://127.0.0.1:7002")
+    assert not read_settings(data=tmp_path, url=URL, peers=()).misspelled
+    monkeypatch.setenv("PAXOS_PEERS", URL)
+    assert not read_settings(data=tmp_path, url=URL).misspelled
+
+
+@pytest.mark.parametrize("variable", ["PAXOS_PEER", "PAXOS_PEER_URLS", "PAXOS_PEER_LIST"])
+def test_misspelled_peer_list_forms_no_cluster_but_allows_a_restart(
+    tmp_path, monkeypatch, variable
+):
+    port = free_base_port(2)
+    url = f"tcp://127.0.0.1:{port}"
+    open_node = partial(paxos.blocking.open_node, data=tmp_path / "a", url=url)
+    monkeypatch.setenv(variable, f"{url},tcp://127.0.0.1:{port + 1}")
+    with pytest.raises(paxos.ConfigurationInvalid, match=f"{variable} .*PAXOS_PEERS"):
+        open_node().close()
+    assert not (tmp_path / "a").exists()
+    with open_node(peers=()) as node:
+        node.client.config.put("kept", 1)
+    with capture_logs() as events, open_node() as node:
+        assert node.client.config.get("kept").value == 1
+    (event,) = (each for each in events if each.get("code") == "unknown_variable")
+    assert (event["log_level"], event["variable"]) == ("error", variable)
+
+
+@pytest.mark.parametrize("value", ["3", URL])
+def test_variable_that_names_no_other_node_does_not_prevent_a_start(tmp_path, monkeypatch, value):
+    monkeypatch.setenv("PAXOS_PEER", value)
+    assert read_settings(data=tmp_path, url=URL).placement.peers == (URL,)
