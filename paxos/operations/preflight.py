@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -130,17 +131,22 @@ def check_open_files(clients_max: int) -> PreflightResult:
 
 
 def check_disk(subject: str, directory: Path) -> PreflightResult:
-    """Check a data directory's file system type, free space and fsync latency."""
-    kind = _file_system_type(directory, MOUNT_TABLE_PATH)
+    """Check the file system type, free space and fsync latency of a (future) data directory."""
+    existing = next(filter(os.path.lexists, (directory, *directory.parents)))
+    fsync_latency_s, fsync_text = 0.0, "but this user cannot create the directory"
     try:
-        free = shutil.disk_usage(directory).free
-        fsync_latency_s = _fsync_latency_s(directory)
+        free = shutil.disk_usage(existing).free
+        # systemd creates a service's directory, in a parent that only root can write to.
+        with nullcontext() if existing == directory else suppress(PermissionError):
+            fsync_latency_s = _fsync_latency_s(existing)
+            fsync_text = f"an fsync takes {1000 * fsync_latency_s:.1f} ms"
     except OSError as error:
         problem = Diagnostic(
             f"cannot write in {directory}: {error.strerror}",
             "give the node a writable directory with free space, and run this as the node's user",
         )
         return PreflightResult(subject, "not writable", (problem,))
+    kind = _file_system_type(existing, MOUNT_TABLE_PATH)
     diagnostics = []
     if kind in MEMORY_FILE_SYSTEMS:
         diagnostics.append(
@@ -166,8 +172,8 @@ def check_disk(subject: str, directory: Path) -> PreflightResult:
                 "use a faster or dedicated disk",
             )
         )
-    text = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
-    return PreflightResult(subject, f"{text} {1000 * fsync_latency_s:.1f} ms", tuple(diagnostics))
+    text = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, {fsync_text}"
+    return PreflightResult(subject, text, tuple(diagnostics))
 
 
 def _file_system_type(directory: Path, mount_table: Path) -> str:

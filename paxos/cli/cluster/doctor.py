@@ -22,8 +22,9 @@ from paxos.cli.styled_cell import StyledCell
 from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
-from paxos.formation.settings import resolve_data_path
+from paxos.formation.settings import read_settings, resolve_data_path
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
@@ -44,14 +45,17 @@ def doctor(target: Target) -> None:
     """Check this machine and the cluster for problems.
 
     Checks disks, clocks, open file limits, addresses and certificates on this machine, and the
-    health of the reachable replicas. Run it on each machine, with the node's PAXOS_DATA and
-    PAXOS_PEERS. Addresses and certificates are checked once the node has run. It changes nothing.
+    health of the reachable replicas. Run it on each machine, with the node's variables.
+    Addresses and certificates are checked once the node has run. It changes nothing.
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     A stopped cluster is not one; `paxos status --check` detects outages.
     """
     responses = run(partial(fetch_statuses, target, use_full_timeout=True))
-    checks = _check_new_host() if target.file is None else _check_host(target.file, responses)
+    checks = [] if target.file is None else _check_host(target.file, responses)
+    options = click.get_current_context().params
+    if not (options["endpoints"] or options["config_file"]):
+        checks += _check_environment(target)
     checks += run(_check_cluster, target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
     if target.json:
@@ -76,18 +80,21 @@ def _json_fields(check: PreflightResult) -> dict[str, Any]:
     return {"what": check.subject, "found": check.summary, "findings": diagnostics}
 
 
-def _check_new_host() -> list[PreflightResult]:
-    """Check what needs no cluster file, which a node with a peer list gets at its first start."""
+def _check_environment(target: Target) -> Iterator[PreflightResult]:
+    """Check the node that the variables describe. It has no cluster file before its first start."""
     data = os.environ.get("PAXOS_DATA", "").strip()
-    if not data:
+    if target.file is None and not data:
         warn("this machine was not checked", hint="If it runs a node, set PAXOS_DATA.")
-        return []
-    directory = resolve_data_path(data)
-    existing = next(filter(os.path.lexists, (directory, *directory.parents)))
-    return [
-        preflight.check_open_files(NodeOptions().clients_max),
-        preflight.check_disk("disk", existing),
-    ]
+    elif target.file is None:
+        yield preflight.check_open_files(NodeOptions().clients_max)
+        yield preflight.check_disk("disk", resolve_data_path(data))
+    if data and os.environ.get("PAXOS_URL"):
+        try:
+            # Only a warning: an application may read the variable itself.
+            for variable, intended in read_settings().misspelled.items():
+                warn(f"{variable} is not a setting", hint=f"Did you mean {intended}?")
+        except ConfigurationInvalid as error:
+            yield PreflightResult("variables", "invalid", (Diagnostic(str(error)),))
 
 
 def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
@@ -130,14 +137,16 @@ def _check_certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterat
 async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[PreflightResult]:
     documents = [response.document for response in responses if response.document is not None]
     if not documents:
-        warn("no replica responded, so the cluster was not checked")
         stuck = [
             each
             for each in responses
             if WAITING_PREFIX in each.reason or FOREIGN_CLUSTER_TEXT in each.reason
         ]
+        if not stuck:
+            warn("no replica responded, so the cluster was not checked")
+            return []
         findings = tuple(Diagnostic(each.reason) for each in stuck)
-        return [PreflightResult("replicas", "none serves this cluster", findings)] if stuck else []
+        return [PreflightResult("replicas", "none serves this cluster", findings)]
     document = cluster_document(target.cluster, responses)
     diagnostics = [each for each in diagnose(document, responses) if each.is_urgent or each.remedy]
     divergence = check_divergence(document)

@@ -123,3 +123,32 @@ def test_doctor_says_what_it_did_not_check():
     seen = paxos("doctor")
     assert "this machine was not checked" in seen.stderr and "PAXOS_DATA" in seen.stderr
     assert "the cluster was not checked" in seen.stderr
+
+
+@pytest.mark.usefixtures("stopped_peers")
+def test_doctor_validates_the_variables_unless_it_is_given_a_cluster(tmp_path, monkeypatch):
+    monkeypatch.setenv("PAXOS_DATA", str(tmp_path))
+    monkeypatch.setenv("PAXOS_URL", "tcp://127.0.0.1:7001")
+    monkeypatch.setenv("PAXOS_ARCHIEVE", "archive")
+    assert "PAXOS_ARCHIVE?" in paxos("doctor").stderr
+    monkeypatch.setenv("PAXOS_LISTEN", "bad")
+    seen = paxos("doctor")
+    assert seen.exit_code == 1 and "PAXOS_LISTEN" in seen.stderr
+    remote = paxos("doctor", "--endpoints", "tcp://127.0.0.1:7001", "--json")
+    assert (remote.exit_code, json_lines(remote)) == (0, [{"checks": []}])
+
+
+def test_disk_check_needs_no_permission_in_the_parent_directory(tmp_path, monkeypatch):
+    def deny(_):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(preflight, "_fsync_latency_s", deny)
+    absent = preflight.check_disk("disk", tmp_path / "created-by-systemd")
+    assert "GiB free" in absent.summary and "cannot create" in absent.summary
+    assert "Permission denied" not in str(absent.diagnostics)
+    assert "Permission denied" in str(preflight.check_disk("disk", tmp_path).diagnostics)
+
+
+def test_disk_check_reports_a_symbolic_link_loop(tmp_path):
+    (tmp_path / "loop").symlink_to("loop")
+    assert "symbolic links" in preflight.check_disk("disk", tmp_path / "loop").diagnostics[0].text
