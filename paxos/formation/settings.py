@@ -74,7 +74,8 @@ def read_settings(
     misspelled = find_misspelled(
         {"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster}
         | {"http": http, "archive": archive}
-        | {name: tls.get(name) for name in TlsOptions.__optional_keys__}
+        | {name: tls.get(name) for name in TlsOptions.__optional_keys__},
+        own_url,
     )
     if not os.path.exists(resolve_data_path(directory) / FILE_NAME):
         _reject_misspelled_peers(misspelled, own_url)
@@ -109,7 +110,7 @@ def read_settings(
 def _reject_misspelled_peers(misspelled: Mapping[str, str], own_url: str) -> None:
     """Keep each new node from forming its own cluster, since their data could never be merged."""
     for variable, intended in misspelled.items():
-        if intended == "PAXOS_PEERS" and "://" in os.environ[variable].replace(own_url, ""):
+        if intended == "PAXOS_PEERS":
             raise ConfigurationInvalid(
                 f"{variable} is not a setting, so this node would form a cluster of its own. Rename"
                 f" it to PAXOS_PEERS, or for a cluster of one, set PAXOS_PEERS={own_url}"

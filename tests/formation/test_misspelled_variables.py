@@ -24,6 +24,9 @@ URL = "tcp://127.0.0.1:7001"
         ("PAXOS_TLS_CERT_FILE", "PAXOS_TLS_CERT"),
         ("PAXOS_TLS_CERTIFICATE", "PAXOS_TLS_CERT"),
         ("PAXOS_CERT", "PAXOS_TLS_CERT"),
+        ("PAXOS_MACHINE", None),
+        ("PAXOS_USER", None),
+        ("PAXOS_PEER_ID", None),
         ("PAXOS_TOKEN", None),
         ("PAXOS_CONFIG", None),
         ("PAXOS_TASK_NODE", None),
@@ -65,7 +68,31 @@ def test_misspelled_peer_list_forms_no_cluster_but_allows_a_restart(
     assert (event["log_level"], event["variable"]) == ("error", variable)
 
 
-@pytest.mark.parametrize("value", ["3", URL])
+@pytest.mark.parametrize("value", ["3", URL, "tcp://localhost:7001"])
 def test_variable_that_names_no_other_node_does_not_prevent_a_start(tmp_path, monkeypatch, value):
     monkeypatch.setenv("PAXOS_PEER", value)
     assert read_settings(data=tmp_path, url=URL).placement.peers == (URL,)
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("PAXOS_PEER", "b:7001,c:7001"),
+        ("PAXOS_PEER_URL", "tcp://[::1]:7002"),
+        ("PAXOS_NODES", f"{URL} tcp://b:7001"),
+        ("PAXOS_CLUSTER_PEERS", "localhost:7001,localhost:7002"),
+        ("PAXOS_INITIAL_CLUSTER", f"a={URL},b=tcp://b:7001"),
+        ("MULTIPAXOS_PEERS", f'["{URL}", "tcp://b:7001"]'),
+        ("PAXSO_PEERS", f"{URL},tcp://b:7001"),
+    ],
+)
+def test_peer_list_is_recognized_under_a_guessed_name(tmp_path, monkeypatch, variable, value):
+    monkeypatch.setenv(variable, value)
+    with pytest.raises(paxos.ConfigurationInvalid, match=variable):
+        read_settings(data=tmp_path, url=URL)
+
+
+@pytest.mark.parametrize("variable", ["PAXOS_SERVERS", "PAXOS_OLD_PEERS", "PAXOS_PEERS_PORT"])
+def test_addresses_of_another_service_do_not_prevent_a_start(tmp_path, monkeypatch, variable):
+    monkeypatch.setenv(variable, "tcp://b:7001,tcp://c:7001")
+    assert not read_settings(data=tmp_path, url=URL).misspelled
