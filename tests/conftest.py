@@ -21,6 +21,11 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Background jobs of a script ignore SIGINT, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# A developer's shell may point at a real cluster or archive.
+for variable in list(os.environ):
+    if variable.startswith("PAXOS_") and variable != "PAXOS_HISTORIES":
+        del os.environ[variable]
+
 # A deadline per example measures the machine, not the code: it is off everywhere.
 settings.register_profile("dev", max_examples=60, deadline=None)
 settings.register_profile("quick", max_examples=10, deadline=None)
