@@ -13,6 +13,7 @@ import trio
 
 import paxos
 from paxos import cluster, service, typed
+from paxos.core.consensus.replicated_clock import ReplicatedClock
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from statemachines.edge_config.client import EdgeConfigClient
@@ -29,6 +30,17 @@ each_cluster = pytest.mark.parametrize(
         for storage in release.STORAGES
     ],
 )
+
+
+@pytest.fixture
+def replicated_time_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Advance replicated time by only a microsecond per batch, however slow the machine is.
+
+    From feature level 8, a recording has a task reservation that expires within a second.
+    """
+    monkeypatch.setattr(
+        ReplicatedClock, "time", lambda clock, latest, now: max(latest, clock.last.time) + 1
+    )
 
 
 @asynccontextmanager
@@ -69,6 +81,7 @@ def test_each_golden_log_has_a_snapshot_and_later_records(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("replicated_time_stopped")
 @each_cluster
 def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
     feature: int, storage: str, tmp_path: Path
