@@ -6,7 +6,6 @@ Only processes started through a ``Children`` are ever signaled.
 from __future__ import annotations
 
 import shutil
-import socket
 import subprocess
 import tempfile
 import time
@@ -14,6 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
+
+from paxos.testing.processes import free_base_port
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0
@@ -122,13 +123,5 @@ def free_ports(count: int) -> list[int]:
 
     They are below the ephemeral range, so that no client takes the port of a restarting server.
     """
-    for base in range(21_000, 30_000, count):
-        row = list(range(base, base + count))
-        if all(_is_free(port) for port in row):
-            return row
-    raise ClusterFailed(f"no {count} free ports in a row")
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) != 0
+    base = free_base_port(count)
+    return list(range(base, base + count))

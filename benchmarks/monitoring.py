@@ -73,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--pairs", type=int, default=180, help="pairs of one-second turns")
     pairs = parser.parse_args(arguments).pairs
-    pages = ("--http", f"127.0.0.1:{free_ports(8)[4]}")  # behind what the replicas may take
+    pages = ("--http", f"127.0.0.1:{free_ports(3)[0]}")
     with temporary_cluster("monitoring", 3, None, options=pages) as cluster:
         cluster.serve_all()
         baseline, watched, events = trio.run(in_turns, cluster_file.load(cluster.config), pairs)

@@ -11,7 +11,6 @@ changes.
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +18,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+from paxos.testing.processes import free_base_port
 
 PAXOS = [sys.executable, "-m", "paxos.cli"]
 WORKERS = {"cloud-1": "cloud", "cloud-2": "cloud", "edge-1": "edge", "edge-2": "edge"}
@@ -108,19 +109,6 @@ class Fleet:
                 pass
 
 
-def free_base_port() -> int:
-    """Return the first of three consecutive free ports."""
-    for base in range(20_000 + os.getpid() % 9_000, 29_997):
-        try:
-            for port in range(base, base + 3):
-                with socket.socket() as listener:
-                    listener.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        return base
-    raise SystemExit("found no three free ports")
-
-
 def changes(fleet: Fleet) -> Iterator[Change]:
     """Yield every change from revision 1. ``paxos task watch`` fails over if a replica dies."""
     watch = fleet.start("watch", "task", "watch", "--from-revision", "1", "--json")
@@ -176,7 +164,7 @@ def main() -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         fleet = Fleet(directory, stack)
-        port = str(free_base_port())
+        port = str(free_base_port(3))
         fleet.paxos("init", str(directory / "cluster"), "--replicas", "3", "--base-port", port)
         for node in (1, 2, 3):
             fleet.start_replica(node)

@@ -52,19 +52,6 @@ COVERED_AREAS = frozenset({"codec", "core", "paper"})
 """Directories whose tests are to reach every branch of the core and the codec."""
 
 
-PORTS_PER_WORKER = 1000
-
-
-@pytest.fixture(scope="session", autouse=True)
-def other_workers_take_other_ports() -> None:
-    """Give each xdist worker its own ports, so that none takes the port of a stopped replica."""
-    from paxos.testing import processes  # not before coverage starts
-
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    first = processes.TEST_PORT_RANGE[worker * PORTS_PER_WORKER % len(processes.TEST_PORT_RANGE)]
-    processes.TEST_PORT_RANGE = range(first, first + PORTS_PER_WORKER)
-
-
 @pytest.fixture(autouse=True)
 def logs_go_where_they_went() -> Iterator[None]:
     """Undo what a command that ran in this process, like ``paxos serve``, set up for its logs."""

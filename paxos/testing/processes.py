@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 import sys
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -28,6 +29,8 @@ LOG_TAIL_LINES = 5
 
 TEST_PORT_RANGE = range(20_000, 30_000)
 """The ports for test nodes. They are below the ephemeral range, which outgoing connections use."""
+
+_recent_ports: deque[int] = deque(maxlen=100)
 
 CommandFactory = Callable[[int], Sequence[str]]
 """Returns the command line that runs the node with a given ID."""
@@ -50,17 +53,34 @@ def serve_command(config_file: Path) -> CommandFactory:
 def free_base_port(count: int) -> int:
     """Return the first of ``count`` consecutive ports that are currently free.
 
+    A port also looks free before its node starts, and while the node restarts. This function
+    therefore avoids the ports that it returned recently, and those of other pytest-xdist workers.
+
     Raises:
         ReplicaProcessFailed: No such range was found.
     """
-    rng = random.SystemRandom()
-    for _ in range(100):
-        base = rng.randrange(TEST_PORT_RANGE.start, TEST_PORT_RANGE.stop - count)
+    rng, share = random.SystemRandom(), _worker_port_range()
+    candidates = share if count < len(share) // 10 else TEST_PORT_RANGE
+    bases = [rng.randrange(candidates.start, candidates.stop - count) for _ in range(100)]
+    recent = set(_recent_ports)
+    for base in sorted(bases, key=lambda base: not recent.isdisjoint(range(base, base + count))):
         if all(_is_port_free(port) for port in range(base, base + count)):
+            _recent_ports.extend(range(base, base + count))
             return base
     raise ReplicaProcessFailed(
-        f"found no {count} free ports between {TEST_PORT_RANGE.start} and {TEST_PORT_RANGE.stop}"
+        f"found no {count} free ports between {candidates.start} and {candidates.stop}"
     )
+
+
+def _worker_port_range() -> range:
+    """Return this pytest-xdist worker's share of the ports, which its subprocesses inherit."""
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    workers = os.environ.get("PYTEST_XDIST_WORKER_COUNT", "")
+    if not (worker.isdecimal() and workers.isdecimal() and int(workers)):
+        return TEST_PORT_RANGE
+    size = len(TEST_PORT_RANGE) // int(workers)
+    first = int(worker) % int(workers) * size  # a restarted worker has a higher number
+    return TEST_PORT_RANGE[first : first + size]
 
 
 def _is_port_free(port: int) -> bool:

@@ -79,6 +79,8 @@ class Console:
             "NO_COLOR": "1",
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PYTHONDONTWRITEBYTECODE": "1",
+            # For ``free_base_port``.
+            **{name: os.environ[name] for name in os.environ if name.startswith("PYTEST_XDIST_")},
         } | variables
         self._note("directory", str(start))
         self._note("variables", "")
