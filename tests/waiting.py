@@ -58,9 +58,20 @@ async def until(
 ) -> T:
     """Call a sync or async ``condition`` until its value is truthy, and return that value.
 
-    It runs under trio and asyncio. Under a mock clock that advances, the pauses are virtual time.
+    It runs under trio, under asyncio, and without an event loop, as a scenario does with a blocking
+    client. Under a mock clock that advances, the pauses are virtual time.
     """
-    if sniffio.current_async_library() == "trio":
+    library = _async_library()
+    if library is None:
+        deadline = monotonic() + HANG_GUARD_S
+
+        async def block(seconds: float) -> None:
+            if monotonic() >= deadline:
+                raise _hang(condition, what)
+            sleep(seconds)  # noqa: ASYNC251 - there is no event loop to block
+
+        return await _poll(condition, block)
+    if library == "trio":
         with _trio_hang_guard():
             return await _poll(condition, _trio_pause)
     else:
@@ -71,6 +82,13 @@ async def until(
             if not guard.expired():
                 raise
     raise _hang(condition, what)
+
+
+def _async_library() -> str | None:
+    try:
+        return sniffio.current_async_library()
+    except sniffio.AsyncLibraryNotFoundError:
+        return None
 
 
 async def _poll(

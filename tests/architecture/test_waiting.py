@@ -12,7 +12,15 @@ from trio.testing import MockClock
 from tests import waiting
 from tests.waiting import until, wait_until
 
+
+def run_without_event_loop(main):
+    with pytest.raises(StopIteration) as end:
+        main().send(None)
+    return end.value.value
+
+
 RUNNERS = {
+    "none": run_without_event_loop,
     "asyncio": lambda main: asyncio.run(main()),
     "trio": trio.run,
     "trio, virtual time": lambda main: trio.run(main, clock=MockClock(autojump_threshold=0)),
