@@ -9,6 +9,8 @@ from types import ModuleType
 
 import click
 
+_SERVER_MODULES = ("paxos.cli.cluster.serve", "paxos.cli.cluster.edge", "paxos.cli.cluster.gateway")
+
 
 def load_command(location: str) -> click.Command:
     """Import and return the command at ``module:attribute``."""
@@ -27,7 +29,23 @@ def _import_command(module: str) -> ModuleType:
         return importlib.import_module(module)
     gc.disable()
     try:
+        if module in _SERVER_MODULES:
+            _import_structlog_without_rich()
         return importlib.import_module(module)
     finally:
         gc.freeze()
         gc.enable()
+
+
+def _import_structlog_without_rich() -> None:
+    """Import structlog as if rich were not installed, which saves a tenth of a server's start.
+
+    structlog loads rich and Pygments to draw tracebacks, but our logs print them as plain text.
+    """
+    if "rich" in sys.modules:
+        return
+    sys.modules["rich"] = None  # type: ignore[assignment]  # makes ``import rich`` fail
+    try:
+        importlib.import_module("structlog")
+    finally:
+        del sys.modules["rich"]

@@ -31,6 +31,12 @@ def test_version_option_imports_no_client_or_server_modules() -> None:
     assert not imported_by("--version") & {"trio", "paxos.core", *NODE_ONLY}
 
 
+def test_serve_imports_neither_rich_nor_the_etcd_client() -> None:
+    modules = imported_by("serve", "--help")
+    assert "structlog.dev" in modules
+    assert not modules & {"rich.console", "pygments", "statemachines.edge_config.kv.types"}
+
+
 def test_config_get_imports_no_server_modules(tcp_cluster: Replicas) -> None:
     assert tcp_cluster("config", "put", "startup", "1").exit_code == 0
     modules = imported_by("config", "get", "startup", "--config", str(tcp_cluster.config))

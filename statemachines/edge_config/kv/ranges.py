@@ -10,8 +10,8 @@ from typing import TypeVar, cast
 from statemachines.common.fields import Fields
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.kv.enums import SortOrder, SortTarget
 from statemachines.edge_config.kv.requests import RangeOp, Span, to_span
-from statemachines.edge_config.kv.types import SortOrder, SortTarget
 from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.mvcc import (
     CREATE_REVISION,

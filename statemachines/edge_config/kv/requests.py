@@ -37,7 +37,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields, expect_fields, fail_malformed
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
-from statemachines.edge_config.kv.types import CompareResult, CompareTarget, SortOrder, SortTarget
+from statemachines.edge_config.kv.enums import CompareResult, CompareTarget, SortOrder, SortTarget
 
 WRITE: Final = 21
 COMPACT: Final = 22

@@ -18,6 +18,7 @@ from statemachines.common.fields import Fields
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import ranges, requests
+from statemachines.edge_config.kv.enums import CompareTarget
 from statemachines.edge_config.kv.ranges import RangeReader, Row
 from statemachines.edge_config.kv.requests import (
     KEY_NOT_FOUND_ERROR,
@@ -31,7 +32,6 @@ from statemachines.edge_config.kv.requests import (
     TxnOp,
     to_span,
 )
-from statemachines.edge_config.kv.types import CompareTarget
 from statemachines.edge_config.mvcc import (
     CONTENT_TYPE,
     CREATE_REVISION,

@@ -8,47 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import IntEnum
 
 from paxos.core.state_machine import CommandFailed
-
-
-class SortOrder(IntEnum):
-    """The direction of a range's order. ``NONE`` is ascending."""
-
-    NONE = 0
-    ASCEND = 1
-    DESCEND = 2
-
-
-class SortTarget(IntEnum):
-    """The field by which a range is sorted. Ties are in ascending key order."""
-
-    KEY = 0
-    VERSION = 1
-    CREATE = 2
-    MOD = 3
-    VALUE = 4
-
-
-class CompareTarget(IntEnum):
-    """The field that a ``Compare`` tests."""
-
-    VERSION = 0
-    CREATE = 1
-    MOD = 2
-    VALUE = 3
-    LEASE = 4
-
-
-class CompareResult(IntEnum):
-    """The operator of a ``Compare``."""
-
-    EQUAL = 0
-    GREATER = 1
-    LESS = 2
-    NOT_EQUAL = 3
-
+from statemachines.edge_config.kv.enums import CompareResult as CompareResult
+from statemachines.edge_config.kv.enums import CompareTarget as CompareTarget
+from statemachines.edge_config.kv.enums import SortOrder as SortOrder
+from statemachines.edge_config.kv.enums import SortTarget as SortTarget
 
 # --- requests -------------------------------------------------------------------------------------
 
