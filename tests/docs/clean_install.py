@@ -1,4 +1,4 @@
-"""A new user's environment: only Python, git, a package index and a clone of this tree.
+"""A new user's environment: only Python, git, packages to install and a clone of this tree.
 
 The pages in ``CLEAN_INSTALL_PAGES`` install the package themselves, so their session must not find
 it earlier, either on PATH or in the working directory.
@@ -12,12 +12,22 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.docs.pages import ROOT, Command
 
 CLEAN_INSTALL_PAGES = ("README.md", "docs/quickstart.md", "docs/tutorial.md")
 PACKAGE = "multipaxos"
 
-_INDEX_VARIABLE_PREFIXES = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")
+WHEELS = Path(sys.prefix) / "wheels"
+"""Stands in for the package index, which a test worker's network does not reach."""
+
+
+def require_wheels() -> None:
+    """Skip the test if the packages were not downloaded. In CI, fail instead."""
+    if not WHEELS.is_dir():
+        give_up = pytest.fail if "CI" in os.environ else pytest.skip
+        give_up("this test installs the package: run `make .venv/.wheels` first")
 
 
 def clone_into(home: Path) -> Path:
@@ -49,21 +59,15 @@ def environment(programs: Path) -> dict[str, str]:
         for directory in os.environ["PATH"].split(os.pathsep)
         if directory and not (Path(directory) / "paxos").exists()
     ]
-    reach = {
-        name: value
-        for name, value in os.environ.items()
-        if name.upper().startswith(_INDEX_VARIABLE_PREFIXES)
-    }
-    return reach | {
+    return {
         "PATH": os.pathsep.join([str(programs), *others]),
         # Skip byte-compilation at install time. pip reads "false" here as "do not compile".
         "PIP_NO_COMPILE": "false",
         "PYTHONDONTWRITEBYTECODE": "",
         # The session runs in the clone, but must import the installed package.
         "PYTHONSAFEPATH": "1",
-        # Where pip keeps its cache and its settings: the session has a home of its own.
-        "XDG_CACHE_HOME": os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache"),
-        "XDG_CONFIG_HOME": os.environ.get("XDG_CONFIG_HOME") or str(Path.home() / ".config"),
+        "PIP_NO_INDEX": "1",
+        "PIP_FIND_LINKS": str(WHEELS),
     }
 
 
@@ -82,15 +86,3 @@ def with_forced_reinstalls(commands: list[Command]) -> list[Command]:
         else:
             proven += [command]
     return proven
-
-
-def is_index_reachable(directory: Path) -> bool:
-    """Return whether pip can download the build back end from a package index."""
-    pip = [sys.executable, "-m", "pip", "--retries", "0", "--timeout", "15"]
-    asked = subprocess.run(
-        [*pip, "download", "--quiet", "--no-deps", "--dest", str(directory), "hatchling"],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        check=False,
-    )
-    return asked.returncode == 0

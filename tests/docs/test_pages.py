@@ -6,16 +6,16 @@
 from __future__ import annotations
 
 import json
-import os
 import tomllib
 from pathlib import Path
 
 import pytest
 
-from tests.docs.clean_install import CLEAN_INSTALL_PAGES, is_index_reachable, with_forced_reinstalls
+from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels, with_forced_reinstalls
 from tests.docs.consoles import Console, OutputMismatch, console
 from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, output_matches, pages
 
+READ_FIRST = ("README.md", "docs/tutorial.md")
 SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})
 """Languages of diagrams and listings, which are not run."""
 
@@ -54,13 +54,19 @@ def _run_block(block: Block, session: Console) -> None:
         )
 
 
+def page_case(page: Path):
+    name = str(page.relative_to(ROOT))
+    marks = [pytest.mark.gate, pytest.mark.long] if name in READ_FIRST else []
+    return pytest.param(page, id=name, marks=marks)
+
+
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", [page_case(page) for page in pages()])
 def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path) -> None:
     from_nothing = str(page.relative_to(ROOT)) in CLEAN_INSTALL_PAGES
-    if from_nothing and "CI" not in os.environ and not is_index_reachable(tmp_path / "downloaded"):
-        pytest.skip("this page installs the package, and no package index answers")
+    if from_nothing:
+        require_wheels()
     run_page(page.read_text(encoding="utf-8"), tmp_path, from_nothing=from_nothing)
 
 
@@ -76,8 +82,7 @@ def test_only_the_cluster_files_page_runs_paxos_init() -> None:
 @pytest.mark.nightly
 @pytest.mark.processes
 def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
-    if "CI" not in os.environ and not is_index_reachable(tmp_path / "downloaded"):
-        pytest.skip("this test installs the package, and no package index answers")
+    require_wheels()
     install = in_console(
         "$ python3 -m venv ../venv && . ../venv/bin/activate",
         "$ pip wheel --quiet --no-deps --wheel-dir ../dist .",
