@@ -11,6 +11,8 @@ NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
+# Python compiles what it imports, which is a small part of what is installed.
+INSTALL := $(PIP) install --no-compile
 CODE := paxos transports statemachines jepsen_like tests hatch_build.py docs/conf.py $(wildcard benchmarks examples)
 # The shipped packages are type-checked strictly; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
@@ -20,8 +22,7 @@ EXAMPLES_MYPY := --config-file= --check-untyped-defs --cache-dir .mypy_cache/exa
 unexport PYTHONDONTWRITEBYTECODE
 # Two workers per `make test`: measured best on 2 cores; `make test WORKERS=8` on a larger machine.
 WORKERS ?= 2
-# Tests that need no running node: the protocol, formats, state machines, storage and transports.
-QUICK := architecture codec core input paper security statemachines storage transports
+PYTEST := $(PY) -m pytest -n $(WORKERS)
 SEEDS ?= 0:300
 SECONDS ?= 60
 # A second environment, with the oldest releases that pyproject.toml allows, and the smallest set
@@ -55,22 +56,23 @@ help:  ## Show this list.
 demo: $(VENV)/.runtime  ## Start three replicas, kill the leader under load, show that nothing is lost.
 	$(VENV)/bin/paxos demo
 
-.PHONY: quick
-quick: $(VENV)/.dev  ## Run the tests that need neither processes nor the simulator: about a minute.
-	HYPOTHESIS_PROFILE=quick $(PY) -m pytest -q -n $(WORKERS) \
-		-m 'not costly and not processes and not slow and not nightly' $(addprefix tests/,$(QUICK))
-
 .PHONY: test
-test: $(VENV)/.dev  ## Run all but the slow tests, and require full coverage of paxos/core and the codec.
-	$(PY) -m pytest -n $(WORKERS) -m 'not slow and not nightly' --cov --cov-report=term
+test: $(VENV)/.dev  ## Run the fast tests, in a few minutes.
+	$(PYTEST) --tier=fast
+
+.PHONY: coverage
+coverage: $(VENV)/.dev  ## Require that deterministic tests reach every branch of paxos/core and the codec.
+	$(PYTEST) --cov --cov-report=term -m 'not hypothesis and not uncounted and not nightly' \
+		tests/codec tests/core tests/paper
 
 .PHONY: slow
-slow: $(VENV)/.dev  ## Run the slow tests: many simulated seeds, live runs, every page, fuzzing, old releases.
-	$(PY) -m pytest -n $(WORKERS) -m 'slow and not nightly'
+slow: $(VENV)/.wheels  ## Run the slow tests that CI runs on this commit: make slow SHARE=3 SINCE=main
+	$(PYTEST) --tier=ci $(if $(SHARE),--share=$(SHARE)) $(if $(SINCE),--since=$(SINCE))
 
 .PHONY: nightly
-nightly: $(VENV)/.dev  ## Run every test, including the mutants, with many more random examples.
-	HYPOTHESIS_PROFILE=nightly $(PY) -m pytest -n $(WORKERS) -m 'nightly or not nightly'
+nightly: $(VENV)/.wheels  ## Run every test and mutant, with fresh seeds and many more examples (hours).
+	$(PY) -m pytest --tier=alone
+	HYPOTHESIS_PROFILE=nightly $(PYTEST) --tier=all
 
 .PHONY: oldest
 oldest: $(VENV)/.oldest  ## Run a quick part of the tests with the oldest releases that pyproject.toml allows.
@@ -86,7 +88,6 @@ check: $(VENV)/.dev  ## Check formatting, lint, types and import layers, without
 	$(VENV)/bin/mypy $(EXAMPLES_MYPY)
 	PYRIGHT_PYTHON_IGNORE_WARNINGS=1 $(VENV)/bin/pyright
 	$(VENV)/bin/lint-imports --no-cache
-	$(PY) -m pytest -q tests/architecture
 
 .PHONY: fix
 fix: $(VENV)/.dev  ## Format the code and apply the linter's fixes.
@@ -118,9 +119,13 @@ docs: $(VENV)/.docs  ## Build the manual and the API reference into build/docs; 
 wheel: $(VENV)/.dev  ## Build the wheel into dist/.
 	$(PIP) wheel --no-deps --wheel-dir dist .
 
-.PHONY: release
-release: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, and verify them.
+.PHONY: dist
+dist: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, and verify them.
 	.ci/release
+
+.PHONY: release
+release: nightly  ## Run every test, then build dist/ and verify it against every earlier release.
+	.ci/release all
 
 .PHONY: clean
 clean:  ## Remove all build output and the virtual environment.
@@ -141,7 +146,7 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.runtime: $(VENV)/.made pyproject.toml
-	$(PIP) install --editable .
+	$(INSTALL) --editable .
 	@touch $@
 
 $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
@@ -157,9 +162,14 @@ $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev
-	$(PIP) install --editable '.[docs]'
+	$(INSTALL) --editable '.[docs]'
 	@touch $@
 
-$(VENV)/.dev: $(VENV)/.runtime
-	$(PIP) install --editable '.[test,dev,etcd,formats,s3,schemas,secure]'
+$(VENV)/.dev: $(VENV)/.made pyproject.toml
+	$(INSTALL) --editable '.[test,dev,etcd,formats,s3,schemas,secure]'
+	@touch $(VENV)/.runtime $@
+
+# What the README, the quickstart and the tutorial install. Their tests have no network.
+$(VENV)/.wheels: $(VENV)/.dev
+	$(PIP) download --dest $(VENV)/wheels '.[test,secure]' fastapi uvicorn hatchling
 	@touch $@

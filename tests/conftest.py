@@ -1,4 +1,4 @@
-"""Settings for all tests: Hypothesis profiles, process-wide state and the scope of coverage.
+"""Settings for all tests: plugins, Hypothesis profiles and process-wide state.
 
 ``HYPOTHESIS_PROFILE`` names a profile; without it, a machine that sets ``CI`` gets ``ci`` (the same
 examples every time, so that a red run is red again) and everyone else ``dev``.
@@ -17,6 +17,8 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+pytest_plugins = ["tests.forks", "tests.namespace", "tests.tiers"]
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Background jobs of a script ignore SIGINT, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -28,7 +30,6 @@ for variable in list(os.environ):
 
 # A deadline per example measures the machine, not the code: it is off everywhere.
 settings.register_profile("dev", max_examples=60, deadline=None)
-settings.register_profile("quick", max_examples=10, deadline=None)
 settings.register_profile(
     "ci",
     max_examples=100,
@@ -47,9 +48,6 @@ settings.register_profile(
 settings.load_profile(
     os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if "CI" in os.environ else "dev")
 )
-
-COVERED_AREAS = frozenset({"codec", "core", "paper"})
-"""Directories whose tests are to reach every branch of the core and the codec."""
 
 
 @pytest.fixture(autouse=True)
@@ -87,35 +85,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start long tests first, so that workers are not idle at the end of the run."""
-    items.sort(key=lambda item: item.get_closest_marker("long") is None)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Measure coverage only for the deterministic tests in ``COVERED_AREAS``.
-
-    Tracing makes code four times slower. Also, a core branch that only a simulation or a random
-    example reaches has no test that documents its purpose.
-    """
-    try:
-        from coverage import Coverage
-    except ImportError:  # the extra `test` alone
-        return (yield)
-    watching = Coverage.current()
-    area = item.path.relative_to(Path(__file__).parent).parts[0]
-    # Hypothesis adds this marker to every test that it generates cases for.
-    uncounted = any(item.get_closest_marker(mark) for mark in ("uncounted", "hypothesis"))
-    if watching is None or (area in COVERED_AREAS and not uncounted):
-        return (yield)
-    watching.stop()
-    try:
-        return (yield)
-    finally:
-        watching.start()
 
 
 @pytest.fixture

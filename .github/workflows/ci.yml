@@ -23,11 +23,11 @@ jobs:
             command: make test demo
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
-      - name: Install the programs that tests use
-        run: |
-          sudo apt-get update
-          sudo apt-get install -y --no-install-recommends etcd-server etcd-client nginx-light prometheus
+          fetch-depth: 0 # the history says which slow tests have a changed subject
+      - uses: ./.github/actions/set-up
+        with:
+          python: ${{ matrix.python }}
       - run: ${{ matrix.command }}
+        env:
+          SINCE: ${{ github.event.pull_request.base.sha || !github.event.forced && github.event.before || '' }}

@@ -1,0 +1,115 @@
+"""The slow tests that one CI run adds to its fixed part: a rotating share, and changed subjects.
+
+Both depend only on the repository, so ``make slow`` on a commit runs what CI runs on that commit.
+"""
+
+import subprocess
+from functools import cache
+from pathlib import Path, PurePosixPath
+
+ROOT = Path(__file__).parents[1]
+
+SHARES = 10
+COMMITS_MAX = 100
+
+OTHER_SUBJECTS = {
+    "tests/architecture": (),
+    "tests/deploy": ("examples/deploy",),
+    "tests/docs": (),  # each case has its page or example as a parameter
+    "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/evolution.md"),
+    "tests/formation": ("paxos/peer_node.py",),
+    "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),
+    "tests/golden": ("paxos/codec", "paxos/storage"),
+    "tests/jepsen_like/explore": ("paxos/core/consensus",),
+    "tests/jepsen_like/live": ("paxos/runtime",),
+    "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
+    "tests/mutation": ("tests/mutants",),
+    "tests/paper": ("paxos/core/consensus",),
+    "tests/suite": ("tests/forks.py", "tests/fork_server.py", "tests/namespace.py"),
+    "tests/terminal": ("paxos/cli",),
+    "tests/upgrade": ("paxos/codec", "paxos/net", "paxos/_compat.py"),
+}
+"""What the tests in a folder are about, besides the source folder of the same name."""
+
+
+@cache
+def source_folder(folder):
+    """Return the source that a folder of tests is named after, such as ``paxos/net``, or None."""
+    for named in (PurePosixPath(folder), *PurePosixPath(folder).parents[:-2]):
+        below_tests = named.relative_to("tests")
+        for source in (f"paxos/{below_tests}", str(below_tests)):
+            if (ROOT / source).is_dir() and source != "docs":
+                return source
+    return None
+
+
+def is_subject(path, test_file, parameters=()):
+    """Return whether a change of the file ``path`` calls for a test.
+
+    Args:
+        path: A file, from the root of the repository.
+        test_file: The test's file, likewise.
+        parameters: Files that are parameters of the test, such as a page of the manual.
+    """
+    changed, folder = PurePosixPath(path), PurePosixPath(test_file).parent
+    if path == test_file or path in parameters:
+        return True
+    if changed.parent == folder:
+        return not changed.name.startswith("test_")  # a support module
+    subjects = [source_folder(folder)]
+    for named, others in OTHER_SUBJECTS.items():
+        if folder.is_relative_to(named):
+            subjects += others
+    return any(changed.is_relative_to(subject) for subject in subjects if subject)
+
+
+def share_of_commit(root=ROOT):
+    """Return a share from 1 to ``SHARES``. It follows the tree, which a rebase may not change."""
+    tree = _git(root, "rev-parse", "HEAD^{tree}")
+    return int(tree[0], 16) % SHARES + 1 if tree else 1
+
+
+def in_share(tests, share):
+    """Return one share. Neighbors take similar time, so dealing them out balances the shares."""
+    return tests[share - 1 :: SHARES]
+
+
+def is_known(revision, root=ROOT):
+    """Return whether the revision has history in common with this commit."""
+    return bool(_git(root, "merge-base", "HEAD", revision))
+
+
+def changed_tests(tests_for, limit, since=None, root=ROOT):
+    """Return the tests whose subject changed.
+
+    Args:
+        tests_for: Returns the set of tests for a list of changed files.
+        limit: See below.
+        since: The revision to compare with. The default is the branch's upstream.
+        root: The repository.
+
+    A fresh clone equals its upstream, so nothing says where the submitted commits begin. It goes
+    back from the last commit, and stops before the one that would exceed ``limit`` tests.
+    """
+    base = _git(root, "merge-base", "HEAD", since or "@{upstream}")
+    found = tests_for(_changed_files(root, base[0] if base else "HEAD"))
+    if since or (base and base != _git(root, "rev-parse", "HEAD")):
+        return found
+    earlier = _git(root, "rev-list", "--first-parent", f"--max-count={COMMITS_MAX}", "HEAD~1")
+    for age, commit in enumerate(earlier):
+        more = tests_for(_changed_files(root, commit))
+        if age and len(more) > limit:
+            break
+        found = more
+    return found
+
+
+def _changed_files(root, revision):
+    untracked = _git(root, "ls-files", "--others", "--exclude-standard")
+    return _git(root, "diff", "--name-only", "--no-renames", revision, "--") + untracked
+
+
+def _git(root, *arguments):
+    """Return the lines that git prints. There are none if this is no clone, or has no upstream."""
+    done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True)
+    return done.stdout.splitlines() if done.returncode == 0 else []

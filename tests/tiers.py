@@ -1,0 +1,134 @@
+"""The option ``--tier``, which selects the tests of a Makefile target.
+
+A test's marks put it in exactly one group, and a tier runs some groups. "Tests" in CONTRIBUTING.md
+says which mark to choose.
+"""
+
+import random
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests import selection
+
+GROUPS_BY_TIER = {
+    "fast": {"fast"},
+    "ci": {"gate", "rotating"},  # of the rotating tests, only those that ``selection`` names
+    "all": {"fast", "gate", "rotating", "nightly"},
+    "alone": {"alone"},
+}
+
+COLLECTED = pytest.StashKey[list]()
+"""All tests, including those that the tier leaves out."""
+
+
+def group_of(marks):
+    """Return the group of a test with these mark names."""
+    for mark in ("alone", "nightly", "gate"):
+        if mark in marks:
+            return mark
+    return "rotating" if "slow" in marks else "fast"
+
+
+def group_of_item(item):
+    return group_of({mark.name for mark in item.iter_markers()})
+
+
+def pytest_addoption(parser):
+    options = parser.getgroup("tiers")
+    options.addoption("--tier", choices=list(GROUPS_BY_TIER), help="Run the tests of one tier.")
+    options.addoption(
+        "--share",
+        type=int,
+        choices=range(1, selection.SHARES + 1),
+        help="With --tier=ci: the share of the rotating tests. Default: by the commit's tree.",
+    )
+    options.addoption(
+        "--since",
+        metavar="REVISION",
+        help="With --tier=ci: add the tests whose subject changed since then. Default: upstream.",
+    )
+    options.addoption(
+        "--first-seed",
+        type=int,
+        help="Where the simulators' seeds begin. Default: random with --tier=all, otherwise 0.",
+    )
+
+
+def pytest_configure(config):
+    options = config.option
+    if options.tier and options.markexpr == "not nightly":
+        options.markexpr = ""  # the default of a run without a tier
+    if hasattr(config, "workerinput"):
+        options.first_seed = config.workerinput["first_seed"]
+    elif options.first_seed is None:
+        options.first_seed = random.randrange(10**9) if options.tier == "all" else 0
+    if options.tier == "ci":
+        options.share = options.share or selection.share_of_commit()
+        if options.since and not selection.is_known(options.since):
+            raise pytest.UsageError(
+                f"--since: {options.since!r} is not in this clone; fetch it, or name another"
+            )
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node):
+    node.workerinput["first_seed"] = node.config.option.first_seed
+
+
+def pytest_report_header(config):
+    options = config.option
+    if options.tier == "ci":
+        return f"share: {options.share} of {selection.SHARES} (make slow SHARE={options.share})"
+    if options.first_seed:
+        return f"first seed: {options.first_seed} (repeat with --first-seed={options.first_seed})"
+    return None
+
+
+@pytest.fixture(scope="session")
+def first_seed(pytestconfig):
+    """The seed at which a range of simulations begins, so that each night tries new ones."""
+    return pytestconfig.option.first_seed
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    config.stash[COLLECTED] = list(items)
+    if tier := config.option.tier:
+        chosen = set(select(items, tier, config.option.share, config.option.since))
+        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+        items[:] = [item for item in items if item in chosen]
+    # Start long tests first, so that no worker is idle at the end of the run.
+    items.sort(key=lambda item: item.get_closest_marker("long") is None)
+
+
+def select(items, tier, share=None, since=None):
+    """Return the tests that one run of a tier includes."""
+    chosen = [item for item in items if group_of_item(item) in GROUPS_BY_TIER[tier]]
+    if tier != "ci":
+        return chosen
+    rotating = [item for item in chosen if group_of_item(item) == "rotating"]
+    due = selection.in_share(rotating, share)
+    changed = selection.changed_tests(_subject_lookup(rotating), len(due), since)
+    return [item for item in chosen if group_of_item(item) == "gate"] + list({*due, *changed})
+
+
+def _subject_lookup(items):
+    """Return a function that gives the tests for a list of changed files."""
+    by_files = {}
+    for item in items:
+        values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+        parameters = tuple(_relative(value) for value in values if isinstance(value, Path))
+        by_files.setdefault((_relative(item.path), parameters), []).append(item)
+
+    @cache
+    def tests_for(path):
+        matching = (key for key in by_files if selection.is_subject(path, *key))
+        return {item for key in matching for item in by_files[key]}
+
+    return lambda paths: set().union(*map(tests_for, paths))
+
+
+def _relative(path):
+    return str(path.relative_to(selection.ROOT) if path.is_relative_to(selection.ROOT) else path)
