@@ -29,7 +29,7 @@ for variable in list(os.environ):
         del os.environ[variable]
 
 # A deadline per example measures the machine, not the code: it is off everywhere.
-settings.register_profile("dev", max_examples=60, deadline=None)
+settings.register_profile("dev", max_examples=20, deadline=None)
 settings.register_profile(
     "ci",
     max_examples=100,

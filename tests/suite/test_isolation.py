@@ -59,7 +59,11 @@ def test_isolated_python_can_use_a_port_that_is_taken_outside():
         pytest.skip(f"no network namespaces: {reason}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = taken.getsockname()
-        program = f"import socket; s = socket.create_server({address}); socket.create_connection({address})"
+        program = (
+            "import socket\n"
+            f"server = socket.create_server({address})\n"
+            f"socket.create_connection({address})"
+        )
         subprocess.run([*namespace.ISOLATED_PYTHON, "-c", program], check=True)
 
 
