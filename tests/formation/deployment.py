@@ -25,12 +25,23 @@ from jepsen_like.history import Entry
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.formation.forks import fork
+from tests.waiting import wait_until
 
 T = TypeVar("T")
 
 TIMEOUT_S = 90.0
-POLL_S = 0.1
+OPERATION_PAUSE_S = 0.1
 NAMES = "abcdef"
+
+SHORT_TIMERS = {
+    "member_rules.PROBATION_S": 1.0,
+    "member_rules.AUDIT_INTERVAL_S": 1.0,
+    "rules.UNLISTED_DELAY_S": 1.5,
+    "driver.WAIT_LOGGING_DELAY_S": 0.2,
+}
+"""Timers that tests would otherwise wait out. ``test_rules.py`` checks the real lengths."""
+NEVER_S = 3600.0
+"""The length of a timer that must not expire during a test, however busy the machine is."""
 
 
 def http_get(port: int, path: str) -> tuple[int, str]:
@@ -52,6 +63,7 @@ class Deployment:
         self.urls = {n: f"{scheme}://127.0.0.1:{self.port + i}" for i, n in enumerate(NAMES)}
         self.processes: dict[str, BaseProcess] = {}
         self.peers = "abc"
+        self.timers = dict(SHORT_TIMERS)
 
     def listed(self, names: str) -> str:
         return ",".join(self.urls[name] for name in names)
@@ -73,7 +85,9 @@ class Deployment:
     def launch(
         self, name: str, words: Sequence[str], environment: Mapping[str, str], crash_after: int = 0
     ) -> None:
-        self.processes[name] = fork(words, environment, self.root / f"{name}.log", crash_after)
+        self.processes[name] = fork(
+            words, environment, self.root / f"{name}.log", crash_after, self.timers
+        )
 
     def exit_status(self, name: str) -> int | None:
         self.processes[name].join(TIMEOUT_S)
@@ -110,15 +124,13 @@ class Deployment:
     def log(self, name: str) -> str:
         return (self.root / f"{name}.log").read_text()
 
+    def logs(self) -> str:
+        """Return the end of every log, for a failure message."""
+        paths = sorted(self.root.glob("*.log"))
+        return "\n".join(f"--- {path.name}\n{path.read_text()[-3000:]}" for path in paths)
+
     def until(self, condition: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + TIMEOUT_S
-        while not (found := condition()):
-            logs = (
-                f"--- {path.name}\n{path.read_text()[-3000:]}" for path in self.root.glob("*.log")
-            )
-            assert time.monotonic() < deadline, "\n".join(logs)
-            time.sleep(POLL_S)
-        return found
+        return wait_until(condition, lambda: f"a condition of the deployment\n{self.logs()}")
 
     def status(self, name: str) -> dict[str, Any] | str:
         try:
@@ -223,7 +235,7 @@ class Writer:
             self._urls.append(self._urls.pop(0))
             async with paxos.open_client(list(self._urls), timeout=1.5) as client:
                 await operate(EdgeConfigClient(client))
-            await trio.sleep(POLL_S)
+            await trio.sleep(OPERATION_PAUSE_S)
 
     def _note(
         self, process: int, kind: Any, f: str, key: str, value: Any, error: Any = None

@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from paxos.formation.messages import decode_home
-from tests.formation.deployment import TIMEOUT_S, Deployment, http_get
+from tests.formation.deployment import NEVER_S, TIMEOUT_S, Deployment, http_get
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -145,6 +145,7 @@ def test_original_that_was_taken_for_a_copy_opens_after_the_advice(hosts: Deploy
 
 
 def test_test_runs_that_inherit_the_peer_list_do_not_join(hosts: Deployment) -> None:
+    hosts.timers["rules.UNLISTED_DELAY_S"] = NEVER_S
     before = start_with_a_key(hosts), INITIAL_IDS
     for name in "def":
         hosts.start(name)
@@ -154,6 +155,7 @@ def test_test_runs_that_inherit_the_peer_list_do_not_join(hosts: Deployment) -> 
 
 
 def test_listed_nodes_that_appear_briefly_do_not_vote(hosts: Deployment) -> None:
+    hosts.timers["member_rules.PROBATION_S"] = NEVER_S
     start_with_a_key(hosts)
     for name in "def":
         hosts.start(name, peers=f"abc{name}")
