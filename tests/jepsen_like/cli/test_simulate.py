@@ -24,10 +24,10 @@ FAILING_SEEDS = "0:4"
 """At least one of these seeds detects the mutant."""
 
 
-def run_simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
+def run_simulate(*arguments: str, jobs: int = 1) -> subprocess.CompletedProcess[str]:
     """Run the command as a user does, where the mutants can be imported."""
     return subprocess.run(
-        [sys.executable, "-m", "jepsen_like", "simulate", *arguments],
+        [sys.executable, "-m", "jepsen_like", "simulate", "--jobs", str(jobs), *arguments],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -37,7 +37,7 @@ def run_simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 def test_passing_seeds_exit_0_with_a_summary_line() -> None:
-    done = run_simulate("--seeds", PASSING_SEEDS, "--jobs", "2")
+    done = run_simulate("--seeds", PASSING_SEEDS, jobs=2)
     assert done.returncode == 0, done.stdout + done.stderr
     last = done.stdout.splitlines()[-1]
     assert "simulated seconds per second" in done.stdout

@@ -79,7 +79,7 @@ def simulate_in_subprocess(seeds: range) -> dict[str, Any]:
 
     In processes of their own: measuring coverage, which follows forks, would double the time.
     """
-    words = ["--seeds", f"{seeds.start}:{seeds.stop}", "--json"]
+    words = ["--seeds", f"{seeds.start}:{seeds.stop}", "--jobs", "1", "--json"]
     done = subprocess.run(
         [sys.executable, "-m", "jepsen_like", "simulate", *words],
         cwd=ROOT,
