@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +17,7 @@ from paxos.client import client as client_module
 from paxos.client.bridge import waiters
 from paxos.client.bridge.requests import command_target
 from statemachines.edge_config.client import put_command
+from tests.waiting import HANG_GUARD_S
 
 pytestmark = pytest.mark.processes
 
@@ -46,12 +46,10 @@ def test_concurrent_threads_mixing_direct_and_event_loop_calls_all_complete(serv
 def test_event_loop_call_is_not_delayed_by_the_socket_wait(
     served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "SOCKET_WAIT_S", 60.0)
-    with paxos.blocking.open_client(served) as client:
+    monkeypatch.setattr(client_module, "SOCKET_WAIT_S", 2 * HANG_GUARD_S)
+    with paxos.blocking.open_client(served) as client, ThreadPoolExecutor(1) as thread:
         client.config.put("patient", 1)
-        start = time.monotonic()
-        assert client.barrier() > 0
-        assert time.monotonic() - start < 30
+        assert thread.submit(client.barrier).result(HANG_GUARD_S) > 0
 
 
 def test_canceling_some_asyncio_calls_does_not_affect_the_others(served: Path) -> None:
@@ -93,12 +91,11 @@ def test_pending_calls_fail_when_the_client_crashes(
     assert isinstance(ended[0], paxos.PaxosError)
 
 
-def test_close_returns_promptly_and_later_calls_are_rejected(served: Path) -> None:
+def test_close_returns_and_later_calls_are_rejected(served: Path) -> None:
     client = paxos.blocking.open_client(served)
     client.config.put("closed", 1)
-    start = time.monotonic()
-    client.close()
-    assert time.monotonic() - start < 30
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(client.close).result(HANG_GUARD_S)
     with pytest.raises(paxos.RequestRefused, match="closed"):
         client.config.put("closed", 2)
 

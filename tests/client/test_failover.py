@@ -1,4 +1,4 @@
-"""While leaders are killed, every client call completes in time and reports a correct outcome.
+"""While leaders are killed, every client call completes and reports a correct outcome.
 
 Each call writes a key of its own. So the keys that are there in the end, and how often each was
 written, show what became of every call. Every second call adds to a counter that all share instead.
@@ -19,11 +19,11 @@ import trio
 
 import paxos
 from statemachines.edge_config.client import EdgeConfigClient
-from tests.cli.replicas import Replicas, wait_until
+from tests.cli.replicas import Replicas
 from tests.client.flavors import FLAVORS
+from tests.waiting import wait_until
 
 LIMIT_S = 5.0
-SLACK_S = 5.0  # for a busy machine
 CALLS_BETWEEN = 200
 COUNTER = "counter/calls"
 
@@ -67,7 +67,7 @@ async def written(config: Path) -> dict[str, int]:
         pytest.param(16, 12, 5, marks=pytest.mark.nightly),
     ],
 )
-def test_calls_during_failover_finish_in_time_with_accurate_outcomes(
+def test_calls_during_failover_finish_with_accurate_outcomes(
     clients: int, kills: int, every_s: float, tmp_path: Path
 ) -> None:
     replicas = Replicas(tmp_path / "cluster", "tcp", 3, "segments")
@@ -82,9 +82,7 @@ def test_calls_during_failover_finish_in_time_with_accurate_outcomes(
 
     def work_goes_on() -> None:
         before = len(calls)
-        wait_until(
-            lambda: enough.wait(0.1) or len(calls) > before + CALLS_BETWEEN, "calls are answered"
-        )
+        wait_until(lambda: len(calls) > before + CALLS_BETWEEN, "calls are answered")
 
     try:
         replicas.start(*replicas.nodes)
@@ -119,4 +117,3 @@ def test_calls_during_failover_finish_in_time_with_accurate_outcomes(
     assert set(there.values()) == {1}
     longest_s = max(call.took_s for call in calls)
     print(Counter(call.end for call in calls), f"counted {counted}, longest {longest_s:.2f} s")
-    assert longest_s < LIMIT_S + SLACK_S

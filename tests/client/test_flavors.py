@@ -21,6 +21,7 @@ from paxos.client.sync import recipes as blocking_recipes
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.recipes import counter, lease, lock, queue, registry, semaphore
 from tests.client.flavors import FLAVORS, MACHINES
+from tests.waiting import HANG_GUARD_S
 
 # The blocking client is a type of its own, and omits what only async code can use.
 ASYNC_ONLY = {
@@ -304,7 +305,7 @@ def test_blocking_call_in_a_callback_raises_instead_of_hanging() -> None:
                 told.put(error)
 
         client.submit_nowait("counter", [b"x"], ask_again)
-        assert "callback" in str(told.get(timeout=10))
+        assert "callback" in str(told.get(timeout=HANG_GUARD_S))
 
 
 def test_keyboard_interrupt_during_wakeup_loses_no_later_wakeup() -> None:

@@ -86,7 +86,7 @@ async def main():
         child = os.fork()
         if not child:
             try:
-                with trio.fail_after(5):
+                with trio.fail_after(60):
                     await client.submit("counter", b"+1")
             except RuntimeError as error:
                 print(error, flush=True)

@@ -13,6 +13,7 @@ import trio
 
 import paxos
 from paxos.monitoring.systemd import SOCKET_ENV_VAR, sd_notify
+from tests.waiting import HANG_GUARD_S
 
 
 @pytest.fixture
@@ -20,7 +21,7 @@ def manager(short_lived_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
     """Listen as systemd does."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind(str(short_lived_path / "notify"))
-        sock.settimeout(10)
+        sock.settimeout(HANG_GUARD_S)
         monkeypatch.setenv(SOCKET_ENV_VAR, str(short_lived_path / "notify"))
         yield sock
 
@@ -42,7 +43,7 @@ async def test_node_notifies_systemd_when_ready_and_when_stopping(
 def test_notification_reaches_an_abstract_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind("")  # Linux assigns an abstract name
-        sock.settimeout(10)
+        sock.settimeout(HANG_GUARD_S)
         monkeypatch.setenv(SOCKET_ENV_VAR, "@" + sock.getsockname()[1:].decode())
         sd_notify("READY=1")
         assert sock.recv(4096) == b"READY=1"

@@ -15,6 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxos.net.poller import Poller
 from paxos.transport import Channel
+from tests.waiting import HANG_GUARD_S
 
 
 class StubChannel:
@@ -36,7 +37,7 @@ class StubChannel:
 
 def in_trio(test: Callable[[Poller], Awaitable[None]], clock: trio.abc.Clock | None = None) -> None:
     async def run() -> None:
-        with trio.fail_after(10), Poller() as bell:
+        with trio.fail_after(HANG_GUARD_S), Poller() as bell:
             await test(bell)
 
     trio.run(run, clock=clock)
@@ -279,9 +280,8 @@ def test_writable_socket_is_flushed_only_while_requested() -> None:
         assert await bell.wait(trio.current_time() + 0.01) == []
         assert not flushed
         bell.want_writable(near, True)
-        deadline = trio.current_time() + 5
         while not flushed:
-            assert await bell.wait(deadline) == []
+            assert await bell.wait(math.inf) == []
         assert await bell.wait(trio.current_time() + 0.01) == []
         assert flushed == [1]
         bell.forget(near)
@@ -307,14 +307,13 @@ def test_blocking_wait_honors_thread_wakeups_and_its_deadline() -> None:
     channel = StubChannel()
 
     async def test(bell: Poller) -> None:
-        bell.patience_s = 5.0
+        bell.patience_s = 2 * HANG_GUARD_S  # a wait that uses it up fails the test
         thread = threading.Timer(0.01, bell.wake, (channel,))
         thread.start()
         assert await bell.wait(math.inf) == [channel]
         thread.join()
-        start = trio.current_time()
-        assert await bell.wait(start + 0.01) == []
-        assert trio.current_time() - start < 1.0
+        assert await bell.wait(trio.current_time() + 0.01) == []
+        await trio.lowlevel.checkpoint()  # the hang guard cannot fire while the wait blocks
 
     in_trio(test)
 

@@ -22,6 +22,7 @@ from paxos.net.handshake import Hello, Kind
 from paxos.operations.live import LiveCluster
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import free_base_port
+from tests.waiting import HANG_GUARD_S
 from transports.framing import encode_frames
 
 PENDING_MAX = 4
@@ -46,7 +47,9 @@ async def one_node(
 def connect_and_handshake(stack: ExitStack, url: str) -> socket.socket:
     """Return a client connection after its handshake. Call this in a thread."""
     parts = urlsplit(url)
-    sock = stack.enter_context(socket.create_connection((parts.hostname, parts.port), timeout=20))
+    sock = stack.enter_context(
+        socket.create_connection((parts.hostname, parts.port), timeout=HANG_GUARD_S)
+    )
     sock.sendall(encode_frames([handshake.encode(Hello("", Kind.CLIENT))]))
     assert sock.recv(65536)
     return sock
@@ -128,7 +131,7 @@ async def test_partial_websocket_messages_share_the_memory_budget(
 
         def begin(stack: ExitStack) -> socket.socket:
             where = (parts.hostname, parts.port)
-            sock = stack.enter_context(socket.create_connection(where, timeout=20))
+            sock = stack.enter_context(socket.create_connection(where, timeout=HANG_GUARD_S))
             sock.sendall(upgrade)
             assert b" 101 " in sock.recv(65536)
             sock.sendall(message(len(hello), hello))

@@ -27,6 +27,7 @@ from paxos.runtime.log_writer import (
     record_bytes,
 )
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, StorageFailed, StorageFull
+from tests.waiting import HANG_GUARD_S
 
 FREE_BYTES = 1_000_000
 
@@ -58,7 +59,7 @@ class ScriptedStorage:
 
     def sync(self) -> None:
         """Wait for the gate; keep what is staged as one batch."""
-        assert self.gate.wait(10)
+        assert self.gate.wait(HANG_GUARD_S)
         if self.fails:
             raise StorageFailed("the disk is gone")
         if self.full:
@@ -108,7 +109,7 @@ class ObservedThreadDisk:
         self.disk = ThreadSyncer(storage, self.rung.release)
 
     def wait(self) -> None:
-        assert self.rung.acquire(timeout=10)
+        assert self.rung.acquire(timeout=HANG_GUARD_S)
 
 
 def test_inline_writer_syncs_and_releases_messages_in_one_call() -> None:

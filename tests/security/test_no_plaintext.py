@@ -22,6 +22,7 @@ from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
+from tests.waiting import HANG_GUARD_S
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
 
@@ -84,7 +85,7 @@ async def upgraded_cluster(directory: Path) -> AsyncIterator[tuple[ClusterFile, 
     file = with_plain_urls(bootstrap(directory, 2))
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(paxos.service.open_node(file, n)) for n in (1, 2)]
-        with trio.fail_after(20):
+        with trio.fail_after(HANG_GUARD_S):
             leader = await nodes[0].wait_leader()
         yield file, file.urls[3 - leader]
 

@@ -20,6 +20,7 @@ from paxos.tasks import TaskLog
 from paxos.tasks.attempt import logger
 from paxos.tasks.handlers import collect_task_functions
 from statemachines.task_log.format import DONE
+from tests.waiting import HANG_GUARD_S
 
 Deploy = Callable[[str, str], ModuleType]
 
@@ -234,7 +235,7 @@ def test_enqueued_task_is_left_to_its_own_function(
     with paxos.blocking.open_local({"tasks": TaskLog, "shop": shop.machine}, 1) as client:
         typed.BlockingClient(client, "shop").submit(shop.Order())
         with client.tasks.worker(newsletter, name="a", concurrency=9):
-            assert warned.wait(10)
+            assert warned.wait(HANG_GUARD_S)
             with client.tasks.worker(shop, name="b"):
                 log = client.tasks._wrapped.log
                 done = next(c for c in SyncIterator(log.watch(after=0)) if c.state == DONE)

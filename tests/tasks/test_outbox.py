@@ -17,6 +17,7 @@ from paxos.tasks import TaskLog, task
 from statemachines.task_log import requests, responses
 from statemachines.typed import idempotency, outbox
 from tests.statemachines.task_log.driver import Driver
+from tests.waiting import HANG_GUARD_S
 
 
 @task(attempts=7)
@@ -279,4 +280,4 @@ def test_status_reports_the_tasks_in_an_outbox(client: Client) -> None:
         typed.BlockingClient(client, "shop").submit(Order())
     (backlog,) = (each["enqueued"]["shop"]["mail"] for each in client.status().values())
     assert backlog["tasks"] == 2
-    assert 0 <= backlog["oldest_s"] < 30
+    assert 0 <= backlog["oldest_s"] < HANG_GUARD_S

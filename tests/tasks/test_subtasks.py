@@ -39,7 +39,7 @@ def test_wait_in_a_thread_of_a_task_lends_its_slot(
         work.set_awaited = lambda task_ids: waits.send_nowait(tuple(task_ids))
         async with TaskModules([__name__]).open_handlers(processes, 60) as handlers:
             await handlers["fan_out"](work)
-        with waits, changes, trio.fail_after(1):
-            assert [await changes.receive() for _ in range(2)] == [("child",), ()]
+        with waits, changes:
+            assert [changes.receive_nowait() for _ in range(2)] == [("child",), ()]
 
     trio.run(main)

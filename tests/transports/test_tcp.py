@@ -17,6 +17,7 @@ import trio
 
 from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
+from tests.waiting import HANG_GUARD_S
 from transports import tcp
 from transports.framing import encode_frames
 from transports.tcp import TcpTransport
@@ -62,7 +63,7 @@ async def listening() -> AsyncGenerator[Listening, None]:
 
 def in_trio(test: Callable[[Listening], Awaitable[None]]) -> None:
     async def run() -> None:
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_GUARD_S):
             async with listening() as there:
                 await test(there)
 

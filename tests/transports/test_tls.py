@@ -37,6 +37,7 @@ from tests.transports.tls_harness import (
     refused,
     still_serves,
 )
+from tests.waiting import HANG_GUARD_S
 from transports import rejection_log
 from transports.framing import encode_frames
 from transports.tls import accept_queue
@@ -209,7 +210,7 @@ def test_incomplete_tls_handshake_times_out(
                 half.sendall(b"\x16\x03\x01\x02\x00\x01")
                 assert await log.heard("no TLS handshake within")
                 for each in (silent, half):
-                    each.settimeout(5)
+                    each.settimeout(HANG_GUARD_S)
                     assert await trio.to_thread.run_sync(each.recv, 100) == b""
             monkeypatch.undo()  # a valid handshake may take longer on a busy machine
             await still_serves(far, near, scheme, sound)

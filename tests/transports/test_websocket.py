@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import socket
-import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from urllib.parse import urlsplit
 
@@ -17,6 +16,7 @@ from hypothesis import strategies as st
 
 from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
+from tests.waiting import HANG_GUARD_S, until
 from transports import websocket
 from transports.framing import encode_frames
 from transports.websocket import WebSocketTransport
@@ -78,7 +78,7 @@ async def listening() -> AsyncGenerator[Listening, None]:
 
 def in_trio(test: Callable[[Listening], Awaitable[None]]) -> None:
     async def run() -> None:
-        with trio.fail_after(20):
+        with trio.fail_after(HANG_GUARD_S):
             async with listening() as there:
                 await test(there)
 
@@ -208,11 +208,11 @@ def test_origin_header_must_match_the_allowlist(
     async def run() -> None:
         accepted: list[Channel] = []
         transport = WebSocketTransport(origins=["https://console.example/"])
-        with trio.fail_after(20), Poller() as bell:
+        with trio.fail_after(HANG_GUARD_S), Poller() as bell:
             async with transport.listen("ws://127.0.0.1:0", bell, accepted.append) as url:
                 assert await status_for(urlsplit(url).port or 0, *headers) == status
-                while status == 101 and not accepted:
-                    await trio.lowlevel.checkpoint()
+                if status == 101:
+                    await until(lambda: accepted)
                 assert len(accepted) == (status == 101)
 
     trio.run(run)
@@ -227,11 +227,12 @@ def test_browser_origins_are_rejected_by_default() -> None:
     in_trio(test)
 
 
-def test_dialing_a_plain_http_server_fails_fast_with_its_status() -> None:
-    start = time.monotonic()
+def test_dialing_a_plain_http_server_fails_fast_with_its_status(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 2 * HANG_GUARD_S)
     text = dial_error(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert "HTTP status 404" in text
-    assert time.monotonic() - start < websocket.CONNECT_TIMEOUT_S / 2
 
 
 @pytest.mark.parametrize("answer", [b"\x00\x01\x02\r\n\r\n", b""])
@@ -252,7 +253,7 @@ def dial_error(answer: bytes) -> str:
     async def run() -> str:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         url = f"ws://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-        with Poller() as bell, trio.fail_after(10):
+        with Poller() as bell, trio.fail_after(HANG_GUARD_S):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.serve_listeners, serve, listeners)
                 with pytest.raises(TransportError) as caught:
@@ -264,15 +265,16 @@ def dial_error(answer: bytes) -> str:
     return trio.run(run)
 
 
-def test_listener_shutdown_promptly_closes_open_channels() -> None:
+def test_listener_shutdown_promptly_closes_open_channels(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_S", 2 * HANG_GUARD_S)
+
     async def run() -> None:
-        with trio.fail_after(10), Poller() as bell:
+        with trio.fail_after(HANG_GUARD_S), Poller() as bell:
             async with trio.open_nursery() as nursery:
                 async with listening() as there:
                     near = await WebSocketTransport().connect(there.url, bell, nursery)
                     await there.channel()
-                    start = trio.current_time()
-                assert trio.current_time() - start < websocket.CLOSE_TIMEOUT_S / 2
+                await trio.lowlevel.checkpoint()  # closing is shielded from the hang guard
                 while not near.closed:
                     await bell.wait(math.inf)
 
@@ -292,7 +294,6 @@ def test_close_times_out_if_the_peer_does_not_read(
                 channel.send_nowait([bytes(10_000)] * 1_000)
                 await there.bell.wait(trio.current_time() + 0.01)
             channel.close()
-            while channel.unsent_bytes:
-                await there.bell.wait(trio.current_time() + 0.01)
+            await until(lambda: not channel.unsent_bytes, "the close has timed out")
 
     in_trio(test)

@@ -15,8 +15,7 @@ from paxos.exception_groups import unwrap_groups
 from paxos.net.poller import Poller
 from paxos.security.credentials import Credentials
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
-
-TEST_TIMEOUT_S = 20.0
+from tests.waiting import HANG_GUARD_S
 
 
 class RecordedRejections:
@@ -153,7 +152,7 @@ async def still_serves(far: Endpoint, near: Endpoint, scheme: str, credentials: 
 
 def in_trio(test: Callable[[], Awaitable[None]]) -> None:
     async def run() -> None:
-        with unwrap_groups(), trio.fail_after(TEST_TIMEOUT_S):
+        with unwrap_groups(), trio.fail_after(HANG_GUARD_S):
             await test()
 
     trio.run(run)

@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import json
+import os
 import resource
 import shutil
 import signal
 import socket
 import sys
-import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import trio
 
-from tests.cli.replicas import (
-    STOP_TIMEOUT_S,
-    Replicas,
-    flip_a_bit,
-    paxos,
-    replicas,
-    wait_until,
-)
+from paxos.cli.cluster.serve import stop_on_signal
+from tests.cli.replicas import Replicas, flip_a_bit, paxos, replicas
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -58,16 +55,39 @@ def test_serve_prints_one_ready_line_once_reachable(tmp_path: Path, transport: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_serve_under_load_exits_0_within_5_seconds_of_a_stop_signal(
+def test_serve_under_load_exits_0_after_a_stop_signal(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
         with cluster.under_load():
-            began = time.monotonic()
             assert cluster.end(1, number) == 0
-            assert time.monotonic() - began < STOP_TIMEOUT_S
+        assert '"event":"stopping"' in cluster.log(1)
         assert "Traceback" not in cluster.log(1)
+
+
+def test_stop_signal_sets_an_alarm_that_exits_0_within_5_seconds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    handlers, timers, exits = {}, {}, []
+
+    async def signals() -> AsyncIterator[int]:
+        yield signal.SIGTERM
+
+    async def stop() -> None:
+        scope = trio.CancelScope()
+        with monkeypatch.context() as patch:
+            patch.setattr(signal, "signal", handlers.__setitem__)
+            patch.setattr(signal, "setitimer", timers.__setitem__)
+            patch.setattr(os, "_exit", exits.append)
+            await stop_on_signal(signals(), scope)
+            assert scope.cancel_called
+            assert not exits
+            handlers[signal.SIGALRM](signal.SIGALRM, None)
+
+    trio.run(stop)
+    assert 0 < timers[signal.ITIMER_REAL] < 5  # the limit in docs/cli.md
+    assert exits == [0]
 
 
 @pytest.mark.slow

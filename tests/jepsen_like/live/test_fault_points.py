@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ from paxos.core.consensus.records import PromisedRecord
 from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
+from tests.waiting import HANG_GUARD_S, until
 
 DATA_DIRECTORY = Path("/data")
 IDENTITY = Identity("ab" * 16, 1, 7)
@@ -88,30 +90,43 @@ def test_slow_fsync_takes_longer_and_is_counted(disk: ModelDisk) -> None:
     assert faults.counts == {"slowed": 1}
 
 
-def test_clock_rate_change_is_continuous_and_affects_trio_timers() -> None:
+@pytest.fixture
+def real_time(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The time that a ``FaultyClock`` takes as real. It passes only when a test adds to ``now``."""
+    fake = SimpleNamespace(now=50.0, perf_counter=lambda: fake.now, time_ns=time.time_ns)
+    monkeypatch.setattr(f"{FaultyClock.__module__}.time", fake)
+    return fake
+
+
+def test_clock_rate_change_is_continuous(real_time: SimpleNamespace) -> None:
     clock = FaultyClock()
-
-    async def act() -> float:
-        before, wall = clock.current_time(), clock.wall_us()
-        clock.set_rate(100.0)
-        assert 0 <= clock.current_time() - before < 10
-        assert clock.wall_us() >= wall
-        began = time.monotonic()
-        # This sleep waits for no event: its real duration is what the test measures.
-        with trio.move_on_after(2.0):
-            await trio.sleep_forever()
-        return time.monotonic() - began
-
-    took_s = trio.run(act, clock=clock)
-    assert 0.02 <= took_s < 1.0
+    real_time.now += 1
+    before, wall = clock.current_time(), clock.wall_us()
+    clock.set_rate(100.0)
+    assert (clock.current_time(), clock.wall_us()) == (before, wall)
+    real_time.now += 2
+    assert (clock.current_time(), clock.wall_us()) == (before + 200, wall + 200 * 10**6)
+    assert clock.deadline_to_sleep_time(before + 500) == 3
 
 
-def test_clock_jump_changes_only_the_wall_clock() -> None:
+def test_clock_rate_affects_trio_timers() -> None:
+    clock = FaultyClock()
+    clock.set_rate(100 * HANG_GUARD_S)
+
+    async def sleep_past_the_hang_guard() -> bool:
+        await trio.sleep(2 * HANG_GUARD_S)
+        return True
+
+    began = time.monotonic()
+    trio.run(until, sleep_past_the_hang_guard, clock=clock)
+    assert time.monotonic() - began >= 0.02
+
+
+def test_clock_jump_changes_only_the_wall_clock(real_time: SimpleNamespace) -> None:
     clock = FaultyClock()
     before, wall = clock.current_time(), clock.wall_us()
     clock.jump(-3600)
-    assert -3600e6 <= clock.wall_us() - wall < -3500e6
-    assert 0 <= clock.current_time() - before < 100
+    assert (clock.current_time(), clock.wall_us()) == (before, wall - 3600 * 10**6)
 
 
 def test_fault_controller_applies_settings_and_returns_its_state() -> None:

@@ -13,10 +13,10 @@ import trio
 from jepsen_like.live.network import NORMAL_CONDITIONS, Link, LinkConditions
 from jepsen_like.live.proxy import RETRANSMIT_TIMEOUT_MIN_S, FaultProxy, open_proxy
 from paxos.exception_groups import unwrap_groups
+from tests.waiting import HANG_GUARD_S
 
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")
 BOTH = [THERE, BACK]
-HANG_TIMEOUT_S = 10.0
 """Fails a test that hangs."""
 
 QUIET_S = 0.05
@@ -62,7 +62,7 @@ async def _echo_client() -> AsyncIterator[EchoClient]:
 
 def _run(act: Callable[[EchoClient], Awaitable[None]]) -> None:
     async def guarded() -> None:
-        with trio.fail_after(HANG_TIMEOUT_S):
+        with trio.fail_after(HANG_GUARD_S):
             async with _echo_client() as wire:
                 await act(wire)
 

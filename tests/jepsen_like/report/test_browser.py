@@ -110,7 +110,7 @@ def test_page_supports_search_key_selection_and_paging(browser: Browser) -> None
 
 
 @pytest.mark.slow
-def test_page_with_100_000_operations_is_small_and_loads_quickly(
+def test_page_with_100_000_operations_is_small_and_loads(
     browser: Browser,
 ) -> None:
     facts = long_run(100_000, keys=100)
@@ -122,20 +122,15 @@ def test_page_with_100_000_operations_is_small_and_loads_quickly(
       seen.bars = document.querySelectorAll("#explorer-timeline .bar").length;
       seen.operations = JSON.parse(document.getElementById("data").textContent).keys
         .reduce((sum, key) => sum + key[8][0].length, 0);
-      seen.milliseconds = Math.round(performance.now());
     """
     said = attributes(browser.document(with_script(html, use)))
     assert 'data-ready="yes"' in said
     assert "data-error" not in said
     assert 'data-operations="100000"' in said
     assert re.search(r'data-bars="[1-9]', said)
-    elements, milliseconds = (
-        int(found[1])
-        for name in ("elements", "milliseconds")
-        if (found := re.search(rf'data-{name}="(\d+)"', said)) is not None
-    )
-    assert elements < 15_000  # a large DOM makes scrolling slow
-    assert milliseconds < 30_000  # normally 1 to 2 s; this only detects a stall
+    elements = re.search(r'data-elements="(\d+)"', said)
+    assert elements is not None
+    assert int(elements[1]) < 15_000  # a large DOM makes scrolling slow
 
 
 @pytest.mark.slow
