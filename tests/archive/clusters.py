@@ -15,8 +15,7 @@ from paxos.archive.files import ClusterArchive
 from paxos.testing.processes import free_base_port
 from tests.archive import bank
 from tests.cli.replicas import paxos as run_command
-
-WAIT_S = 60.0
+from tests.waiting import until
 
 
 def create(directory: Path, replicas: int = 1, **limits):
@@ -47,12 +46,6 @@ async def running(made, archive, make=bank.machine, nodes=None, **options):
             )
             for node in nodes or made.urls
         ]
-
-
-async def until(condition) -> None:
-    with trio.fail_after(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - nothing signals a change of the files
-            await trio.sleep(0.01)
 
 
 async def add(node, account: str, amount: int) -> int:

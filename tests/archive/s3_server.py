@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from paxos.testing.processes import free_base_port
+from tests.waiting import wait_until
 
 BUCKET = "archives"
 KEY_ID, SECRET = "test-key", "test-secret"
-START_TIMEOUT_S = 120.0
 
 
 def point_at(monkeypatch: pytest.MonkeyPatch, port: int) -> None:
@@ -66,16 +65,23 @@ def _wait_for_bucket(port: int, process: subprocess.Popen[bytes], directory: Pat
     from paxos.archive.errors import ArchiveUnreachable
     from paxos.archive.store import open_store
 
-    deadline = time.monotonic() + START_TIMEOUT_S
+    errors: list[ArchiveUnreachable] = []
+
+    def diagnostics() -> str:
+        return f"the S3 server: {errors[-1]}\n{(directory / 'weed.log').read_text()[-2000:]}"
+
+    def is_writable() -> bool:
+        try:
+            # An administrator's first write creates the bucket. A failure takes a second.
+            # The second write waits until the server has added its volumes.
+            for key in ("created", "ready"):
+                open_store(f"s3://{BUCKET}").write(key, [b"yes"])
+        except ArchiveUnreachable as error:
+            errors.append(error)
+            assert process.poll() is None, diagnostics()
+            return False
+        return True
+
     with pytest.MonkeyPatch.context() as monkeypatch:
         point_at(monkeypatch, port)
-        while True:
-            try:
-                # An administrator's first write creates the bucket. A failure takes a second.
-                # The second write waits until the server has added its volumes.
-                for key in ("created", "ready"):
-                    open_store(f"s3://{BUCKET}").write(key, [b"yes"])
-                return
-            except ArchiveUnreachable as error:
-                log = (directory / "weed.log").read_text()[-2000:]
-                assert process.poll() is None and time.monotonic() < deadline, f"{error}\n{log}"
+        wait_until(is_writable, diagnostics)

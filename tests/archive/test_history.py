@@ -27,10 +27,10 @@ from tests.archive.clusters import (
     restore,
     restored_money,
     running,
-    until,
 )
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_command
+from tests.waiting import until
 
 BATCH = (Add("bob", 5), Add("bob", -8), Add("bob", 0), Add("bob", 4))
 """One batch, in which a balance is negative only between two commands."""

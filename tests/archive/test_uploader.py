@@ -33,9 +33,9 @@ from tests.archive.clusters import (
     restored_money,
     running,
     status,
-    until,
 )
 from tests.archive.s3_server import point_at
+from tests.waiting import until
 
 
 def money(source, until=None):

@@ -12,7 +12,7 @@ import paxos as library
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import transports_of
 from paxos.exception_groups import unwrap_groups
-from tests.cli.replicas import wait_until
+from tests.waiting import wait_until
 
 
 class Writer:

@@ -18,6 +18,7 @@ from tests.cli.workers import Worker, worker
 def tcp_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
     """Three replicas over TCP. Tests use keys of their own and leave all replicas running."""
     with replicas(tmp_path_factory.mktemp("tcp") / "cluster") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
         yield cluster
@@ -27,6 +28,7 @@ def tcp_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
 def ws_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
     """The same over WebSocket."""
     with replicas(tmp_path_factory.mktemp("ws") / "cluster", "ws") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
         yield cluster
@@ -45,6 +47,7 @@ def fresh_cluster(tmp_path: Path) -> Iterator[Replicas]:
 def task_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
     """Three replicas over TCP for tests with workers, whose reports keep the cluster busy."""
     with replicas(tmp_path_factory.mktemp("tasks") / "cluster") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
         yield cluster

@@ -11,25 +11,26 @@ import signal
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner, Result
 
+from paxos import cluster as cluster_file
 from paxos.cli import main
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
+from tests.waiting import wait_until
 
 # These only guard against a hang on a busy machine; they are not guarantees.
 READY_TIMEOUT_S = 60.0
-WAIT_TIMEOUT_S = 60.0
 END_TIMEOUT_S = 60.0
-# A replica is guaranteed to exit within this time after a stop signal.
-STOP_TIMEOUT_S = 5.0
-"""Part of the contract of ``paxos serve``."""
+
+STABLE_ELECTION_TIMEOUT_S = 3.0
+"""Longer than a busy machine stalls a process. It delays the first election by about 0.6 s."""
 
 
 def paxos(*arguments: str, env: dict[str, str] | None = None, stdin: bytes = b"") -> Result:
@@ -40,13 +41,6 @@ def paxos(*arguments: str, env: dict[str, str] | None = None, stdin: bytes = b""
 def json_lines(result: Result) -> list[dict[str, Any]]:
     """Return what a command printed under ``--json``."""
     return [json.loads(line) for line in result.stdout.splitlines()]
-
-
-def wait_until(holds: Callable[[], bool], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> None:
-    """Poll until ``holds`` is true. It queries a process, so the loop needs no sleep."""
-    deadline = time.monotonic() + timeout_s
-    while not holds():
-        assert time.monotonic() < deadline, f"after {timeout_s:g} s still not: {what}"
 
 
 class Replicas:
@@ -75,6 +69,12 @@ class Replicas:
     def __call__(self, *arguments: str, stdin: bytes = b"") -> Result:
         """Run a client command against this cluster."""
         return paxos(*arguments, env={CONFIG_ENV_VAR: str(self.config)}, stdin=stdin)
+
+    def keep_leader_stable(self) -> None:
+        """Set a long election timeout, for tests that are not about failover. Call it first."""
+        file = cluster_file.load(self.config)
+        timing = replace(file.timing, election_timeout_s=STABLE_ELECTION_TIMEOUT_S)
+        self.config.write_text(cluster_file.dump(replace(file, timing=timing)))
 
     def url(self, node: int) -> str:
         """Where a node listens."""

@@ -10,7 +10,8 @@ from click.testing import Result
 
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas
+from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.processes
@@ -21,6 +22,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
     """A cluster in which only admin has permissions."""
     directory = tmp_path_factory.mktemp("rights") / "cluster"
     with replicas(directory, "tcp", 3, "segments", "--secure") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
         too_early = cluster("access", "grant", "alice", "read")

@@ -12,7 +12,8 @@ import paxos as library
 from paxos.cluster import load
 from paxos.testing.processes import free_base_port
 from tests.cli.background_writer import writing
-from tests.cli.replicas import paxos, replicas, wait_until
+from tests.cli.replicas import paxos, replicas
+from tests.waiting import wait_until
 
 x509 = pytest.importorskip("cryptography.x509", reason="cryptography is in `secure`")
 serialization = pytest.importorskip("cryptography.hazmat.primitives.serialization")

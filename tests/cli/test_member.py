@@ -17,7 +17,8 @@ from click.testing import Result
 
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 

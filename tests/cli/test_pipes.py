@@ -12,11 +12,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cli.replicas import Replicas, wait_until
+from tests.cli.replicas import Replicas
+from tests.waiting import HANG_GUARD_S, wait_until
 
 pytestmark = pytest.mark.processes
-
-END_TIMEOUT_S = 30.0
 
 
 @contextmanager
@@ -53,7 +52,7 @@ def test_watch_flushes_each_change_and_exits_130_on_sigint(
         event = json.loads(shown.readline())
         assert (event["type"], event["key"], event["value"]) == ("put", "pipes/k", "v")
         process.send_signal(signal.SIGINT)
-        assert process.wait(END_TIMEOUT_S) == 130
+        assert process.wait(HANG_GUARD_S) == 130
         assert process.stderr.read() == b""
 
 
@@ -66,5 +65,5 @@ def test_list_exits_without_a_traceback_on_a_broken_pipe(tcp_cluster: Replicas) 
         assert process.stderr is not None
         assert process.stdout.readline().startswith(b"pipes-list/0000")
         process.stdout.close()
-        assert process.wait(END_TIMEOUT_S) != 0
+        assert process.wait(HANG_GUARD_S) != 0
         assert b"Traceback" not in process.stderr.read()

@@ -10,7 +10,8 @@ import pytest
 
 from paxos.cli import service_streams
 from paxos.cli.service_streams import NonBlockingOutput
-from tests.cli.replicas import replicas, wait_until
+from tests.cli.replicas import replicas
+from tests.waiting import wait_until
 
 FULL = "/dev/full"
 

@@ -17,7 +17,8 @@ import pytest
 
 import paxos.blocking
 from paxos.cli.options import CONFIG_ENV_VAR
-from tests.cli.replicas import Replicas, replicas, wait_until
+from tests.cli.replicas import Replicas, replicas
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.processes,

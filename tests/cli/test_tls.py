@@ -15,7 +15,8 @@ from structlog.testing import capture_logs
 from paxos.cli.cluster.edge import _warn_if_exposed
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas
+from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.processes
@@ -27,6 +28,7 @@ def secure(
 ) -> Iterator[Replicas]:
     directory = tmp_path_factory.mktemp("secure") / "cluster"
     with replicas(directory, request.param, 3, "segments", "--secure") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
         yield cluster

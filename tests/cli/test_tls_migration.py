@@ -8,7 +8,8 @@ import pytest
 
 from paxos.cluster import load
 from tests.cli.background_writer import Writer, writing
-from tests.cli.replicas import Replicas, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, paxos, replicas
+from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.processes

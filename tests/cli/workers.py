@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli.options import CONFIG_ENV_VAR
-from tests.cli.replicas import END_TIMEOUT_S, Replicas, wait_until
+from tests.cli.replicas import END_TIMEOUT_S, Replicas
+from tests.waiting import wait_until
 
 LEASE = "3s"
 

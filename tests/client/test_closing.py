@@ -10,8 +10,9 @@ import pytest
 
 import paxos
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, replicas, wait_until
+from tests.cli.replicas import Replicas, replicas
 from tests.client.flavors import FLAVORS
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 import paxos
-from tests.cli.replicas import Replicas, json_lines, wait_until
+from tests.cli.replicas import Replicas, json_lines
 from tests.client.flavors import FLAVORS
+from tests.waiting import wait_until
 
 
 def test_result_unpacks_as_a_slot_and_data_pair() -> None:

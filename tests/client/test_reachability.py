@@ -16,6 +16,7 @@ from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.tokens import new_token
 from paxos.testing.processes import free_base_port
+from tests.statemachines.recipes.waiters import until_waiting
 from transports.tls import session
 
 
@@ -95,8 +96,7 @@ async def test_revoked_certificate_ends_a_watch_and_a_lock_wait_with_the_reason(
     ):
         nursery.start_soon(denied, lambda: anext(client.config.watch("s/", after=0)))
         nursery.start_soon(denied, client.lock("door").acquire)
-        while len(await node.client.config.list()) < 2:
-            pass  # until the lock has a waiter
+        await until_waiting(node.client, "", 2)
         await client.read_barrier()
         Authority(secure.path.parent, secure.cluster).revoke(Role.ADMINISTRATOR, "admin")
 

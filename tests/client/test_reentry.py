@@ -15,6 +15,7 @@ from paxos import cluster
 from paxos.client import leases
 from paxos.testing.processes import free_base_port
 from tests.client.flavors import MACHINES, Counter
+from tests.waiting import wait_until
 
 
 @contextmanager
@@ -87,9 +88,13 @@ def test_call_in_a_signal_handler_that_interrupts_a_local_read_raises(
                 call()
             errors.append(caught.value)
 
+    def is_read_interrupted() -> bool:
+        node.client.read("counter", b"", max_age=600)
+        return bool(errors)
+
     with paxos.blocking.open_node(file, 1, machines={"counter": Interrupted()}) as node:
         with on_signal(handle):
-            while not errors:  # the node serves the read itself unless it is idle
-                node.client.read("counter", b"", max_age=600)
+            # The node serves the read itself unless it is idle.
+            wait_until(is_read_interrupted)
         assert len(errors) == 3
         assert node.client.submit("counter", b"x").data == b"1"

@@ -12,6 +12,7 @@ import trio
 import paxos
 from paxos.event_loops import in_trio
 from tests.client.flavors import FLAVORS, Counter
+from tests.waiting import until
 
 
 class Echo(Counter):
@@ -37,8 +38,7 @@ def test_buffer_can_be_reused_when_a_nowait_call_returns(way: str, method: str, 
         call = getattr(getattr(client, "_blocking", client), method)
         for buffer[0], result in zip(b"abc", results, strict=True):
             call("echo", [wrap(buffer)], lambda _, outcome, r=result: r.set_result(outcome.data))
-        while not all(result.done() for result in results):
-            await client.read_barrier()
+        await until(lambda: all(result.done() for result in results), "all results")
         assert [result.result() for result in results] == [b"a", b"b", b"c"]
 
     FLAVORS[way](scenario, open_echo)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass, field, make_dataclass, replace
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from paxos.core.serving.roster import ROSTER_NAME
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_cli
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.costly
 
@@ -144,10 +144,7 @@ def test_added_state_machine_never_applies_commands_that_were_rejected(file):
     with node_with(file, Restock) as node:
         assert run_cli("upgrade", "--endpoints", node.url).exit_code == 0
         # The leader records the roster at one of its next heartbeats.
-        deadline = time.monotonic() + 30
-        while ROSTER_NAME not in node._node._replica.executor.versions.active:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+        wait_until(lambda: ROSTER_NAME in node._node._replica.executor.versions.active)
         node.client.take_snapshot(node.url)
     with paxos.blocking.open_node(file, 1, machines=machines, builtins=True) as node:
         assert node.client.config.get("rejected").value is None

@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 
 import pytest
 import yaml
@@ -15,9 +16,10 @@ from jepsen_like.live import namespaces
 from paxos.cli.exits import Exit
 from paxos.formation.member_rules import UNLISTED_PROBATION_S
 from tests.cli.launcher import directory_with_paxos
-from tests.cli.replicas import END_TIMEOUT_S, paxos, wait_until
+from tests.cli.replicas import END_TIMEOUT_S, paxos
 from tests.docs.pages import ROOT
 from tests.security.external_ca import issue
+from tests.waiting import wait_until
 
 DEPLOY = ROOT / "examples" / "deploy"
 WAIT_S = 90
@@ -90,7 +92,7 @@ class Containers:
 
     def wait_ready(self, *hosts):
         for host in hosts:
-            wait_until(lambda host=host: self.passes(host, "readyz"), f"{host} is ready", WAIT_S)
+            wait_until(lambda host=host: self.passes(host, "readyz"), f"{host} is ready")
 
     def log(self, host):
         return (self._directory / f"{host}.log").read_text()
@@ -134,7 +136,7 @@ def test_pods_bootstrap_despite_late_dns_scale_up_and_replace_a_lost_volume(cont
     urls = [f"tcp://{host}:7001" for host in hosts]
     for number in range(3):
         containers.start(hosts[number], number + 1, *pod(number, "one bundle"))
-    wait_until(lambda: "waiting" in containers.log(hosts[0]), "the pod says that it waits", WAIT_S)
+    wait_until(lambda: "waiting" in containers.log(hosts[0]), "the pod says that it waits")
     assert containers.passes(hosts[0], "healthz")
     assert not containers.passes(hosts[0], "readyz")
     containers.publish(*hosts[:3])
@@ -143,16 +145,12 @@ def test_pods_bootstrap_despite_late_dns_scale_up_and_replace_a_lost_volume(cont
 
     for number in (3, 4):
         containers.start(hosts[number], number + 1, *pod(number, "one bundle"))
-    wait_until(lambda: "waiting" in containers.log(hosts[4]), "the pod says that it waits", WAIT_S)
+    wait_until(lambda: "waiting" in containers.log(hosts[4]), "the pod says that it waits")
     containers.publish(*hosts)
     containers.wait_ready(*hosts)
     assert containers.voters(hosts[0]) == urls[:3]
-    probation_s = WAIT_S + UNLISTED_PROBATION_S  # the peer list does not name the new pods
-    wait_until(
-        lambda: "promote to voter" in "".join(map(containers.log, hosts[3:])),
-        "they vote",
-        probation_s,
-    )
+    time.sleep(UNLISTED_PROBATION_S)  # the peer list does not name the new pods
+    wait_until(lambda: "promote to voter" in "".join(map(containers.log, hosts[3:])), "they vote")
     assert containers.voters(hosts[0]) == urls
 
     containers.stop(hosts[1], wipe=True)

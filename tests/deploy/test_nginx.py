@@ -20,8 +20,9 @@ from paxos.cluster.credentials import transports_of
 from paxos.security import certificates
 from paxos.testing.processes import free_base_port
 from paxos.transport import Transport
-from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.docs.pages import ROOT
+from tests.waiting import wait_until
 
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
 EXAMPLE = (ROOT / "examples" / "deploy" / "nginx.conf").read_text()

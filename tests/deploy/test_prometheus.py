@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import wait_until
 from tests.docs.pages import ROOT
+from tests.waiting import wait_until
 
 DEPLOY = ROOT / "examples" / "deploy"
 
@@ -62,6 +62,6 @@ def test_prometheus_serves_dashboard_queries_and_alerts_on_a_dead_replica(tmp_pa
         queries = [target["expr"] for panel in panels for target in panel["targets"]]
         assert len(queries) >= 12
         for query in queries:
-            wait_until(lambda query=query: series(query), f"{query} has an answer", 60)
+            wait_until(lambda query=query: series(query), f"{query} has an answer")
         replica.kill()
-        wait_until(lambda: series('ALERTS{alertname="PaxosReplicaDown"}'), "an alert begins", 60)
+        wait_until(lambda: series('ALERTS{alertname="PaxosReplicaDown"}'), "an alert begins")

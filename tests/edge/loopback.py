@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-
-import trio
 
 import paxos
 from paxos import cluster, service
 from paxos.edge.site import open_edge
 from statemachines.edge_config.json_client import Listing
+from tests.waiting import until
 
 ANY_PORT = "tcp://127.0.0.1:0"
 SCOPE = ["site-7/"]
@@ -38,16 +37,15 @@ async def wait_for_value(
     client: paxos.Client, key: str, value: object, prefix: str = "site-7/"
 ) -> Listing:
     """Wait until a key has the value, and return the listing of the prefix."""
-    with trio.fail_after(20):
-        while True:
-            try:
-                there = await client.config.list(prefix)
-            except paxos.CommandFailed:
-                there = None
-            if there and value in [each.value for each in there if each.key == key]:
-                return there
-            with trio.move_on_after(0.02):
-                await trio.sleep_forever()
+
+    async def listing_with_value() -> Listing | None:
+        try:
+            there = await client.config.list(prefix)
+        except paxos.CommandFailed:
+            return None
+        return there if value in [each.value for each in there if each.key == key] else None
+
+    return await until(listing_with_value, f"{key} is {value!r}")
 
 
 @asynccontextmanager
@@ -66,11 +64,3 @@ async def has_value(client: paxos.Client, key: str, value: object) -> bool:
         return (await client.config.get(key)).value == value
     except paxos.CommandFailed:
         return False
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait until a condition holds."""
-    with trio.fail_after(30):
-        while not condition():
-            with trio.move_on_after(0.01):
-                await trio.sleep_forever()

@@ -17,8 +17,9 @@ from statemachines.config_copy.requests import changes_since_query, digest_query
 from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge.loopback import ANY_PORT, until, wait_for_value
+from tests.edge.loopback import ANY_PORT, wait_for_value
 from tests.security.clusters import found, node_of
+from tests.waiting import until
 
 
 def grants(*paths):

@@ -21,6 +21,7 @@ from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient, put_command
 from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
+from tests.waiting import HANG_GUARD_S, until
 from transports.tcp import TcpTransport
 
 RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"
@@ -92,9 +93,7 @@ async def test_offline_writes_are_visible_locally_and_uploaded_after_reconnect(
     async with main.up() as client:
         await client.config.put("site-7/codec", "av1")  # the site does not know of it
         async with edge_client(main.url, tmp_path / "edge") as edge:
-            with trio.fail_after(20):
-                while not await has_value(client, "site-7/fps", 30):
-                    pass
+            await until(lambda: has_value(client, "site-7/fps", 30))
             there = await wait_for_value(edge, "site-7/codec", "av1")
             assert {each.key: each.value for each in there}["site-7/fps"] == 30
             filed = [
@@ -118,13 +117,9 @@ async def test_edge_follows_another_edge_within_its_scope(tmp_path: Path) -> Non
         ):
             assert await has_value(edge, "site-7/hall/fps", 25)
             await client.config.put("site-7/hall/fps", 30)
-            with trio.fail_after(20):
-                while not await has_value(edge, "site-7/hall/fps", 30):
-                    pass
+            await until(lambda: has_value(edge, "site-7/hall/fps", 30))
             await edge.config.put("site-7/hall/fps", 35)
-            with trio.fail_after(20):
-                while not await has_value(client, "site-7/hall/fps", 35):
-                    pass
+            await until(lambda: has_value(client, "site-7/hall/fps", 35))
 
 
 @pytest.mark.slow
@@ -159,14 +154,16 @@ async def test_staleness_grows_offline_and_includes_the_staleness_of_the_relay(
 
 async def reported_staleness(edge: paxos.Client) -> float:
     """Wait until the edge knows the staleness of its copy, and return it."""
-    with trio.fail_after(20):
-        while True:
-            try:
-                told = (await edge.config.get("site-7/hall/fps", max_age=1e6)).age
-            except paxos.RequestRefused:
-                continue
-            assert told is not None
-            return told
+
+    async def read() -> list[float | None]:
+        try:
+            return [(await edge.config.get("site-7/hall/fps", max_age=1e6)).age]
+        except paxos.RequestRefused:
+            return []
+
+    (told,) = await until(read, "the edge knows its staleness")
+    assert told is not None
+    return told
 
 
 @trio_test
@@ -177,7 +174,7 @@ async def test_watch_at_an_edge_receives_changes_from_the_cluster(tmp_path: Path
         async with edge_client(main.url, tmp_path / "edge") as edge:
             there = await wait_for_value(edge, "site-7/fps", 25)
             done = await client.config.put("site-7/fps", 30)
-            with trio.fail_after(20):
+            with trio.fail_after(HANG_GUARD_S):
                 change = await anext(edge.config.watch("site-7/", after=there.revision))
             assert (change.value, change.revision) == (30, done.revision)
 
@@ -208,7 +205,7 @@ async def test_upload_results_reach_the_callback(keyword: str, tmp_path: Path) -
         open_edge([main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, **callback) as edge,
     ):
         await edge.client.config.put("site-7/fps", 25)
-        with trio.fail_after(20):
+        with trio.fail_after(HANG_GUARD_S):
             assert isinstance(await results.receive(), UploadResult)
 
 
@@ -282,10 +279,7 @@ async def test_new_edge_waits_for_its_initial_sync_and_logs_the_outage_once(
     async with trio.open_nursery() as nursery:
         waiting = trio.CancelScope()
         nursery.start_soon(wait_for_copy, waiting)
-        with trio.fail_after(60):
-            while said not in caplog.text:
-                with trio.move_on_after(0.05):
-                    await trio.sleep_forever()
+        await until(lambda: said in caplog.text, said)
         with trio.move_on_after(1):  # the edge keeps retrying
             await trio.sleep_forever()
         waiting.cancel()

@@ -31,10 +31,11 @@ from paxos.core.messages import (
     Submit,
 )
 from paxos.edge.site import open_edge
-from tests.cli.replicas import Replicas, json_lines, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.cli.replicas import paxos as command
 from tests.cli.workers import Worker, worker
 from tests.edge.loopback import ANY_PORT, SCOPE, Cluster
+from tests.waiting import HANG_GUARD_S, until, wait_until
 
 SiteSetup = tuple[Cluster, Path]
 
@@ -79,7 +80,7 @@ async def edge(site: SiteSetup) -> AsyncIterator[str]:
 async def answer_to(talk: NodeConnection, *messages: object) -> object:
     for message in messages:
         talk.send(message)
-    with trio.fail_after(10):
+    with trio.fail_after(HANG_GUARD_S):
         return await talk.receive()
 
 
@@ -89,20 +90,27 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
 ) -> None:
     async with site[0].up() as client:
         async with edge(site) as url, connect_to_node(url, transports.transport_for) as talk:
-            while True:
+
+            async def submit_in_new_session() -> tuple[Submit, Results] | None:
                 opened = await answer_to(talk, OpenSession(7))
                 assert isinstance(opened, SessionOpened)
                 submit = Submit(opened.session, 1, 0, "counter", (b"", b""))
-                first = await answer_to(talk, submit)
-                if isinstance(first, Results) and first.results[0].status != Status.EXPIRED:
-                    break
+                answer = await answer_to(talk, submit)
+                if isinstance(answer, Results) and answer.results[0].status != Status.EXPIRED:
+                    return submit, answer
+                return None
+
+            submit, first = await until(submit_in_new_session)
             async with connect_to_node(url, transports.transport_for) as again:
                 assert await answer_to(again, submit) == first
             assert [each.data for each in first.results] == [b"1", b"2"]
         async with edge(site) as url, connect_to_node(url, transports.transport_for) as talk:
-            expired = await answer_to(talk, submit)
-            while not isinstance(expired, Results):  # it is starting
-                expired = await answer_to(talk, submit)
+
+            async def resubmit() -> Results | None:
+                answer = await answer_to(talk, submit)
+                return answer if isinstance(answer, Results) else None
+
+            expired = await until(resubmit, "the edge has started")
             assert {each.status for each in expired.results} == {Status.EXPIRED}
         assert (await client.read("counter", b"")).data == b"2"
 

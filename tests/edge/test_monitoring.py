@@ -17,7 +17,8 @@ from paxos.cli.member.listing import list_
 from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, until, wait_for_value
+from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, wait_for_value
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -104,9 +105,10 @@ async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeyp
     async with Cluster(tmp_path / "cluster").up() as client:
 
         async def state_becomes(wanted):
-            with trio.fail_after(30):
-                while [site.state for site in await client.fleet.sites()] != [wanted]:
-                    await client.barrier()
+            async def has_state():
+                return [site.state for site in await client.fleet.sites()] == [wanted]
+
+            await until(has_state, f"the site is {wanted}")
 
         for _ in range(2):
             async with open_edge(

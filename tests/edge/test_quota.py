@@ -9,6 +9,7 @@ from trio.testing import trio_test
 from paxos.edge import follower
 from statemachines.common.quota import quota_command
 from tests.edge.loopback import Cluster, edge_client, wait_for_value
+from tests.waiting import HANG_GUARD_S, until
 
 
 @trio_test
@@ -20,11 +21,10 @@ async def test_write_over_cluster_quota_stays_pending_while_replication_continue
         await client.config.put("site-7/fps", 25)
         await client.config.put("filler", "x" * 100_000)
         await client.execute("config", quota_command(100_000, None))
-        with capture_logs() as logs, trio.fail_after(30):
+        with capture_logs() as logs, trio.fail_after(HANG_GUARD_S):
             async with edge_client(client.urls[0], tmp_path / "edge") as edge:
                 await edge.config.put("site-7/door", "open")
-                while not any(each["event"] == "upload postponed" for each in logs):
-                    await client.barrier()
+                await until(lambda: any(each["event"] == "upload postponed" for each in logs))
                 await client.config.put("site-7/fps", 30)
                 await wait_for_value(edge, "site-7/fps", 30)
                 assert (await client.config.get("site-7/door")).value is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from paxos.edge import data_directory, digest_check, follower
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -54,9 +56,7 @@ async def test_faulty_relay_is_detected_and_bypassed(
                 assert await has_value(edge, "site-7/fps", 25)
                 for value in (30, 35):
                     await client.config.put("site-7/fps", value)
-                    with trio.fail_after(20):
-                        while not await has_value(edge, "site-7/fps", value):
-                            pass
+                    await until(partial(has_value, edge, "site-7/fps", value))
     assert ("the relay was wrong" in caplog.text) == (liar != "Honest")
 
 
@@ -131,9 +131,7 @@ async def test_edge_behind_a_relay_authenticates_to_a_tls_cluster(
             service.open_client([edge.url]) as local,
         ):
             await local.config.put("site-7/fps", 30)
-            with trio.fail_after(20):
-                while not await has_value(client, "site-7/fps", 30):
-                    pass
+            await until(lambda: has_value(client, "site-7/fps", 30))
 
 
 @pytest.mark.slow
@@ -180,10 +178,7 @@ async def test_edge_as_upstream_and_relay_without_tcp_listener_are_rejected(
                 pytest.fail("it followed an edge as if that were a replica")
 
         nursery.start_soon(follow)
-        with trio.fail_after(20):
-            while "is an edge, not a replica" not in caplog.text:
-                with trio.move_on_after(0.02):
-                    await trio.sleep_forever()
+        await until(lambda: "is an edge, not a replica" in caplog.text)
         nursery.cancel_scope.cancel()
     with pytest.raises(ConfigurationInvalid, match="needs an edge that listens on tcp://"):
         async with open_edge(

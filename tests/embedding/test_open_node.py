@@ -27,6 +27,7 @@ from paxos.embedding import interface, node_thread
 from paxos.embedding.node_thread import AsyncioNode, BlockingNode
 from paxos.storage.base import DirectoryInUse
 from tests.embedding.flavors import FLAVORS, each_flavor
+from tests.waiting import wait_until
 
 
 class Fragile:
@@ -150,13 +151,17 @@ def test_local_read_from_another_thread_never_overlaps_apply(
             node.client.submit("m", b"x")
             time.sleep(0.002)
 
+    def read() -> bool:
+        seen.add(node.client.read("m", b"", max_age=600).data)
+        return threading.get_ident() in machine.readers
+
     with paxos.blocking.open_node(file, 1, machines={"m": machine}) as node:
         writer = threading.Thread(target=write)
         writer.start()
-        end = time.monotonic() + 30
-        while writer.is_alive() or threading.get_ident() not in machine.readers:
-            assert time.monotonic() < end
-            seen.add(node.client.read("m", b"", max_age=600).data)
+        # Reads without a pause are the workload: they must race with the writes.
+        while writer.is_alive():
+            read()
+        wait_until(read, "a read that runs in the calling thread")
     assert (seen, machine.count) == ({b"whole"}, 40)
 
 

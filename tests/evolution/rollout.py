@@ -23,11 +23,12 @@ from paxos.testing.processes import (
     serve_command,
 )
 from tests.evolution import shop
+from tests.waiting import until
 
 NODES = (1, 2, 3)
 ORIGINAL = Path(shop.__file__).read_text(encoding="utf-8")
 TIMEOUT_S = 120.0
-POLL_S = 0.02
+WRITE_PAUSE_S = 0.005
 WRITES_PER_STEP = 10
 
 
@@ -70,7 +71,7 @@ class Rollout:
             with pytest.raises(paxos.CommandFailed, match="positive"):
                 await self.shop.submit(shop.Restock(sku, 0))
             self._written.set()
-            await trio.sleep(POLL_S / 4)  # leaves CPU time for the node that is starting
+            await trio.sleep(WRITE_PAUSE_S)  # leaves CPU time for the node that is starting
 
     async def more_writes(self) -> None:
         for _ in range(WRITES_PER_STEP):
@@ -96,23 +97,30 @@ class Rollout:
 
     async def _catches_up(self, node: int) -> bool:
         slot, _ = await self.client.query("shop", typed.request_bytes(shop.Stock()))
-        while self.processes.exit_status(node) is None:
+
+        async def outcome() -> str | None:
+            if self.processes.exit_status(node) is not None:
+                return "exited"
             with suppress(paxos.PaxosError):  # the node is exiting
                 if (await self.status(node))["applied_through"] >= slot:
-                    return True
-            await trio.sleep(POLL_S)
-        return False
+                    return "caught up"
+            return None
+
+        return await until(outcome, f"node {node} catches up or exits") == "caught up"
 
     async def status(self, node: int) -> dict:
         return await service.node_status(self.file.urls[node])
 
     async def wait_for(self, condition, nodes=NODES) -> dict:
         """Return the machine's status on one of the nodes, once it meets the condition."""
-        while True:
+
+        async def matching_status() -> dict | None:
             for node in nodes:
                 if condition(found := (await self.status(node))["machines"]["shop"]):
                     return found
-            await trio.sleep(POLL_S)
+            return None
+
+        return await until(matching_status)
 
     async def leader(self) -> int:
         while not (leader := (await self.status(1))["leader"]):

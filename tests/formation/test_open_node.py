@@ -25,6 +25,7 @@ from paxos.net.peer_identity import Identity, Role
 from paxos.storage.base import DataDamaged, DirectoryInUse
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config import EdgeConfig
+from tests.waiting import until
 
 TIMEOUT_S = 60
 
@@ -141,12 +142,9 @@ def test_asyncio_wait_for_peers_can_be_canceled(tmp_path: Path, urls: list[str])
     async def main() -> None:
         opening = paxos.open_node(data=tmp_path, url=urls[0], peers=urls)
         task = asyncio.ensure_future(AsyncExitStack().enter_async_context(opening))
-        async with asyncio.timeout(TIMEOUT_S):
-            while not (tmp_path / "candidate").exists():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
-            task.cancel()
-            while (tmp_path / "lock").exists():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until((tmp_path / "candidate").exists)
+        task.cancel()
+        await until(lambda: not (tmp_path / "lock").exists())
 
     asyncio.run(main())
 
@@ -236,9 +234,7 @@ async def _start_waiting(data: Path, urls: list[str]) -> None:
     async with trio.open_nursery() as nursery:
         opening = paxos.open_node(data=data, url=urls[0], peers=urls)
         nursery.start_soon(AsyncExitStack().enter_async_context, opening)
-        with trio.fail_after(TIMEOUT_S):
-            while not (data / "candidate").exists():  # noqa: ASYNC110
-                await trio.sleep(0.01)
+        await until((data / "candidate").exists)
         nursery.cancel_scope.cancel()
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import wait_until
+from tests.waiting import wait_until
 
 TIMEOUT_S = 60.0
 """A guard against hangs. No test depends on its value."""

@@ -73,6 +73,7 @@ def lines(process: subprocess.Popen, count: int) -> list[str]:
 def cluster(tmp_path_factory):
     require("etcdctl")
     with replicas(tmp_path_factory.mktemp("etcdctl") / "cluster") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         yield cluster
 

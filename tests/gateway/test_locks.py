@@ -13,6 +13,7 @@ from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import KeyCompacted
 from tests.gateway.gateways import Cluster, gateway_of, running
+from tests.waiting import until
 
 
 async def grant(gateway, count):
@@ -26,19 +27,24 @@ async def version(gateway, lease):
 
 
 async def removed(gateway, lease):
-    while await version(gateway, lease):
-        pass
+    async def is_removed():
+        return not await version(gateway, lease)
+
+    await until(is_removed)
 
 
 @asynccontextmanager
 async def waiting(gateway, lease, method="Lock", **fields):
     """Start a request, and enter once it has written its key. Leaving cancels the request."""
     before = await version(gateway, lease)
+
+    async def is_written():
+        return await version(gateway, lease) != before
+
     async with gateway.stream(method) as stream:
         await stream.send(name=b"l", lease=lease, **fields)
         await stream.finish()
-        while await version(gateway, lease) == before:
-            pass
+        await until(is_written)
         yield stream
 
 

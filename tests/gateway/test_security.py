@@ -25,6 +25,7 @@ from paxos.security.authority import Authority, make_tls_settings
 from paxos.security.tokens import hash_token, new_token
 from paxos.testing.processes import free_base_port
 from tests.gateway.gateways import HANG_S, Gateway
+from tests.waiting import until
 from transports.tls import stream as tls_stream
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
@@ -294,9 +295,12 @@ async def test_identity_limit_evicts_idle_identities_but_not_busy_ones(secure, m
                     pass
         async with table.authenticate(alice) as caller:
             assert caller.name == "alice"
+
+        async def read_barrier() -> None:
+            await first.client.read_barrier()
+
         with pytest.raises(paxos.RequestRefused, match="closed"):
-            while True:
-                await first.client.read_barrier()
+            await until(read_barrier, "the evicted client is closed")
 
 
 @pytest.mark.parametrize("plain", [False, True])

@@ -22,6 +22,7 @@ def site(tmp_path_factory):
     require("etcdctl")
     directory = tmp_path_factory.mktemp("secure")
     with replicas(directory / "cluster", "tcp", 3, "segments", "--secure") as cluster:
+        cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         for command in (
             f"cert issue gateway gw {directory}/gw",

@@ -18,6 +18,7 @@ from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.edge_config.kv import types
 from statemachines.edge_config.kv.client import KvClient
 from tests.gateway.gateways import Cluster, gateway_of, running
+from tests.waiting import until
 
 HAS_LEADER = {"hasleader": "true"}
 
@@ -188,14 +189,18 @@ async def test_advertised_gateways_have_the_same_ids_in_any_order():
 @pytest.mark.slow
 async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_leader(monkeypatch):
     cluster = Cluster()
+
+    async def is_healthy():
+        status, body = await page(gateway, "/health")
+        return status == 200 and body["health"] == "true"
+
     async with (
         gateway_of(cluster.file) as gateway,  # starts before the cluster
         gateway.stream("LeaseKeepAlive", HAS_LEADER) as strict,
         gateway.stream("LeaseKeepAlive") as patient,
     ):
         async with cluster.up():
-            while (await page(gateway, "/health"))[0] != 200:
-                pass
+            await until(is_healthy)
             await gateway.call("LeaseGrant", HAS_LEADER, ID=1, TTL=600)
             for stream in (strict, patient):
                 await stream.send(ID=1)
@@ -215,8 +220,7 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
         async with cluster.up():
             await patient.send(ID=1)
             assert (await patient.receive()).TTL == 600
-            while (await page(gateway, "/health"))[1]["health"] != "true":
-                pass
+            await until(is_healthy)
             assert (await gateway.call("Range", HAS_LEADER, key=b"a")).count == 0
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import trio
 
 import paxos
 from paxos.cluster import bootstrap_cluster
@@ -17,6 +16,7 @@ from paxos.logging.flight_recorder import (
 )
 from paxos.testing.processes import free_base_port
 from tests.runtime.conftest import Ledger
+from tests.waiting import until
 
 
 async def test_node_records_starts_and_leader_changes(short_lived_path: Path) -> None:
@@ -31,9 +31,9 @@ async def test_node_records_starts_and_leader_changes(short_lived_path: Path) ->
 
     for count in (1, 2):
         async with paxos.open_node(file, 1, machines={"ledger": Ledger()}) as node:
-            with trio.fail_after(60):
-                while len(led()) < count:  # it is recorded with the next heartbeat
-                    await node.client.submit("ledger", b"x")
+            await node.client.submit("ledger", b"x")
+            # The change is recorded with the next heartbeat.
+            await until(lambda count=count: len(led()) >= count)
     events = read_events(file.data_directory(1))
     began = [event for event in events if event["event"] == "began"]
     assert [event["voters"] for event in began] == [[1], [1]]

@@ -8,13 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 import httpx
-import trio
 
 import paxos
 from paxos.runtime.options import NodeOptions
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 from tests.runtime.conftest import Ledger
+from tests.waiting import until
 
 
 def service_machines(_node: int) -> dict[str, Any]:
@@ -51,10 +51,9 @@ async def cluster(
 async def document(port: int, when: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
     """Poll ``/status.json`` until ``when`` accepts it, and return it."""
     async with httpx.AsyncClient() as client:
-        with trio.fail_after(60):
-            while True:
-                told: dict[str, Any] = (
-                    await client.get(f"http://127.0.0.1:{port}/status.json")
-                ).json()
-                if when(told):
-                    return told
+
+        async def accepted() -> dict[str, Any] | None:
+            told = (await client.get(f"http://127.0.0.1:{port}/status.json")).json()
+            return told if when(told) else None
+
+        return await until(accepted)

@@ -14,6 +14,7 @@ import trio
 from paxos.logging.setup import logger
 from paxos.monitoring import http
 from paxos.monitoring.http import HttpServer, Page
+from tests.waiting import until
 from transports.address import parse
 
 
@@ -117,5 +118,8 @@ async def test_connections_over_the_limit_are_closed_until_others_disconnect(
     async with server() as url:
         async with await connect(url), await connect(url):
             assert await ask(url) == b""
-        while b"hello" not in await ask(url):  # until the server has seen that they left
-            pass
+
+        async def is_served() -> bool:
+            return b"hello" in await ask(url)
+
+        await until(is_served, "the server has seen that they left")

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import httpx
 import pytest
-import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 import paxos
@@ -16,6 +15,7 @@ from paxos.monitoring.dashboard import _command_time_series
 from paxos.operations.status import NodeResponse
 from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S, RequestStats
 from tests.monitoring.clusters import cluster
+from tests.waiting import until
 
 
 def submit(stats, request, now, client=7):
@@ -83,12 +83,15 @@ async def test_metrics_count_requests_errors_and_leader_changes(free_ports):
 
         client = nodes[0].client
         await client.config.put("first", 1)
-        with trio.fail_after(60):
-            # Node 1 must lead in the end, and must have seen another leader before.
-            while not (nodes[0].is_leader and (await metrics())["paxos_leader_changes_total",]):
-                with suppress(paxos.AdminRefused):  # the successor is still catching up
-                    await client.transfer_leader(2 if nodes[0].is_leader else 1)
-                await trio.sleep(0.2)
+
+        async def has_regained_leadership():
+            if nodes[0].is_leader and (await metrics())["paxos_leader_changes_total",]:
+                return True
+            with suppress(paxos.AdminRefused):  # the successor is still catching up
+                await client.transfer_leader(2 if nodes[0].is_leader else 1)
+            return False
+
+        await until(has_regained_leadership, "node 1 leads, and has seen another leader")
         before = await metrics()
         await client.config.put("a", 1)
         with pytest.raises(paxos.RequestFailed):

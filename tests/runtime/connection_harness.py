@@ -24,6 +24,7 @@ from paxos.runtime.connections import (
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Identity
 from paxos.transport import Channel, ChannelClosed, Transport
+from tests.waiting import until
 from transports.memory import MemoryNetwork
 
 CLUSTER = "0123456789abcdef" * 2
@@ -50,7 +51,6 @@ class Node:
         self.frames: list[tuple[FrameOrigin, bytes]] = []
         self.url = url or MEMBERS[node].url
         self._world = world
-        self._passed = trio.Event()
         self._scope = trio.CancelScope()
         transport = world.network.transport(self.url.removeprefix("memory://"))
 
@@ -77,20 +77,12 @@ class Node:
                     taken = self.links.receive(await self.bell.wait(math.inf))
                     self.events += self.links.take_events()
                     self.frames += [(each.origin, frame) for each in taken for frame in each.frames]
-                    self._passed.set()
-                    self._passed = trio.Event()
 
     def stop(self) -> None:
         self._scope.cancel()
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        while not condition():
-            # Not every change wakes the node's event loop, so poll as well.
-            with trio.move_on_after(0.01):
-                await self._passed.wait()
-
     async def until_event(self, *events: ConnectionEvent) -> None:
-        await self.until(lambda: set(events) <= set(self.events))
+        await until(lambda: set(events) <= set(self.events))
 
     def link(self, node: int) -> PeerConnection:
         return next(each for each in self.links.status().peers if each.node == node)

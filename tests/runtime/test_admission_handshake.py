@@ -12,6 +12,7 @@ from paxos.net.handshake import ROLLBACK_PREFIX
 from paxos.runtime.admission import LocalRollback, PeerRollback
 from paxos.runtime.connections import PeerUp
 from tests.runtime.connection_harness import HELLO, V1, V2, V3, Network, Node, run_on_network
+from tests.waiting import until
 
 END = LogEnd(7, b"place")
 
@@ -55,7 +56,7 @@ def test_node_detects_its_data_rollback_on_an_outbound_handshake() -> None:
         await copy.until_event(LocalRollback(V1, END))
         assert PeerUp(V1) not in copy.events
         # It was admitted before it read the response, and then sends only its rejection.
-        await other.until(lambda: other.frames)
+        await until(lambda: other.frames)
         assert ROLLBACK_PREFIX.encode() in other.frames[0][1]
 
     run_on_network(test)

@@ -22,6 +22,7 @@ from tests.runtime.connection_harness import (
     elapse,
     run_on_network,
 )
+from tests.waiting import until
 
 OPERATOR = replace(CLIENT, feature=FEATURE_MEMBERSHIP)
 CLIENTS_MAX = 3
@@ -56,7 +57,7 @@ def test_new_client_evicts_the_longest_idle_connection() -> None:
     async def test(world: Network) -> None:
         one, clients = await node_at_limit(world)
         clients[0].say(b"a request")
-        await one.until(lambda: one.frames)
+        await until(lambda: one.frames)
         assert one.links.reply(1, [b"answer"])
         newcomer = await world.stranger()
         newcomer.say(CLIENT)
@@ -72,7 +73,7 @@ def test_client_with_a_pending_request_is_not_evicted_until_it_times_out() -> No
         one, clients = await node_at_limit(world)
         for client in clients:
             client.say(b"a request")
-        await one.until(lambda: len(one.frames) == CLIENTS_MAX)
+        await until(lambda: len(one.frames) == CLIENTS_MAX)
         for wait_s, is_let_in in (
             (2 * admission.IDLE_EVICTION_S, False),
             (admission.NO_RESPONSE_EVICTION_S, True),

@@ -42,6 +42,7 @@ from tests.runtime.connection_harness import (
     exchange_heartbeats,
     run_on_network,
 )
+from tests.waiting import until
 from transports.memory import MemoryNetwork, MemoryTransport
 
 # --- peers ----------------------------------------------------------------------------------------
@@ -70,8 +71,8 @@ def test_peer_frames_are_tagged_with_their_sender() -> None:
         await two.until_event(PeerUp(V1))
         assert one.links.send(2, [b"a", b"b"])
         assert two.links.send(1, [b"c"])
-        await two.until(lambda: len(two.frames) == 2)
-        await one.until(lambda: one.frames)
+        await until(lambda: len(two.frames) == 2)
+        await until(lambda: one.frames)
         assert two.frames == [(V1, b"a"), (V1, b"b")]
         assert one.frames == [(V2, b"c")]
 
@@ -114,14 +115,14 @@ def test_peers_reconnect_promptly_after_a_partition_heals() -> None:
         one, two = await world.node(1), await world.node(2)
         await one.until_event(PeerUp(V2))
         world.network.cut("n1", "n2")
-        await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2)])
-        await two.until(lambda: "the link is cut" in two.link(1).error)
+        await until(lambda: one.events == [PeerUp(V2), PeerDown(V2)])
+        await until(lambda: "the link is cut" in two.link(1).error)
         world.network.heal("n1", "n2")
         start = trio.current_time()
-        await one.until(lambda: len(one.events) == 3)
+        await until(lambda: len(one.events) == 3)
         assert trio.current_time() - start < connections.BACKOFF_MAX_S
         assert one.events[2] == PeerUp(V2)
-        await two.until(lambda: two.link(1).error == "")
+        await until(lambda: two.link(1).error == "")
 
     run_on_network(test)
 
@@ -160,7 +161,7 @@ def test_restarted_peer_reconnects() -> None:
         two.stop()
         await one.until_event(PeerDown(V2))
         await world.node(2, boot=2)
-        await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
+        await until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
 
     run_on_network(test)
 
@@ -211,7 +212,7 @@ def test_successful_connection_resets_the_backoff() -> None:
         start = trio.current_time()
         world.network.cut("n1", "n2")
         world.network.heal("n1", "n2")
-        await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
+        await until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
         assert trio.current_time() - start < 2 * connections.BACKOFF_INITIAL_S
 
     run_on_network(test)
@@ -245,7 +246,7 @@ def test_duplicate_node_id_is_rejected_with_both_addresses() -> None:
         for part in ("two processes claim node 3", "memory://first", "memory://second", "stop one"):
             assert part in reason
         first.say(b"still believed")
-        await one.until(lambda: one.frames == [(V3, b"still believed")])
+        await until(lambda: one.frames == [(V3, b"still believed")])
         assert one.events == [PeerUp(V3)]
 
     run_on_network(test)
@@ -259,7 +260,7 @@ def test_duplicate_node_connects_only_after_the_original_stops() -> None:
         await first.until_event(PeerUp(V1))
         world.start(exchange_heartbeats, one, first)
         twin = await world.node(2, boot=2, url="memory://twin")
-        await twin.until(lambda: "two processes claim node 2" in twin.link(1).error)
+        await until(lambda: "two processes claim node 2" in twin.link(1).error)
         await elapse(20)
         assert one.events == [PeerUp(V2)]
         first.stop()
@@ -279,7 +280,7 @@ def test_new_process_replaces_an_unresponsive_one_with_the_same_id() -> None:
         second.say(replace(HELLO, boot=8))
         await second.welcome()
         await first.end()
-        await one.until(lambda: one.events == [PeerUp(V3), PeerDown(V3), PeerUp(V3)])
+        await until(lambda: one.events == [PeerUp(V3), PeerDown(V3), PeerUp(V3)])
 
     run_on_network(test)
 
@@ -293,7 +294,7 @@ def test_newer_connection_of_the_same_process_replaces_the_older() -> None:
         newer.say(HELLO, b"through the newer")
         await newer.welcome()
         await older.end()
-        await one.until(lambda: one.frames == [(V3, b"through the newer")])
+        await until(lambda: one.frames == [(V3, b"through the newer")])
         assert one.events == [PeerUp(V3), PeerDown(V3), PeerUp(V3)]
 
     run_on_network(test)
@@ -324,7 +325,7 @@ def test_invalid_hello_is_rejected_without_affecting_other_connections(
         stranger.say(hello, b"and more")
         assert says in await stranger.refusal()
         peer.say(b"unharmed")
-        await one.until(lambda: one.frames == [(V3, b"unharmed")])
+        await until(lambda: one.frames == [(V3, b"unharmed")])
         assert one.links.status().bad_frames == isinstance(hello, bytes)
 
     run_on_network(test)
@@ -368,7 +369,7 @@ def test_frame_over_the_limit_closes_its_channel_and_is_counted() -> None:
         bad.say(bytes(9 * 1024 * 1024))
         await one.until_event(ClientDown(1))
         good.say(b"unharmed")
-        await one.until(lambda: one.frames == [(2, b"unharmed")])
+        await until(lambda: one.frames == [(2, b"unharmed")])
         assert one.links.status().bad_frames == 1
 
     run_on_network(test)
@@ -399,7 +400,7 @@ def test_dialer_reports_a_url_that_reaches_the_wrong_node() -> None:
         world.members[2] = Member("memory://n1", 102)
         one = await world.node(1)
         three = await world.node(3)
-        await three.until(lambda: "this is node 1, not node 2" in three.link(2).error)
+        await until(lambda: "this is node 1, not node 2" in three.link(2).error)
         assert not three.link(2).connected
         await one.until_event(PeerUp(V3))
 
@@ -447,7 +448,7 @@ def test_handshake_response_from_the_wrong_node_is_rejected(answer: bytes, says:
         transport = world.network.transport("n1")
         async with transport.listen("memory://n1", bell, accept):
             two = await world.node(2)
-            await two.until(lambda: says in two.link(1).error)
+            await until(lambda: says in two.link(1).error)
             assert two.events == []
             assert two.frames == []
             two.stop()
@@ -478,7 +479,7 @@ def test_frames_received_before_connect_returns_are_delivered(
         monkeypatch.setattr(MemoryTransport, "connect", slow)
         async with world.network.transport("n1").listen("memory://n1", bell, accept):
             two = await world.node(2)
-            await two.until(lambda: two.frames == [(V1, b"early")])
+            await until(lambda: two.frames == [(V1, b"early")])
             assert two.events == [PeerUp(V1)]
             two.stop()
         bell.close()
@@ -497,7 +498,7 @@ def test_client_handshake_returns_every_member_url(cluster: str) -> None:
         client.say(replace(CLIENT, cluster=cluster), b"in one breath")
         urls = {node: member.url for node, member in MEMBERS.items()}
         assert await client.welcome() == Welcome(CLUSTER, 1, 101, 55, urls)
-        await one.until(lambda: one.frames == [(1, b"in one breath")])
+        await until(lambda: one.frames == [(1, b"in one breath")])
         assert one.events == [ClientUp(1)]
         assert one.links.status().clients == 1
         assert one.links.reply(1, [b"answer"])

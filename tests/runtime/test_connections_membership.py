@@ -23,6 +23,7 @@ from tests.runtime.connection_harness import (
     exchange_heartbeats,
     run_on_network,
 )
+from tests.waiting import until
 
 V4 = Voter(4, 104)
 HELLO_4 = replace(HELLO, node=4, incarnation=104)
@@ -40,7 +41,7 @@ def test_new_member_is_admitted_once_peers_learn_the_configuration() -> None:
         one = await world.node(1)
         world.members = FOUR
         four = await world.node(4, url="memory://n4")
-        await four.until(lambda: "not another member" in last_error(four, 1))
+        await until(lambda: "not another member" in last_error(four, 1))
         one.links.update_members(FOUR, 5)
         await one.until_event(PeerUp(V4))
         await four.until_event(PeerUp(V1))
@@ -57,7 +58,7 @@ def test_new_member_with_a_lower_id_is_dialed_immediately() -> None:
         await elapse(LEAVING_S + 1)
         before = len(three.events)
         three.links.update_members(MEMBERS, 4)
-        await three.until(lambda: PeerUp(V1) in three.events[before:])
+        await until(lambda: PeerUp(V1) in three.events[before:])
         await one.until_event(PeerUp(V3))
         assert two.link(3).connected
 
@@ -108,7 +109,7 @@ def test_removed_member_is_rejected_after_a_grace_period() -> None:
         await elapse(LEAVING_S - 1)
         assert one.link(2).connected, "it could not hear that it was removed"
         await one.until_event(PeerDown(V2))
-        await two.until(lambda: "node 2 was removed from cluster" in last_error(two, 1))
+        await until(lambda: "node 2 was removed from cluster" in last_error(two, 1))
         assert [peer.node for peer in one.links.status().peers] == [3]
 
     run_on_network(test)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 import pytest
-import trio
 
 import paxos
 from paxos.client.admin.requests import AdminRefused
@@ -15,17 +13,11 @@ from paxos.core.config import Member, Part
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
 from tests.runtime.reconfiguration import ClusterContext, next_configuration
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 TINY = Limits(snapshot_entries=10, kept_entries=3)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Poll until a condition holds."""
-    while not condition():
-        with trio.move_on_after(0.5):
-            await trio.sleep_forever()
 
 
 async def test_node_that_joins_catches_up_and_votes(memory_cluster: Any, ledger_name: str) -> None:

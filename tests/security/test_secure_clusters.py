@@ -22,6 +22,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.site import open_edge
 from statemachines.edge_config.client import get_query
 from tests.security.clusters import found, node_of
+from tests.waiting import until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
@@ -108,8 +109,9 @@ async def test_permission_error_for_an_edge_scope_suggests_grant_and_trailing_sl
         with capture_logs() as logs:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(site.__aenter__)  # it waits for its first copy
-                while not (told := [e["why"] for e in logs if "permission denied" in e["event"]]):  # noqa: ASYNC110
-                    await trio.sleep(0.02)
+                told = await until(
+                    lambda: [e["why"] for e in logs if "permission denied" in e["event"]]
+                )
                 nursery.cancel_scope.cancel()
     assert "paxos access grant admin read" in told[0]
     assert "end the scope with a slash" in told[0]
@@ -132,6 +134,4 @@ async def test_local_reads_stop_when_the_node_certificate_expires(
         assert node.read_nowait("config", get_query("a"), 600, 0) is not None
         in_a_century = time.time() + 100 * 365 * 86_400
         monkeypatch.setattr(time, "time", lambda: in_a_century)
-        with trio.fail_after(5):
-            while node.read_nowait("config", get_query("a"), 600, 0):  # noqa: ASYNC110
-                await trio.sleep(0.02)
+        await until(lambda: not node.read_nowait("config", get_query("a"), 600, 0))

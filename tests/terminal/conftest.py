@@ -15,6 +15,7 @@ def cluster(tmp_path_factory):
     """Three replicas whose keys and tasks contain terminal control sequences."""
     directory = tmp_path_factory.mktemp("shown") / "cluster"
     with replicas(directory) as running:
+        running.keep_leader_stable()
         running.start(*running.nodes)
         running.leader()
         for key, value in {"a": CONTROL_SEQUENCES, "b": FORGED, "c\u202egnp": "25"}.items():

@@ -7,7 +7,8 @@ import re
 import pytest
 
 from paxos.core.config import FEATURE
-from tests.cli.replicas import json_lines, replicas, wait_until
+from tests.cli.replicas import json_lines, replicas
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

@@ -10,7 +10,8 @@ import pytest
 from paxos.cli.exits import Exit
 from paxos.core.consensus.records import replay
 from paxos.storage.read_only import read_directory
-from tests.cli.replicas import Replicas, replicas, wait_until
+from tests.cli.replicas import Replicas, replicas
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -130,7 +131,7 @@ def test_rollback_is_detected_by_an_idle_peer_that_only_saw_a_restart(
         shutil.copytree(cluster.data(3), copy)
         cluster.start(3)
         held = read_directory(copy).batches
-        wait_until(lambda: recorded_by(cluster, 2) > held, "node 2 records the start of node 3", 20)
+        wait_until(lambda: recorded_by(cluster, 2) > held, "node 2 records the start of node 3")
         cluster.kill(2)
         assert cluster("config", "put", "site", "new").exit_code == Exit.DONE
         cluster.kill(1, 3)

@@ -19,6 +19,7 @@ from paxos.testing.processes import ReplicaProcesses
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.machine import EdgeConfig
+from tests.waiting import until
 
 Change = Callable[[DemoState], object]
 
@@ -43,8 +44,7 @@ class FakeCluster:
         return self.slot, self.machine.query(query)
 
     async def watch_once(self, _: str, query: bytes) -> tuple[int, bytes]:
-        while (answer := self.machine.watch(query)) is None:
-            await trio.lowlevel.checkpoint()
+        answer = await until(lambda: self.machine.watch(query), "an answer to the watch")
         return self.slot, answer
 
 

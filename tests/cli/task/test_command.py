@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.cli.replicas import Replicas, find_processes, json_lines, wait_until
+from tests.cli.replicas import Replicas, find_processes, json_lines
 from tests.cli.workers import Worker
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("edge_1")]
 

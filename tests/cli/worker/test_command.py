@@ -13,9 +13,10 @@ import pytest
 
 from paxos import blocking
 from paxos.tasks import Schedule
-from tests.cli.replicas import Replicas, find_processes, json_lines, paxos, wait_until
+from tests.cli.replicas import Replicas, find_processes, json_lines, paxos
 from tests.cli.workers import Worker, worker
 from tests.tasks.sample_tasks import second_try
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 

@@ -14,9 +14,10 @@ import pytest
 
 from paxos import blocking
 from paxos.tasks import TaskNotDone
-from tests.cli.replicas import Replicas, find_processes, wait_until
+from tests.cli.replicas import Replicas, find_processes
 from tests.cli.workers import Worker, worker
 from tests.tasks import hostile_tasks as tasks
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

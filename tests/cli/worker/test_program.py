@@ -13,7 +13,8 @@ import trio
 
 from paxos.cli.worker import program
 from paxos.cli.worker.program import ProgramFailed, ProgramLimits, ProgramMissing, run_program
-from tests.cli.replicas import find_processes, wait_until
+from tests.cli.replicas import find_processes
+from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -137,8 +138,7 @@ def test_cancellation_kills_the_program(tmp_path: Path) -> None:
         async with trio.open_nursery() as nursery:
             command = ["sh", "-c", f"echo $$ > {mark}/pid; sleep 60; : {mark}"]
             nursery.start_soon(run_program, command, b"", ProgramLimits(), dict(os.environ))
-            while not (tmp_path / "pid").exists():
-                await trio.lowlevel.checkpoint()
+            await until((tmp_path / "pid").exists, "the program has started")
             nursery.cancel_scope.cancel()
 
     trio.run(act)

@@ -113,11 +113,6 @@ class FakeHandlers:
         return 200, {"authority": call.authority}
 
 
-async def until(condition):
-    while not condition():
-        await trio.lowlevel.checkpoint()
-
-
 @dataclass
 class Answer:
     headers: dict = field(default_factory=dict)

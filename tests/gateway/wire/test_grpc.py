@@ -21,9 +21,9 @@ from tests.gateway.wire.peers import (
     framed,
     port,
     put,
-    until,
     watch,
 )
+from tests.waiting import until
 
 OK = (StatusCode.OK, "")
 GZIP = {"grpc-encoding": "gzip"}

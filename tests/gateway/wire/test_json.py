@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from paxos.gateway.wire import json_format, messages
 from paxos.gateway.wire.rpc import RpcError, StatusCode
-from tests.gateway.wire.peers import PUT, port, put, request, until
+from tests.gateway.wire.peers import PUT, port, put, request
+from tests.waiting import until
 
 A = b'{"key":"YQ=="}'
 ECHO = b'{"prev_kv":{"key":"YQ=="}}'

@@ -13,7 +13,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from paxos.gateway.wire.http2_session import Session
 from paxos.gateway.wire.limits import CALL_OVERHEAD_BYTES, Limits
 from paxos.gateway.wire.rpc import StatusCode
-from tests.gateway.wire.peers import PUT, WATCH, Http2, port, put, request, until, watch
+from tests.gateway.wire.peers import PUT, WATCH, Http2, port, put, request, watch
+from tests.waiting import until
 
 OK = (StatusCode.OK, "")
 TOO_MANY = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

@@ -21,6 +21,7 @@ from jepsen_like.live.coverage import CORRUPTIONS_MIN, MEMBERSHIP_CHANGE_KINDS
 from jepsen_like.workload.catalog import WORKLOADS
 from tests.architecture.sources import ROOT
 from tests.jepsen_like.checkers.unfinished_tasks import unfinished
+from tests.waiting import wait_until
 
 RUN = (sys.executable, "-m", "jepsen_like", "run")
 TIMEOUT_S = 200
@@ -258,9 +259,12 @@ def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) 
     command = [*RUN, "--workload", "append", "--time", "60", "--no-report", "--out", str(out)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         history = out / "history.jsonl"
-        while not (history.exists() and history.stat().st_size > 20_000):
-            with pytest.raises(subprocess.TimeoutExpired):
-                process.wait(timeout=0.05)
+
+        def has_history() -> bool:
+            assert process.poll() is None
+            return history.exists() and history.stat().st_size > 20_000
+
+        wait_until(has_history)
         process.send_signal(signal.SIGINT)
         told, _ = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 2

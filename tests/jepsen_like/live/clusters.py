@@ -14,12 +14,12 @@ from jepsen_like.live.cluster import LiveCluster, open_cluster
 from paxos.core.errors import PaxosError
 from paxos.exception_groups import unwrap_groups
 from statemachines.edge_config.client import EdgeConfigClient
+from tests.waiting import until
 
 HANG_TIMEOUT_S = 120.0
 """Fails a test that hangs."""
 
-LEADER_TIMEOUT_S = 20.0
-POLL_S = 0.02
+LEADER_TIMEOUT_S = 60.0
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
@@ -43,15 +43,17 @@ async def wait_fully_connected(cluster: LiveCluster) -> None:
     nothing that a second fault could withhold. A client must be writing.
     """
     goal = 0
-    with trio.fail_after(LEADER_TIMEOUT_S):
-        while True:
-            rows = [status for status in (await cluster.statuses()).values() if status is not None]
-            whole = [row for row in rows if len(row["peers"]) == len(cluster.nodes) - 1]
-            if not goal or len(whole) < len(cluster.nodes):
-                goal = max((row["applied_through"] + 1 for row in rows), default=0)
-            elif all(row["applied_through"] >= goal for row in rows):
-                return
-            await trio.sleep(POLL_S)
+
+    async def is_fully_connected() -> bool:
+        nonlocal goal
+        rows = [status for status in (await cluster.statuses()).values() if status is not None]
+        whole = [row for row in rows if len(row["peers"]) == len(cluster.nodes) - 1]
+        if not goal or len(whole) < len(cluster.nodes):
+            goal = max((row["applied_through"] + 1 for row in rows), default=0)
+            return False
+        return all(row["applied_through"] >= goal for row in rows)
+
+    await until(is_fully_connected)
 
 
 class Load:

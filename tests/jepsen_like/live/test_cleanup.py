@@ -8,8 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,10 +16,10 @@ from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
 from jepsen_like.live.reaper import process_start_time
 from tests.jepsen_like.live.clusters import process_exists, run
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
-WAIT_TIMEOUT_S = 30.0
 
 RUN = """
 import json, sys
@@ -39,12 +37,6 @@ async def main():
 
 trio.run(main)
 """
-
-
-def _wait_until(holds: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + WAIT_TIMEOUT_S
-    while not holds():
-        assert time.monotonic() < deadline, f"after {WAIT_TIMEOUT_S:g} s still not: {what}"
 
 
 def _killed_run(directory: Path, network: str) -> tuple[int, list[int]]:
@@ -89,7 +81,7 @@ def test_run_that_fails_in_the_middle_leaves_no_process_and_no_listener(tmp_path
 @pytest.mark.slow
 def test_run_that_is_killed_leaves_no_process(tmp_path: Path) -> None:
     _, pids = _killed_run(tmp_path, "proxy")
-    _wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
+    wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
 
 
 @pytest.mark.slow
@@ -98,8 +90,8 @@ def test_run_that_is_killed_leaves_no_process(tmp_path: Path) -> None:
 )
 def test_killed_run_leaves_no_network_namespace(tmp_path: Path) -> None:
     pid, pids = _killed_run(tmp_path, "namespaces")
-    _wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
-    _wait_until(lambda: f"jl{pid}" not in _namespaces_and_links(), "the namespaces are gone")
+    wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
+    wait_until(lambda: f"jl{pid}" not in _namespaces_and_links(), "the namespaces are gone")
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from jepsen_like.live.nemesis import Nemesis
 from jepsen_like.live.network import Link
 from jepsen_like.report.facts import Band
 from tests.jepsen_like.live.clusters import LEADER_TIMEOUT_S, run, under_load
+from tests.waiting import until
 
 
 @dataclass(frozen=True)
@@ -235,9 +236,7 @@ def test_unexpected_node_exit_is_reported_with_its_last_output(tmp_path: Path) -
         assert cluster.unexpected_exits == {}
         async with under_load(cluster):
             await cluster.processes.send_request(1, {"sync_fails": True})
-            with trio.fail_after(LEADER_TIMEOUT_S):
-                while not cluster.unexpected_exits:
-                    await cluster.statuses()
+            await until(lambda: cluster.unexpected_exits, "the exit is noticed")
         text = cluster.unexpected_exits[1]
         assert text.startswith("node 1 exited unexpectedly with status 1")
         assert "StorageFailed" in text

@@ -14,11 +14,10 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, STATE_NAMES
 from statemachines.task_log.requests import task_spec
 from tests.jepsen_like.live.clusters import HANG_TIMEOUT_S, LEADER_TIMEOUT_S
+from tests.waiting import until
 
 YEAR_S = 365 * 24 * 3600
 HOUR = 3600 * MICRO
-CLOCK_UPDATE_TIMEOUT_S = 5.0
-"""The replicated wall clock follows within a few heartbeats."""
 
 
 @pytest.mark.slow
@@ -77,8 +76,9 @@ async def _set_clocks(cluster: LiveCluster, seconds: float) -> None:
 
 async def _wait_date(log: TaskLogClient, ahead_s: float) -> None:
     """Wait until the log's wall clock is ``ahead_s`` ahead, within a minute."""
-    with trio.fail_after(CLOCK_UPDATE_TIMEOUT_S):
-        while True:
-            await log.tick()
-            if abs((await log.stats()).time / MICRO - time.time() - ahead_s) < 60:
-                return
+
+    async def has_date() -> bool:
+        await log.tick()
+        return abs((await log.stats()).time / MICRO - time.time() - ahead_s) < 60
+
+    await until(has_date, f"the log's clock is {ahead_s} s ahead")

@@ -17,6 +17,7 @@ from statemachines.recipes.semaphore import Semaphore
 from statemachines.recipes.wait_queue import list_keys
 from tests.client.flavors import MACHINES
 from tests.statemachines.recipes.waiters import keys, until_waiting
+from tests.waiting import HANG_GUARD_S, until
 
 
 class CountingClient:
@@ -159,6 +160,9 @@ def test_canceled_waiter_leaves_no_key_and_does_not_block_the_next() -> None:
                 async with client.lock("it"):
                     got.set()
 
+        async def has_left() -> bool:
+            return len(await keys(client, "lock/it/")) <= 2
+
         async with trio.open_nursery() as nursery:
             async with client.lock("it"):
                 impatient = trio.CancelScope()
@@ -167,8 +171,7 @@ def test_canceled_waiter_leaves_no_key_and_does_not_block_the_next() -> None:
                 nursery.start_soon(want, trio.CancelScope())
                 await until_waiting(client, "lock/it/", 3)
                 impatient.cancel()
-                while len(await keys(client, "lock/it/")) > 2:
-                    await trio.lowlevel.checkpoint()
+                await until(has_left)
                 assert not got.is_set()
             await got.wait()
         assert await keys(client, "") == []
@@ -187,7 +190,7 @@ def test_lock_is_free_after_a_request_with_unknown_outcome(unheard: int) -> None
         else:
             async with Lock(watched, "it"):
                 pass
-        async with client.lock("it", wait=5):
+        async with client.lock("it", wait=HANG_GUARD_S):
             pass
 
     run(scenario)

@@ -16,6 +16,7 @@ from paxos.client.sync.wrappers import AsyncAdapter, run_sync
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.client.flavors import MACHINES
+from tests.waiting import HANG_GUARD_S, wait_until
 
 SECONDS = 0.9
 """Renewed every 0.3 seconds, so a holder learns of a revocation within that time."""
@@ -51,7 +52,7 @@ def test_losing_a_lock_cancels_its_with_block_under_asyncio() -> None:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.3), client.lock("it"):
                     await asyncio.sleep(60)
-            async with client.lock("it", wait=5):
+            async with client.lock("it", wait=HANG_GUARD_S):
                 pass
 
     asyncio.run(main())
@@ -62,11 +63,10 @@ def test_blocking_lock_raises_lease_lost_on_check_and_on_exit() -> None:
         lock = client.lock("it", seconds=SECONDS)
         with pytest.raises(LeaseLost, match="'it' was lost"), lock:
             run_sync(end_lease(AsyncAdapter(client), lock))
-            while lock.held:
-                client.barrier()
+            wait_until(lambda: not lock.held)
             with pytest.raises(LeaseLost):
                 lock.check()
-        with client.lock("it", wait=5):
+        with client.lock("it", wait=HANG_GUARD_S):
             pass
 
 
@@ -116,7 +116,7 @@ def test_closing_a_client_revokes_its_leases() -> None:
                 lock = client.lock("it", seconds=3600)
                 await lock.acquire()
             assert not lock.held
-            async with other.lock("it", wait=5):
+            async with other.lock("it", wait=HANG_GUARD_S):
                 pass
 
     trio.run(main)

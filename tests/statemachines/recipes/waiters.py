@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import trio
+from tests.waiting import until
 
 
 async def keys(client: Any, prefix: str) -> list[str]:
@@ -13,5 +13,8 @@ async def keys(client: Any, prefix: str) -> list[str]:
 
 async def until_waiting(client: Any, prefix: str, count: int) -> None:
     """Wait until a prefix has at least ``count`` keys."""
-    while len(await keys(client, prefix)) < count:
-        await trio.lowlevel.checkpoint()
+
+    async def has_enough_keys() -> bool:
+        return len(await keys(client, prefix)) >= count
+
+    await until(has_enough_keys, f"{count} keys under {prefix!r}")

@@ -19,6 +19,7 @@ import trio
 import trio.testing
 
 from statemachines.worker.handlers import Handler, Job, TaskFailed, Work, in_executor, in_thread
+from tests.waiting import HANG_GUARD_S, wait_until
 
 
 def job(payload: bytes = b"7") -> Job:
@@ -154,7 +155,7 @@ def test_thread_handler_respects_its_thread_limit() -> None:
         with lock:
             running.append(1)
             most = max(most, len(running))
-        together.wait(10)
+        together.wait(HANG_GUARD_S)
         with lock:
             running.pop()
         return b""
@@ -175,13 +176,14 @@ def test_thread_handler_can_observe_cancellation() -> None:
     def function(_given: Work) -> bytes:
         begun.set()
         try:
-            while True:
-                trio.from_thread.check_cancelled()
-        finally:
+            wait_until(trio.from_thread.check_cancelled, "the cancellation")
+        except trio.Cancelled:
             seen.set()
+            raise
+        return b""
 
     async def begins() -> None:
         await trio.to_thread.run_sync(begun.wait)
 
     trio.run(cancelled, in_thread(function), begins)
-    assert seen.wait(10)
+    assert seen.wait(HANG_GUARD_S)
