@@ -1,165 +1,183 @@
-"""Every ``--help`` example runs against a real cluster."""
+"""Every ``--help`` example parses, and succeeds in the state that it assumes."""
 
 from __future__ import annotations
 
-import shlex
-import shutil
+import itertools
+import re
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 
-import paxos
-from examples.bank import Deposit
 from paxos.cli import main
-from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import CONFIG_ENV_VAR
-from paxos.cli.program import EXAMPLES
-from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas
-from tests.cli.workers import Worker
-
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
-
-EXTRA_ARGUMENTS = {
-    ("config", "watch"): ["--from-revision", "1", "--events", "1"],
-    ("task", "watch"): ["--from-revision", "1", "--events", "1"],
-    ("rollout", "start"): ["--soak", "0s"],
-    ("bench",): ["--duration", "0.1", "--warmup", "0"],
-}
-"""Arguments that make long-running commands finish quickly."""
-
-TESTED_SEPARATELY = {"serve", "edge", "gateway", "demo", "worker", "--present", "--follow"}
-"""Commands and options that run until stopped, or for long. They have their own tests."""
+from tests.cli.help_example_sandbox import Sandbox
+from tests.cli.help_example_setups import PEERS, prepare
+from tests.cli.help_examples import EXAMPLES, split_pipeline, write_input_files
+from tests.waiting import wait_until
 
 
-CHANGES_MEMBERS = {"add", "promote", "remove", "replace", "update", "quorums"}
-"""Commands that would change the shared cluster. They run against a stopped one."""
-
-NEEDS_CERTIFICATES = {"cert", "access"}
-"""Commands that need certificates. They run against a stopped TLS cluster."""
-
-NEEDS_BACKUP = ("restore", "--verify")
+def matching(pattern: str) -> list[str]:
+    return [line for line in EXAMPLES if re.search(pattern, line)]
 
 
-def examples(command: click.Command) -> list[str]:
-    found = []
-    if isinstance(command, CommandWithExamples | GroupWithExamples):
-        found = [line for _, line in command.examples]
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            below = command.get_command(context, name)
-            assert below is not None
-            found += examples(below)
-    return found
+PARSED_ONLY = matching(r"^export |ws://a:|https://a:|--via tcp://10\.|conflicts --follow")
+"""A variable, servers that need other machines, and a command that prints nothing when ready."""
+
+SERVERS = [
+    line for line in matching(r"^paxos (serve|edge|gateway|worker)") if line not in PARSED_ONLY
+]
+ENDLESS_WATCHES = matching(r"^paxos (config|task) watch(?! t-1|.* --events)")
+WAIT_FOR_A_WRITE = matching(r"^paxos config watch .*--events")
+WAIT_FOR_NEW_NODES = matching(r"^paxos member (add|replace)(?! --as learner)")
+SELF_CONTAINED = [
+    line
+    for line in EXAMPLES
+    if line
+    not in (*PARSED_ONLY, *SERVERS, *ENDLESS_WATCHES, *WAIT_FOR_A_WRITE, *WAIT_FOR_NEW_NODES)
+]
+"""All others, so that a new example runs unless someone decides otherwise."""
 
 
-def run_line(line: str, config: Path) -> Result:
-    """Run a line: a pipeline of ``paxos`` commands, perhaps fed by ``echo``."""
-    stdin = b""
-    for part in line.split(" | "):
-        words = shlex.split(part.partition(" > ")[0])
-        if words[0] == "echo":
-            stdin = words[1].encode()
-            continue
-        if words[0] == "etcdctl":
-            stdin = b'{"kvs": [{"key": "Zm9v", "value": "YmFy"}], "count": 1}'
-            continue
-        assert words[0] == "paxos", line
-        arguments = words[1:]
-        for path, more in EXTRA_ARGUMENTS.items():
-            if tuple(arguments[: len(path)]) == path:
-                arguments += more
-        result = CliRunner().invoke(
-            main, arguments, env={CONFIG_ENV_VAR: str(config)}, input=stdin, color=False
-        )
-        stdin = result.stdout_bytes
-    return result
+@pytest.fixture(autouse=True)
+def working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_input_files(tmp_path)
+
+
+# --- parsing --------------------------------------------------------------------------------------
 
 
 @pytest.fixture
-def home(
-    tmp_path: Path, task_cluster: Replicas, edge_1: Worker, monkeypatch: pytest.MonkeyPatch
-) -> Path:
-    """A directory with the files that the examples name, and the node that they name."""
-    monkeypatch.chdir(tmp_path)
-    # Write first, so that every watch has an event to print.
-    for key in ("k", "site-7/cam-3/fps"):
-        assert task_cluster("config", "put", key, "25").exit_code == 0
-    assert task_cluster("report", "site-7", "--program", "any").exit_code == 0
-    assert task_cluster("task", "submit", "t-1", "hello", "--kind", "echo").exit_code == 0
-    (tmp_path / "cluster").symlink_to(task_cluster.config.parent)
-    (tmp_path / "logo.png").write_bytes(b"\x89PNG")
-    (tmp_path / "fleet.json").write_text('{"site-7": {"cam-3": {"fps": 25}}}')
-    (tmp_path / "site-7.yaml").write_text("cam-3:\n  fps: 25\n")
-    (tmp_path / "roll-out.json").write_text('{"then": [{"put": "model", "value": "v4"}]}')
-    return tmp_path
+def parse(monkeypatch):
+    """Return a function that parses a line with the real commands, but runs none of them."""
+    invoked = []
+    monkeypatch.setattr(click.Command, "invoke", lambda command, _: invoked.append(command))
+    for directory in ("alice", "copy-of-node-1", *(f"cluster/node-{n}" for n in (1, 2, 3))):
+        Path(directory).mkdir(parents=True)
+
+    def parse_line(line: str) -> None:
+        commands = split_pipeline(line, PEERS)
+        if commands[0][0] == "export":  # parsed by a command that reads the variable
+            name, _, value = commands[0][1].partition("=")
+            assert name == "PAXOS_PEERS"
+            commands = [["paxos", "status", "--endpoints", value]]
+        assert commands[-1][0] == "paxos", line
+        for program, *arguments in commands:
+            if program not in ("echo", "etcdctl"):
+                assert program == "paxos", line
+                invoked.clear()
+                result = CliRunner().invoke(main, arguments, catch_exceptions=False)
+                assert result.exit_code == 0, result.output
+                assert not isinstance(invoked[-1], click.Group), line
+
+    return parse_line
 
 
-def stopped_cluster(home: Path, *options: str) -> Path:
-    """Return the file of a cluster of which no node runs."""
-    port = str(free_base_port(3))
-    made = CliRunner().invoke(
-        main, ["init", str(home / "stopped"), "--replicas", "3", "--base-port", port, *options]
-    )
-    assert made.exit_code == 0, made.output
-    return home / "stopped" / "cluster.toml"
+@pytest.mark.parametrize("line", EXAMPLES)
+def test_help_example_parses(line, parse):
+    parse(line)
 
 
-def cluster_of_alice(home: Path) -> Path:
-    """Return the file of a stopped cluster that gave alice a certificate, in ``alice``."""
-    config = stopped_cluster(home, "--secure")
-    made = CliRunner().invoke(
-        main, ["cert", "issue", "client", "alice", "alice"], env={CONFIG_ENV_VAR: str(config)}
-    )
-    assert made.exit_code == 0, made.output
-    return config
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("paxos status --no-such-option", "No such option"),
+        ("paxos config get", "Missing argument"),
+        ("paxos init ./cluster --replicas many", "Invalid value for '--replicas'"),
+        ("paxos config fetch k", "no command 'fetch'"),
+        ("paxos config export --no-such-option | paxos config import -", "No such option"),
+        ("paxos serve --no-such-option 2>a.log &", "No such option"),
+    ],
+)
+def test_wrong_example_does_not_parse(line, error, parse):
+    with pytest.raises(AssertionError, match=error):
+        parse(line)
 
 
-def copy_of_a_node(home: Path) -> None:
-    """Run a typed state machine, and leave its cluster file and a copy of its data in ``home``."""
-    config = stopped_cluster(home, "--replicas", "1", "--machine", "bank=examples.bank:machine")
-    with paxos.blocking.open_node(config, 1) as node:
-        paxos.typed.BlockingClient(node.client, "bank").submit(Deposit("ann", 1))
-    shutil.copytree(config.parent / "node-1", home / "copy-of-node-1")
-    shutil.copy(config, home)
+# --- running --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("line", [*examples(main), *(line for _, line in EXAMPLES)])
-def test_help_example_runs(line: str, home: Path, task_cluster: Replicas) -> None:
-    words = shlex.split(line)
-    if words[0] == "export" or TESTED_SEPARATELY & set(words):
-        return
-    if words[1] == "init":
-        (home / "cluster").unlink()
-    config = task_cluster.config
-    if words[1] == "member" and CHANGES_MEMBERS & set(words[2:3]):
-        config = stopped_cluster(home)
-        line += " --timeout 0.3"
-    if "--shared" in words and words[2] != "init":
-        for setup in ("init", "issue client alice alice"):
-            assert run_line(f"paxos cert {setup} --shared ca", config).exit_code == 0
-    elif words[1] in NEEDS_CERTIFICATES:
-        is_first = words[2] == "init"  # it makes the certificates of a plain cluster
-        config = stopped_cluster(home) if is_first else cluster_of_alice(home)
-        line += " --timeout 0.3" if words[1] == "access" else ""
-    if set(NEEDS_BACKUP) & set(words):
-        made = task_cluster("backup", "monday.backup")
-        assert made.exit_code == 0, made.output
-    if "--replay" in words:
-        copy_of_a_node(home)
-    # The examples use the default ports, but the test cluster uses free ones.
-    for node in task_cluster.nodes:
-        line = line.replace(f"tcp://127.0.0.1:700{node}", task_cluster.url(node))
-    line = line.replace("tcp://other.example:7001", task_cluster.url(1))
-    result = run_line(line, config)
-    # Status 1 (false condition, absent key or revision) still means that the command was valid.
-    is_asked = config == task_cluster.config or words[1] == "cert"
-    understood = (0, 1) if is_asked else (4,)
-    if words[1] == "explain":
-        understood = (0, 3)  # the example's request ID does not exist
-    assert result.exit_code in understood, f"{line}\n{result.output}"
-    assert "Traceback" not in result.output
-    assert result.exception is None or isinstance(result.exception, SystemExit)
+@pytest.fixture
+def sandbox():
+    with ExitStack() as cleanup:
+        yield Sandbox(cleanup)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("line", SELF_CONTAINED)
+def test_help_example_exits_with_status_0(line, sandbox):
+    prepare(sandbox, line)
+    sandbox.run(line + sandbox.extra_arguments)
+
+
+@pytest.mark.slow
+def test_example_whose_key_is_absent_fails(sandbox):
+    sandbox.start_cluster()
+    with pytest.raises(AssertionError, match="there is no key"):
+        sandbox.run("paxos config get site-7/cam-3/fps")
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("line", WAIT_FOR_NEW_NODES)
+def test_membership_example_exits_with_status_0_once_its_nodes_run(line, sandbox):
+    prepare(sandbox, line)
+    command = sandbox.start(line)
+    started = set()
+
+    def start_nodes_until_exit():
+        for config, node in re.findall(
+            r"paxos serve --config (\S+) --node (\d+)", command.output()
+        ):
+            if node not in started:
+                started.add(node)
+                sandbox.start_node(config, int(node))
+        return command.process.poll() is not None
+
+    wait_until(start_nodes_until_exit, command.output)
+    assert command.process.returncode == 0, command.output()
+    assert len(started) == line.count("--url")
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("line", WAIT_FOR_A_WRITE)
+def test_watch_example_exits_with_status_0_after_a_write(line, sandbox):
+    prepare(sandbox, line)
+    watch = sandbox.start(line)
+
+    def write_until_exit():  # the watch misses what is written before it has started
+        sandbox.run("paxos config put k 1")
+        return watch.process.poll() is not None
+
+    wait_until(write_until_exit, watch.output)
+    assert watch.process.returncode == 0, watch.output()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("line", ENDLESS_WATCHES)
+def test_endless_watch_example_prints_a_change(line, sandbox):
+    prepare(sandbox, line)
+    watch = sandbox.start(line)
+    change = "config put site-7/new-{} 1" if "config" in line else "task submit new-{} --kind echo"
+    numbers = itertools.count()
+
+    def change_until_printed():
+        sandbox.run(f"paxos {change.format(next(numbers))}")
+        return watch.has_printed("new-")
+
+    wait_until(change_until_printed, watch.output)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("line", SERVERS)
+def test_server_example_becomes_ready(line, sandbox):
+    prepare(sandbox, line)
+    server = sandbox.start(line + sandbox.extra_arguments)
+    event = '"registered"' if line.startswith("paxos worker") else '"ready"'
+    wait_until(lambda: server.has_printed(event), server.output)

@@ -314,7 +314,7 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
 
 @cert.command(
     cls=CommandWithExamples,
-    examples=[("revoke a compromised certificate", "paxos cert revoke client al --shared ca")],
+    examples=[("revoke a compromised certificate", "paxos cert revoke client alice --shared ca")],
 )
 @_subject_arguments
 @authority_options
