@@ -21,10 +21,16 @@ from tests.jepsen_like.harness import planted
 NAMES = [b"ada", b"bob", b"cy", b"dan", b"eve", b"fay"]
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_correct_state_machine_behaves_the_same_in_every_process() -> None:
     check_across_processes(locate_factory(planted.Counter), [b"add", b"fail", b"add"], [b"total"])
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("machine", "commands", "differs"),
     [
@@ -52,12 +58,18 @@ def test_local_class_is_rejected_with_a_hint_to_define_it_at_module_level() -> N
         locate_factory(Local)
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_missing_source_file_is_reported() -> None:
     address = FactoryLocation("nowhere", "/nowhere/at/all.py", "Counter")
     with pytest.raises(SubprocessLoadError, match="another process cannot run the state machine"):
         check_across_processes(address, [b"add"])
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_process_exit_is_reported_and_the_next_check_still_runs() -> None:
     with pytest.raises(SubprocessLoadError, match="exited with status 7"):
         check_across_processes(locate_factory(planted.Exits), [b"add"])
@@ -70,6 +82,9 @@ class TalksOnStandardOutput(planted.Counter):
         return super().query(query)
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_printing_to_stdout_does_not_affect_the_check() -> None:
     check_across_processes(locate_factory(TalksOnStandardOutput), [b"add"], [b"total"])
 
@@ -91,6 +106,9 @@ class AsksEveryClock(planted.Counter):
         return b"%d" % (getattr(time, name)() // (10**14 if name.endswith("_ns") else 10**5))
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "clock",
     [

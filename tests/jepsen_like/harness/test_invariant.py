@@ -55,7 +55,7 @@ QUERIES = st.just(b"ann")
 
 def failure_of(**arguments: object) -> PropertyViolated:
     test = ClusterTest(Bank, TRANSFERS, QUERIES, elsewhere=False, **arguments)
-    test.options = Options(seed=1, budget=Budget(examples=60))
+    test.options = Options(seed=1, budget=Budget(examples=500))
     with pytest.raises(PropertyViolated) as found:
         test.run()
     return found.value
@@ -79,7 +79,7 @@ def test_invariant_violation_is_found_and_shrunk_to_one_step(
     assert len(failure_text.format_steps(found.run).splitlines()) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.usefixtures("no_shrinking")
 def test_invariant_that_mutates_the_state_is_reported() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))
     assert found.run.promise == properties.INVARIANT_IS_READ_ONLY
@@ -96,15 +96,17 @@ def test_report_shows_full_commands_or_their_custom_descriptions() -> None:
     assert 'c1 submits "ann pays ann"' in str(words)
 
 
-test_counter_with_a_valid_invariant_passes = pytest.mark.slow(
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
+def test_counter_with_a_valid_invariant_passes() -> None:
     cluster_test(
         planted.Counter,
         commands=st.sampled_from([b"add", b"fail"]),
         queries=st.just(b"total"),
         invariant=lambda counter: counter.total >= 0,
         examples=20,
-    )
-)
+    )()
 
 
 def test_command_is_shown_as_bytes_if_describe_fails() -> None:

@@ -64,7 +64,7 @@ def test_injected_bug_is_found_with_a_short_replayable_report(
     machine: Factory, promise: str
 ) -> None:
     test = make_cluster_test(machine)
-    test.options = Options(seed=1, budget=Budget(examples=60))
+    test.options = Options(seed=1, budget=Budget(examples=500))  # it stops at the first failure
     with pytest.raises(PropertyViolated) as found:
         test.run()
 
@@ -98,7 +98,8 @@ def test_update_lost_by_a_snapshot_is_reported_in_three_steps() -> None:
     ]
 
 
-test_counter_passes_under_random_faults = pytest.mark.slow(
+# The nightly Hypothesis profile gives it thousands of examples. CI runs 20, in test_invariant.py.
+test_counter_passes_under_random_faults = pytest.mark.nightly(
     cluster_test(
         planted.Counter, commands=st.sampled_from([b"add", b"fail"]), queries=st.just(b"total")
     )
@@ -106,7 +107,10 @@ test_counter_passes_under_random_faults = pytest.mark.slow(
 
 test_multi_chunk_counter_passes_under_random_faults = pytest.mark.slow(
     cluster_test(
-        planted.Turns, commands=st.sampled_from([b"add", b"fail"]), queries=st.just(b"total")
+        planted.Turns,
+        commands=st.sampled_from([b"add", b"fail"]),
+        queries=st.just(b"total"),
+        examples=30,
     )
 )
 

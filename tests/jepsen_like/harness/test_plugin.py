@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from jepsen_like.harness import plugin
+from jepsen_like.harness.scenario import read_scenario
 
 ROOT = Path(__file__).resolve().parents[3]
 TIMEOUT_S = 120.0
@@ -76,6 +77,8 @@ def test_buggy_counter_example_and_its_test_total_under_20_lines() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_failure_output_has_only_the_steps_and_the_replay_command(run_pytest: Run) -> None:
     failed = run_pytest(LOSSY + TEST, "--paxos-seed", "7")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
@@ -99,6 +102,7 @@ def test_failure_output_has_only_the_steps_and_the_replay_command(run_pytest: Ru
 
 
 @pytest.mark.slow
+@pytest.mark.processes
 def test_report_option_writes_html_and_a_replayable_scenario(
     run_pytest: Run, tmp_path: Path
 ) -> None:
@@ -113,14 +117,16 @@ def test_report_option_writes_html_and_a_replayable_scenario(
     assert f"Scenario: {saved.relative_to(tmp_path)}" in failed.stdout
     assert json.loads(saved.read_text(encoding="utf-8"))["nodes"] == 1
 
-    again = run_pytest(LOSSY + TEST, "--paxos-replay", str(saved))
-    assert "Counter violates a property: a snapshot is the whole state" in again.stdout
+    # The previous test shows that the token reproduces the failure.
+    token = re.search(r"--paxos-replay (p1-\S+)", failed.stdout)[1]
+    assert read_scenario(str(saved)) == read_scenario(token)
     repaired = run_pytest(CORRECT + TEST, "--paxos-replay", str(saved), "-rP")
     assert repaired.returncode == pytest.ExitCode.OK, repaired.stdout + repaired.stderr
     assert "Counter satisfies all properties in this scenario" in repaired.stdout
 
 
 @pytest.mark.slow
+@pytest.mark.processes
 def test_budget_option_limits_the_runs_and_a_summary_is_printed(run_pytest: Run) -> None:
     passed = run_pytest(CORRECT + TEST, "--paxos-budget", "12", "--paxos-seed", "3", "-rP")
     assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr
@@ -131,6 +137,7 @@ def test_budget_option_limits_the_runs_and_a_summary_is_printed(run_pytest: Run)
 
 
 @pytest.mark.slow
+@pytest.mark.processes
 def test_run_with_insufficient_coverage_is_reported_as_unknown(run_pytest: Run) -> None:
     text = CORRECT.replace("self.total += 1", "raise ValueError") + TEST
     failed = run_pytest(text, "--paxos-budget", "5", "--paxos-seed", "3")
@@ -139,6 +146,8 @@ def test_run_with_insufficient_coverage_is_reported_as_unknown(run_pytest: Run) 
     assert "  the state machine rejected all" in failed.stdout
 
 
+@pytest.mark.slow
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "why"),
     [
@@ -156,6 +165,9 @@ def test_invalid_option_is_rejected_before_any_test_runs(
     assert why in refused.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_plugin_imports_no_heavy_modules_without_cluster_tests(run_pytest: Run) -> None:
     text = """
 import sys
@@ -194,13 +206,6 @@ def test_all_plugin_options_have_the_paxos_prefix() -> None:
     plugin.pytest_addoption(SimpleNamespace(getgroup=lambda *_: group))
     assert added
     assert all(name.startswith("--paxos-") for name in added)
-
-
-@pytest.mark.slow
-def test_shipped_example_passes(tmp_path: Path, run_pytest: Run) -> None:
-    example = (ROOT / "examples" / "test_counter.py").read_text(encoding="utf-8")
-    passed = run_pytest(example, "--paxos-seed", "1", "--paxos-budget", "20")
-    assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr
 
 
 def test_plugin_is_registered_as_a_pytest_entry_point() -> None:

@@ -33,14 +33,10 @@ SMALL = Scenario(
 )
 
 
-@given(SCENARIOS)
-def test_scenario_round_trips_through_a_token(scenario: Scenario) -> None:
-    assert read_scenario(scenario.token()) == scenario
-
-
 @pytest.mark.slow
 @given(SCENARIOS)
-def test_scenario_round_trips_through_json(scenario: Scenario) -> None:
+def test_scenario_round_trips_through_a_token_and_json(scenario: Scenario) -> None:
+    assert read_scenario(scenario.token()) == scenario
     assert read_scenario(json.dumps(scenario.document())) == scenario
 
 

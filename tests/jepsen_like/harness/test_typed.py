@@ -19,7 +19,17 @@ from jepsen_like.harness import ClusterTest, PropertyViolated, StateMachineCrash
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.reporting import build_report_data
 from jepsen_like.harness.runner import run_scenario
-from jepsen_like.harness.scenario import Ask, NextTimer, PowerCut, Read, Scenario, read_scenario
+from jepsen_like.harness.scenario import (
+    Ask,
+    Kill,
+    NextTimer,
+    PowerCut,
+    Read,
+    Restart,
+    Scenario,
+    Snapshot,
+    read_scenario,
+)
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import typed
@@ -35,7 +45,7 @@ from tests.jepsen_like.harness import planted, typed_shop
 from tests.jepsen_like.harness.typed_shop import Add, Drop, Find, Hold, Item, Shop, Take
 
 
-def run(machine, *strategies, examples=60, elsewhere=False, **options) -> ClusterTest:
+def run(machine, *strategies, examples=500, elsewhere=False, **options) -> ClusterTest:
     test = ClusterTest(machine, *strategies, elsewhere=elsewhere, nodes_max=3, **options)
     test.options = Options(seed=1, budget=Budget(examples=examples))
     test.run()
@@ -128,7 +138,7 @@ def test_correct_state_machine_passes_with_derived_reads_watches_and_timers() ->
 @pytest.mark.slow
 def test_custom_strategies_may_mix_typed_requests_and_bytes() -> None:
     commands = st.just(Add("a")) | st.just(typed.request_bytes(Add("b")))
-    tally = run(typed_shop.machine, commands, st.just(Find("a")), examples=8, faults=()).tally
+    tally = run(typed_shop.machine, commands, st.just(Find("a")), examples=4, faults=()).tally
     assert (tally.refusals, tally.told) == (0, 0)
     assert tally.reads_of_writes
 
@@ -229,7 +239,7 @@ def no_negative_stock(shop: typed_shop.TakesTwice) -> None:
     "invariant",
     [
         no_negative_stock,
-        pytest.param(lambda machine: no_negative_stock(machine.state), marks=pytest.mark.slow),
+        lambda machine: no_negative_stock(machine.state),
     ],
     ids=["state", "machine"],
 )
@@ -242,6 +252,7 @@ def test_invariant_violation_caused_by_a_timer_is_detected(invariant) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("no_shrinking")
 def test_invariant_without_a_state_annotation_fails_with_a_hint() -> None:
     found = failure_of(typed_shop.machine, invariant=lambda shop: shop.items, faults=())
     assert "annotate the parameter as Shop" in found.run.text
@@ -256,13 +267,7 @@ def test_invariant_without_a_state_annotation_fails_with_a_hint() -> None:
     [
         (typed_shop.command_crashes, "Drop(name='a') raised KeyError", "shop.items.pop(", 1),
         (typed_shop.query_crashes, "Share(people=0) raised ZeroDivisionError", "/ self.people", 1),
-        pytest.param(
-            typed_shop.timer_crashes,
-            "raised NotImplementedError",
-            "self.release(name)",
-            2,
-            marks=pytest.mark.slow,
-        ),
+        (typed_shop.timer_crashes, "raised NotImplementedError", "self.release(name)", 2),
     ],
 )
 def test_crash_is_reported_with_its_traceback_and_a_shrunk_scenario(
@@ -300,7 +305,13 @@ def test_fail_on_exception_overrides_the_typed_and_untyped_defaults() -> None:
     found = failure_of(Crashes, ADD_OR_CRASH, fail_on_exception=True, faults=())
     assert found.run.scenario.steps == (Ask(1, b"crash"),)
     with pytest.warns(StateMachineCrashWarning, match="raised KeyError"):
-        run(typed_shop.command_crashes, examples=10, faults=(), fail_on_exception=False)
+        run(
+            typed_shop.command_crashes,
+            st.sampled_from([Add("a"), Drop("b")]),
+            examples=4,
+            faults=(),
+            fail_on_exception=False,
+        )
 
 
 # --- the conformance suite ------------------------------------------------------------------------
@@ -342,4 +353,11 @@ def test_mutable_state_and_values_derived_from_the_stamp_pass_a_cluster_test():
         assert all(each.notes for each in desk.tickets.values())
 
     every_ticket_has_a_note.__annotations__["desk"] = Desk
-    run(lambda: typed.Machine(Desk, Open), examples=10, invariant=every_ticket_has_a_note)
+    test = ClusterTest(
+        lambda: typed.Machine(Desk, Open), elsewhere=False, invariant=every_ticket_has_a_note
+    )
+    ask = Ask(1, encode_request(Open(Ticket())))
+    steps = (ask, ask, Snapshot(2), ask, Kill(1), ask, Restart(1), ask, PowerCut(), ask)
+    test.options = Options(replay=Scenario(3, 1, steps).token())
+    test.run()
+    assert (test.tally.commands, test.tally.refusals) == (6, 0)

@@ -140,17 +140,33 @@ def search(machine, *strategies, examples=10, elsewhere=False, **options) -> Clu
 
 
 @pytest.mark.slow
-def test_safe_upgrades_pass_under_random_faults() -> None:
-    invariant = releases.total_is_the_sum
-    search(releases.migrated, upgrade_from=first, invariant=invariant, elsewhere=True)
-    search(releases.reworded_and_extended, upgrade_from=first)
-    search(releases.Tenths, COMMANDS, st.just(b""), upgrade_from=Meter, elsewhere=True)
+@pytest.mark.parametrize(
+    ("new", "strategies", "options"),
+    [
+        (
+            releases.migrated,
+            (),
+            {"upgrade_from": first, "invariant": releases.total_is_the_sum, "elsewhere": True},
+        ),
+        (releases.reworded_and_extended, (), {"upgrade_from": first}),
+        (releases.Tenths, (COMMANDS, st.just(b"")), {"upgrade_from": Meter, "elsewhere": True}),
+    ],
+    ids=["migrated", "extended", "untyped"],
+)
+def test_safe_upgrade_passes_under_random_faults(new, strategies, options) -> None:
+    search(new, *strategies, **options)
 
 
 @pytest.mark.slow
 def test_command_rename_is_detected_even_if_the_strategy_has_only_the_new_name() -> None:
     with pytest.raises(PropertyViolated) as found:
-        search(releases.renamed, st.just(releases.AddStock("a")), upgrade_from=first, faults=())
+        search(
+            releases.renamed,
+            st.just(releases.AddStock("a")),
+            upgrade_from=first,
+            faults=(),
+            examples=500,
+        )
     assert found.value.run.promise == COMPATIBLE
     assert [type(step) for step in found.value.run.scenario.steps] == [Ask, Upgrade]
 
@@ -159,10 +175,17 @@ def test_command_rename_is_detected_even_if_the_strategy_has_only_the_new_name()
 def test_cross_process_check_detects_a_hash_seed_dependent_migration() -> None:
     commands = st.sampled_from([Restock(name) for name in ("ann", "bob", "cy", "dan")])
     with pytest.raises(PropertyViolated, match="PYTHONHASHSEED") as found:
-        search(releases.migration_iterates_a_set, commands, upgrade_from=first, elsewhere=True)
+        search(
+            releases.migration_iterates_a_set,
+            commands,
+            upgrade_from=first,
+            elsewhere=True,
+            examples=500,
+        )
     assert found.value.run.text.startswith("the snapshot after the migration is list(counts)=")
 
 
+@pytest.mark.slow
 def test_upgrade_without_load_on_the_old_code_has_insufficient_coverage() -> None:
     with pytest.raises(InsufficientCoverage, match="no command succeeded on the old code"):
         search(releases.Tenths, st.just(b"reset"), upgrade_from=Meter, examples=4, faults=())
