@@ -1,4 +1,4 @@
-"""Records the data of a release: clusters, peer-list and edge directories, and command results.
+"""Records the data of a release: clusters, edge directories, an application, and command results.
 
 Run it once per release, in an unpacked wheel of that release. Never replace recorded files::
 
@@ -8,7 +8,7 @@ The version must be listed in ``release.RELEASES``. Build the wheel from ``git a
 ``pip wheel --no-deps`` and SOURCE_DATE_EPOCH set to the commit's date. The examples are
 ``git archive COMMIT examples``. The clusters of 0.2.0 hold keys only; the version of this script
 in commit 20b0b91 wrote them. The version in commit 7825415 wrote those of 0.3.0 to 0.5.0, and
-the one in a449219 those of 0.6.0.
+the one in a449219 those of 0.6.0. That in 683cc3c6 wrote those of 0.7.0.
 
 Each cluster has three nodes and uses mutual TLS. The third node starts late and catches up. Every
 kind of state is written twice, before and after a snapshot. Before the snapshot, one typed
@@ -52,7 +52,15 @@ from paxos.testing.processes import (
 )
 from statemachines.edge_config.kv import types as etcd
 from statemachines.edge_config.kv.client import KvClient
-from tests.golden import bank, inventory, make_edges, make_peer_list, make_results, release
+from tests.golden import (
+    bank,
+    inventory,
+    make_edges,
+    make_hotel,
+    make_peer_list,
+    make_results,
+    release,
+)
 
 MACHINES = {
     "config": "statemachines.edge_config:EdgeConfig",
@@ -192,6 +200,10 @@ async def write_cluster(made: cluster.ClusterFile, logs: Path) -> dict[str, Any]
         for entry in made.nodes:
             await client.take_snapshot(entry.url)
         await write_state(client, "tail")
+        # A reservation lasts a second, so it could expire between the inventory and the kill.
+        with trio.fail_after(60):
+            while (await TaskLogClient(client).get("tail-ready")).task.node:  # noqa: ASYNC110
+                await trio.sleep(0.1)
         state = await inventory.take(client)
         await processes.kill(1, 2, 3)
     return {"time_us": time.time_ns() // 1000, "state": state}
@@ -231,6 +243,8 @@ def main(version: str) -> None:
         pack(scratch / "edges", release.GOLDEN / f"edges-{version}.tar.gz")
         trio.run(make_peer_list.write, scratch / "peer-list")
         pack(scratch / "peer-list", release.GOLDEN / f"peer-list-{version}.tar.gz")
+        trio.run(make_hotel.write, scratch / "hotel")
+        pack(scratch / "hotel", release.GOLDEN / f"hotel-{version}.tar.gz")
     make_results.write(release.GOLDEN / f"results-{version}.jsonl", recorded.features[-1])
 
 

@@ -45,16 +45,20 @@ async def run_script(client: paxos.Client, round_number: int) -> dict[str, Any]:
         except paxos.CommandFailed as error:
             applied[at.slot] = {"bytes": command.hex(), "error": str(error)}
             raise
+        except RuntimeError as error:  # from feature level 9, as in plain Python
+            applied[at.slot] = {"bytes": command.hex(), "crash": type(error).__name__}
+            raise
         applied[at.slot] = {"bytes": command.hex(), "result": result.hex()}
         return result
 
     with mock.patch.object(typed.Machine, "apply", record):
         for command in quirks.script(round_number):
-            text = repr(command)
+            text, last_slot = repr(command), max(applied, default=0)
             try:
                 outcome = repr(await shop.submit(command))
             except paxos.CommandFailed as error:
                 outcome = repr(error)
+            assert max(applied) > last_slot, f"{text} was not recorded"
             commands.append({"call": f"{text} -> {outcome}", **applied[max(applied)]})
     return {"commands": commands, "shop": await peer_list.read_shop(client)}
 
@@ -63,7 +67,7 @@ async def write_tasks(client: paxos.Client, phase: str) -> None:
     """Leave a finished task, queued ones, one that depends on them, and two schedules."""
     tasks = client.tasks
     await client.config.put(f"{phase}/fps", 25)
-    async with tasks.worker(send_report):
+    async with tasks.worker(send_report, name=phase):  # by default, the host's name
         done = await tasks.submit(send_report.options(id=f"{phase}-done"), "ops", DAYS)
         await done.result()
     queued = purge.options(id=f"{phase}-default", wait_for_node=True)
@@ -84,6 +88,15 @@ async def leave_candidate(nodes: Nodes, directory: Path, peers: str) -> None:
     while not (directory / "candidate").exists():  # noqa: ASYNC110 - a file gives no event
         await trio.sleep(0.05)
     await nodes.stop(directory.name)
+
+
+def strip_paths(directory: Path) -> None:
+    """Remove this machine's directories from the tracebacks in the event logs."""
+    for events in directory.rglob("events.jsonl"):
+        data = events.read_bytes()
+        for root in (Path(paxos.__file__).parents[1], Path(__file__).parents[2]):
+            data = data.replace(f"{root}/".encode(), b"")
+        events.write_bytes(data)
 
 
 async def write(directory: Path) -> None:
@@ -120,5 +133,6 @@ async def write(directory: Path) -> None:
             await leave_candidate(nodes, directory / "b", "abc")
             (live / "unmounted").rename(directory / "b" / "node-2")
             await leave_candidate(nodes, directory / "d", "de")
+    strip_paths(directory)
     contents = {"time_us": time_us, "state": state, "rounds": rounds}
     (directory / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")

@@ -31,6 +31,7 @@ UPDATE, REPLACE = 0, 1  # the modes of SWITCH
 REVOKE = 14  # a command of the configuration store
 RELEASE, HEARTBEAT = 16, 3  # commands of the task log
 APPLY_CHANGES, STAGE_PART, SWITCH_STATE = 40, 41, 42  # commands of an edge's copy
+SUBMIT_FIELDS = 16  # from 0.8.0 on, a task has more, which SUBMIT rejects
 encode_sender = getattr(codec, "encode_sender", None) or codec.name_mark
 INVALID = (None, -1, 0, 99, 2**63, "", "a//b", "\n", "é" * 30, "x" * 130, b"x" * 41, (), (0,) * 6)
 
@@ -103,7 +104,7 @@ class Recorder:
 
 
 def task(task_id: str, **fields: Any) -> tuple[Any, ...]:
-    return tuple(task_spec(task_id, "kind")._replace(**fields))
+    return task_spec(task_id, "kind")._replace(**fields)[:SUBMIT_FIELDS]
 
 
 def node(name: str, **fields: Any) -> tuple[Any, ...]:

@@ -60,9 +60,16 @@ V0_4 = Release("0.4.0", "4c45648", (5,))
 V0_5 = Release("0.5.0", "fbea87e", (6,))
 V0_6 = Release("0.6.0", "7825415", (7,))
 V0_7 = Release("0.7.0", "a449219", (8,))
-RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7)
+V0_8 = Release("0.8.0", "61ab504d", (9,))
+RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8)
+LATEST = RELEASES[-1]
+"""The release that users upgrade from. Its feature level may still be that of this tree."""
 SINCE_0_3 = RELEASES[1:]
 """The releases whose recordings include edges, command results and a typed state machine."""
+SINCE_0_7 = RELEASES[5:]
+"""The releases whose recordings include a cluster that started from a peer list."""
+SINCE_0_8 = RELEASES[6:]
+"""The releases whose recordings include the application in ``hotel.py``."""
 
 STORAGES = ("segments", "sqlite")
 RUN_TIMEOUT_S = 60

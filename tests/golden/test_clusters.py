@@ -54,6 +54,7 @@ def test_every_record_type_in_a_release_0_2_log_is_readable(
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.processes
 @EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)

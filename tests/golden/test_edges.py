@@ -14,10 +14,9 @@ from tests.golden.make_edges import SITES, Site, open_site
 
 WAIT_S = 60.0
 
-pytestmark = pytest.mark.costly
-
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("version", "rule"),
     [("0.3.0", "site-wins"), *((each.version, "refuse") for each in release.SINCE_0_3)],

@@ -50,7 +50,8 @@ def test_recorded_log_gives_the_same_results_and_the_same_state(version: str) ->
         assert found["state"] == line["state"], f"slot {slot}: {batch!r}"
 
 
-@pytest.mark.costly
+@pytest.mark.slow
+@pytest.mark.gate
 def test_error_texts_in_the_source_match_the_golden_list() -> None:
     found = error_texts.find(error_texts.replicated_sources())
     gone, new = (

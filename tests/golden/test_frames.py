@@ -38,6 +38,8 @@ from paxos.core.messages import (
 from tests.codec import examples
 from tests.golden import release
 
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.gate]
+
 ECHO = """
 import sys
 from paxos import codec

@@ -29,6 +29,7 @@ for line in sys.stdin:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.processes
 def test_etcd_commands_at_feature_level_6_behave_as_in_release_0_5(tmp_path):
     requests = RequestGenerator(Random(0), KvModel())

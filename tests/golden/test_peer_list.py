@@ -1,8 +1,9 @@
-"""The peer-list directories that 0.7.0 wrote, opened by this tree; see ``make_peer_list.py``."""
+"""Peer-list directories from 0.7.0 and later, opened by this tree; see ``make_peer_list.py``."""
 
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Awaitable, Callable
 from datetime import date
@@ -15,17 +16,22 @@ import trio
 import paxos
 from tests.golden import peer_list, quirks, release
 from tests.golden.peer_list import Nodes, Purge, purge, send_report
+from tests.waiting import until
 
 WAIT_S = 60.0
-FEATURE_RECORDED = 8
 DAY_US = 86_400 * 10**6
 PHASES = ("snapshot", "tail")
 DAYS = [("from", date(2030, 1, 31))]
 
 
+@pytest.fixture(params=release.SINCE_0_7, ids=lambda each: each.version)
+def recorded(request: pytest.FixtureRequest) -> release.Release:
+    return request.param
+
+
 @pytest.fixture
-def root(tmp_path: Path) -> Path:
-    release.extract(release.GOLDEN / "peer-list-0.7.0.tar.gz", tmp_path)
+def root(recorded: release.Release, tmp_path: Path) -> Path:
+    release.extract(release.GOLDEN / f"peer-list-{recorded.version}.tar.gz", tmp_path)
     return tmp_path / "peer-list"
 
 
@@ -46,36 +52,44 @@ def run(root: Path, time_us: int, scenario: Callable[[Nodes], Awaitable[None]]) 
     trio.run(main)
 
 
-def test_typed_commands_of_feature_level_8_keep_their_results(contents: dict[str, Any]) -> None:
-    machine = quirks.machine()
-    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, FEATURE_RECORDED))
+def test_typed_commands_keep_their_results_at_the_recorded_feature_level(
+    recorded: release.Release, contents: dict[str, Any]
+) -> None:
+    machine, feature = quirks.machine(), recorded.features[-1]
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, feature))
     commands = [command for each in contents["rounds"] for command in each["commands"]]
     for slot, command in enumerate(commands, 1):
         at = paxos.Stamp(slot, 0, slot)
-        at.feature = FEATURE_RECORDED
+        at.feature = feature
         try:
             outcome = {"result": machine.apply(bytes.fromhex(command["bytes"]), at).hex()}
         except paxos.CommandFailed as error:
             outcome = {"error": str(error)}
+        except RuntimeError as error:
+            outcome = {"crash": type(error).__name__}
         assert {"call": command["call"], "bytes": command["bytes"], **outcome} == command
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_founder_and_replaced_node_recover_their_state_and_continue_like_the_release(
-    root: Path, contents: dict[str, Any]
+    recorded: release.Release, root: Path, contents: dict[str, Any]
 ) -> None:
     async def scenario(nodes: Nodes) -> None:
         await nodes.start("ac")
         client = nodes.running["c"].client
         assert {name: node.id for name, node in nodes.running.items()} == {"a": 1, "c": 4}
         assert await peer_list.take_inventory(client) == contents["state"]
-        assert (await client.latest_configuration()).configuration.feature == FEATURE_RECORDED
+        assert (await client.latest_configuration()).configuration.feature == recorded.features[-1]
 
         next_round = contents["rounds"][-1]
         for command in next_round["commands"]:
             data = bytes.fromhex(command["bytes"])
             if "error" in command:
-                with pytest.raises(paxos.CommandFailed, match=command["error"]):
+                with pytest.raises(paxos.CommandFailed, match=re.escape(command["error"])):
+                    await client.execute("shop", data)
+            elif "crash" in command:
+                with pytest.raises(paxos.CommandCrashed, match=command["crash"]):
                     await client.execute("shop", data)
             else:
                 _, result = await client.execute("shop", data)
@@ -87,6 +101,7 @@ def test_founder_and_replaced_node_recover_their_state_and_continue_like_the_rel
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_candidate_with_an_intact_log_votes_again_and_keeps_the_log(
     root: Path, contents: dict[str, Any]
 ) -> None:
@@ -104,6 +119,7 @@ def test_candidate_with_an_intact_log_votes_again_and_keeps_the_log(
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_candidate_without_a_cluster_forms_one_when_its_peer_starts(
     root: Path, contents: dict[str, Any]
 ) -> None:
@@ -117,6 +133,7 @@ def test_candidate_without_a_cluster_forms_one_when_its_peer_starts(
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_queued_task_functions_and_schedules_run_with_their_recorded_arguments(
     root: Path, contents: dict[str, Any]
 ) -> None:
@@ -128,11 +145,11 @@ def test_queued_task_functions_and_schedules_run_with_their_recorded_arguments(
             return await tasks.handle(function, task_id).result()
 
         async def occurrence(schedule: str) -> str:
-            while True:
+            async def last_task() -> str:
                 (found,) = (each for each in await tasks.log.schedules() if each.name == schedule)
-                if found.last_task:
-                    return found.last_task
-                await trio.sleep(0.05)
+                return found.last_task
+
+            return await until(last_task, f"schedule {schedule} has submitted a task")
 
         async with tasks.worker(purge, send_report):
             for phase in PHASES:

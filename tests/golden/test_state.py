@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -18,6 +19,7 @@ from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import inventory, release
+from tests.waiting import until
 
 WAIT_S = 60.0
 
@@ -36,7 +38,7 @@ each_cluster = pytest.mark.parametrize(
 def replicated_time_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     """Advance replicated time by only a microsecond per batch, however slow the machine is.
 
-    From feature level 8, a recording has a task reservation that expires within a second.
+    The recording of feature level 8 has a task reservation that expires within a second.
     """
     monkeypatch.setattr(
         ReplicatedClock, "time", lambda clock, latest, now: max(latest, clock.last.time) + 1
@@ -81,6 +83,7 @@ def test_each_golden_log_has_a_snapshot_and_later_records(
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.usefixtures("replicated_time_stopped")
 @each_cluster
 def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
@@ -108,6 +111,7 @@ def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_ca_from_an_old_release_issues_certificates_and_keeps_its_revocations(
     tmp_path: Path,
 ) -> None:
@@ -116,12 +120,17 @@ def test_ca_from_an_old_release_issues_certificates_and_keeps_its_revocations(
     assert [each.name for each in authority.list_issued() if each.revoked] == ["revoked"]
     authority.issue(Role.CLIENT, "alice")
 
+    async def is_refused_as_revoked() -> bool:
+        """A busy machine may reach the timeout before the handshake, but no attempt may succeed."""
+        with pytest.raises(paxos.PaxosError) as caught:
+            async with paxos.open_client(as_client(made, "revoked"), timeout=1) as revoked:
+                await revoked.config.get("tail/json")
+        return bool(re.search(r"certificate.* revoked", str(caught.value)))
+
     async def connect() -> None:
         async with running(made):
             async with paxos.open_client(as_client(made, "alice"), timeout=WAIT_S) as alice:
                 assert (await alice.config.get("tail/json")).value == {"fps": 25}
-            with pytest.raises(paxos.PaxosError, match=r"certificate.* revoked"):
-                async with paxos.open_client(as_client(made, "revoked"), timeout=2) as revoked:
-                    await revoked.config.get("tail/json")
+            await until(is_refused_as_revoked, "the error names the revoked certificate")
 
     trio.run(connect)

@@ -1,0 +1,263 @@
+"""The application that 0.8.0 and later recorded, opened by this tree; see ``make_hotel.py``."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import paxos
+from paxos import cluster, typed
+from paxos.core.errors import MachineIncompatible
+from paxos.tasks import task
+from paxos.testing.processes import free_base_port
+from paxos.testing.replay import ReplayDiffers, check_replay
+from tests.golden import hotel, release
+from tests.waiting import HANG_GUARD_S, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
+
+Scenario = Callable[[paxos.Client], Awaitable[None]]
+
+
+class Recording:
+    """An unpacked recording.
+
+    Attributes:
+        root: Its directory.
+        contents: What the release reported.
+        made: The cluster file that ``run`` starts.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.contents = json.loads((root / "contents.json").read_text())
+        self.made = release.move_to_free_ports(root / "cluster" / "cluster.toml")
+
+    def run(self, scenario: Scenario, **options: Any) -> None:
+        """Run the node with its clock at the time of the recording, so that no key expires."""
+        offset_us = self.contents["time_us"] - time.time_ns() // 1000
+
+        async def main() -> None:
+            async with paxos.open_node(
+                self.made, 1, wall_clock_us=lambda: time.time_ns() // 1000 + offset_us, **options
+            ) as node:
+                with trio.fail_after(HANG_GUARD_S):
+                    await scenario(node.client)
+
+        trio.run(main)
+
+
+@pytest.fixture(params=release.SINCE_0_8, ids=lambda each: each.version)
+def recording(request: pytest.FixtureRequest, tmp_path: Path) -> Recording:
+    release.extract(release.GOLDEN / f"hotel-{request.param.version}.tar.gz", tmp_path)
+    return Recording(tmp_path / "hotel")
+
+
+def test_recorded_node_recovers_its_state_and_continues_like_the_release(
+    recording: Recording,
+) -> None:
+    async def scenario(client: paxos.Client) -> None:
+        assert await hotel.take_inventory(client) == recording.contents["state"]
+        assert await hotel.run_round(client, 4) == recording.contents["next round"]
+
+    recording.run(scenario)
+
+
+# --- idempotency keys ---
+
+
+async def assert_retries_change_nothing(client: paxos.Client, contents: dict[str, Any]) -> None:
+    """Retry the keyed command of each round. Their digests cover sets and a time in a zone."""
+    for number, results in enumerate(contents["rounds"], 1):
+        retried = await hotel.submit(client, hotel.booking(number), key=f"guest {number}")
+        assert retried == results["book"]
+    assert await hotel.take_inventory(client) == contents["state"]
+
+
+def test_retry_with_a_recorded_key_returns_the_recorded_result_and_is_not_applied(
+    recording: Recording,
+) -> None:
+    async def scenario(client: paxos.Client) -> None:
+        for key in ("guest 1", "guest 2"):
+            with pytest.raises(typed.KeyReused):
+                await typed.Client(client, "hotel").submit(hotel.booking(5), key=key)
+        await assert_retries_change_nothing(client, recording.contents)
+
+    recording.run(scenario)
+
+
+def test_recorded_keys_that_expired_or_were_rejected_are_free(recording: Recording) -> None:
+    async def scenario(client: paxos.Client) -> None:
+        machine, keys = typed.Client(client, "hotel"), ("expired", "rejected 1", "rejected 2")
+        assert [(await machine.submit(hotel.booking(9), key=key))[0] for key in keys] == [5, 6, 7]
+
+    recording.run(scenario)
+
+
+# --- the outbox and task identity ---
+
+
+def test_waiting_and_half_relayed_tasks_run_once_with_their_recorded_arguments(
+    recording: Recording,
+) -> None:
+    async def scenario(client: paxos.Client) -> None:
+        assert await hotel.count_enqueued(client) == {"confirm": 4, "bill": 3, "rooms.clean": 2}
+        async with client.tasks.worker(*hotel.TASKS):
+            await until(lambda: hotel.is_relayed(client), "the outbox is empty")
+            assert await hotel.wait_task_results(client) == recording.contents["task results"]
+        assert {each.attempt for each in await client.tasks.list()} == {1}
+
+    recording.run(scenario)
+
+
+@task
+def print_badge(guest: str) -> str:
+    return f"another function for {guest}"
+
+
+def test_recorded_task_is_declined_by_other_code_and_run_by_its_moved_function(
+    recording: Recording,
+) -> None:
+    async def scenario(client: paxos.Client) -> None:
+        moved = hotel.badge_task("reception")
+        handle = client.tasks.handle(moved, "badge")
+
+        async def find_reason() -> str:
+            status = await handle.status()
+            assert status.state != "done"
+            return status.reason
+
+        async with client.tasks.worker(print_badge):
+            assert "front_desk.print_badge" in await until(find_reason, "the worker declines")
+        async with client.tasks.worker(moved):
+            assert await handle.result() == recording.contents["task results"]["badge"]
+
+    recording.run(scenario)
+
+
+# --- the results record ---
+
+
+@dataclass(frozen=True)
+class OtherShortResult(hotel.PlanCleaning, name="PlanCleaning"):
+    def apply(self, state: hotel.Hotel, at: paxos.Stamp) -> list[list[int]]:
+        return [sorted(each) for each in super().apply(state, at)]
+
+
+@dataclass(frozen=True)
+class OtherLongResult(hotel.OrderCall, name="OrderCall"):
+    """The difference is in the part of the result that the record has only as a hash."""
+
+    def apply(self, state: hotel.Hotel, at: paxos.Stamp) -> list[str]:
+        *start, last = super().apply(state, at)
+        return [*start, last.lower()]
+
+
+@dataclass(frozen=True)
+class OtherState(hotel.OrderCall, name="OrderCall"):
+    def apply(self, state: hotel.Hotel, at: paxos.Stamp) -> list[str]:
+        state.cleaning_order.append(0)
+        return super().apply(state, at)
+
+
+def test_replay_check_compares_as_much_of_the_results_record_as_the_release(
+    recording: Recording,
+) -> None:
+    report = check_replay(recording.made.data_directory(1), hotel.MACHINES)
+    assert hotel.summarize(report) == recording.contents["replay"]
+
+
+@pytest.mark.parametrize(
+    ("commands", "has_other_result"),
+    [
+        ((OtherShortResult, hotel.OrderCall), True),
+        ((hotel.PlanCleaning, OtherLongResult), True),
+        ((hotel.PlanCleaning, OtherState), False),
+    ],
+    ids=["short result", "long result", "state"],
+)
+def test_code_that_contradicts_the_results_record_is_refused(
+    recording: Recording, commands: tuple[Any, ...], has_other_result: bool
+) -> None:
+    def machines() -> dict[str, Any]:
+        changed = typed.Machine(hotel.Hotel, hotel.Book, *commands, hotel.Dump)
+        return {"hotel": changed, "lift": hotel.lift_machine()}
+
+    async def scenario(_client: paxos.Client) -> None:
+        pytest.fail("the node has started")
+
+    with pytest.raises(ReplayDiffers) as caught:
+        check_replay(recording.made.data_directory(1), machines())
+    assert caught.value.result if has_other_result else caught.value.state
+    built_in = {"config": paxos.EdgeConfig(), "tasks": paxos.TaskLog()}
+    with pytest.raises(MachineIncompatible, match="recorded"):
+        recording.run(scenario, machines=built_in | machines())
+
+
+# --- the archive ---
+
+
+def test_recorded_archive_replays_to_the_same_commands_and_state(recording: Recording) -> None:
+    archive = recording.root / "archive"
+    assert hotel.list_history(archive) == recording.contents["history"]
+    state = paxos.open_history(archive).state("hotel")
+    assert hotel.dump(state) == recording.contents["state"]["hotel"]
+
+
+def test_recorded_archive_restores_state_keys_and_outbox_from_its_snapshot_and_later_log(
+    recording: Recording, tmp_path: Path
+) -> None:
+    archive, restored = recording.root / "archive", tmp_path / "restored"
+    (snapshot,) = archive.glob("*/snapshots/*.snapshot")
+    covered = [path for path in archive.rglob("*.log") if path.name[:20] <= snapshot.name[:20]]
+    assert covered
+    for path in covered:
+        path.unlink()
+    options = ["--replicas", "1", "--base-port", str(free_base_port(1))]
+    trio.run(trio.run_process, release.command("restore", str(archive), str(restored), *options))
+    recording.made = cluster.load(restored / "cluster.toml")
+    recording.run(lambda client: assert_retries_change_nothing(client, recording.contents))
+
+
+def test_node_appends_to_the_recorded_archive(recording: Recording) -> None:
+    archive, before = recording.root / "archive", recording.contents["history"]
+
+    async def scenario(client: paxos.Client) -> None:
+        results = await hotel.run_round(client, 4)
+
+        async def list_added() -> list[str] | None:
+            history = await trio.to_thread.run_sync(hotel.list_history, archive)
+            assert history[: len(before)] == before
+            return history[len(before) :] if len(history) >= len(before) + len(results) else None
+
+        added = await until(list_added, "the archive has the next round")
+        expected = recording.contents["next round"].values()
+        assert [line.partition(" -> ")[2] for line in added] == [
+            each.removeprefix("failed: ") for each in expected
+        ]
+
+    recording.run(scenario, archive=archive)
+
+
+# --- the edge ---
+
+
+def test_pending_edge_writes_of_every_kind_are_served_and_uploaded_like_the_release(
+    recording: Recording,
+) -> None:
+    async def read_offline() -> dict[str, str]:
+        async with hotel.open_lobby(recording.root) as edge:
+            return await hotel.list_site(edge.client)
+
+    async def scenario(client: paxos.Client) -> None:
+        assert await hotel.upload(client, recording.root) == recording.contents["uploaded"]
+
+    assert trio.run(read_offline) == recording.contents["edge"]
+    recording.run(scenario)
