@@ -1,7 +1,7 @@
 """An embedded replica with a writer and two readers: ``CONFIG NODE ROUTES HISTORY``.
 
 ``ROUTES`` is a JSON object with the URL to dial in place of each other node's. The program appends
-its operations to ``HISTORY`` until it is killed. It also runs on release 0.7.0.
+its operations to ``HISTORY`` until it is killed. It also runs on the latest release.
 """
 
 import itertools

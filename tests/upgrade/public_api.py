@@ -87,6 +87,18 @@ SINCE_0_4 = {
 ADDED_LATER = ("paxos.testing.replay", "paxos.tasks")
 """The modules that 0.5.0 and 0.7.0 added to that list."""
 
+EVENT_LOOP = {
+    "codec": "encode decode_peer encode_record decode_record read_submission unpack_batch",
+    "core.config": "Configuration Configurations",
+    "core.consensus.quorum": "Quorums",
+    "core.consensus.records": "Record replay",
+    "core.events": "Submission",
+    "core.ids": "Instant Voter",
+    "core.messages": "OpenSession SessionOpened Submit Results SnapshotName",
+    "core.replica": "Replica Replica.__init__ Replica.handle Replica.next_deadline Replica.status",
+}
+"""What ``docs/api.md`` of 0.8.0 lists for a custom event loop. Their other members are private."""
+
 OPENED = ("paxos:Client", "paxos:Node", "paxos.blocking:Client", "paxos.blocking:Config")
 """Programs get these from a function or a client, so their constructors are private."""
 
@@ -170,6 +182,12 @@ def imported():
         yield from ((f"{path} is a {p}", None) for p, b in bases.items() if issubclass(error, b))
 
 
+def event_loop_names():
+    for module, names in EVENT_LOOP.items():
+        for path in (f"paxos.{module}:{name}" for name in names.split()):
+            yield path, signature(resolve_name(path))
+
+
 async def returned(kind, client):
     """Return the members of a client, of what it offers, and of the results of common calls."""
 
@@ -212,6 +230,8 @@ def main():
             return await returned(kind, client)
 
     found = dict(imported())
+    if find_spec("paxos.archive"):  # from 0.8.0 on
+        found |= event_loop_names()
     found |= trio.run(of_async_client, "trio") | asyncio.run(of_async_client("asyncio"))
     with paxos.blocking.open_local(machines, replicas=1) as client:
         found |= trio.run(returned, "blocking", client)

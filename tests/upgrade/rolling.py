@@ -29,6 +29,7 @@ from paxos.testing.processes import (
 )
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import release
+from tests.waiting import until
 
 NODES = (1, 2, 3)
 WRITERS = 3
@@ -37,8 +38,6 @@ WAIT_S = 60.0
 
 PAUSE_S = 0.01
 """Between one writer's writes. The load only detects loss, and leaves CPU for starting nodes."""
-
-POLL_S = 0.05
 
 FEW_ENTRIES = 40
 """A snapshot every so many entries."""
@@ -113,8 +112,9 @@ class Load:
             try:
                 await self._store.put(mine.key, b"%d" % mine.attempted)
             except OutcomeUnknown:
-                continue
-            await self._note(mine, mine.attempted)
+                pass  # ``check`` accepts either outcome
+            else:
+                await self._note(mine, mine.attempted)
             await pause(PAUSE_S)
 
     async def _write_by_release_before(self, mine: Acknowledged) -> None:
@@ -221,13 +221,12 @@ class MixedCluster:
     async def wait_statuses(self, holds: Callable[[dict[int, Fields]], bool], what: str) -> None:
         """Poll all nodes until their statuses satisfy ``holds``."""
         seen: dict[int, Fields] = {}
-        with trio.move_on_after(WAIT_S):
-            while True:
-                seen = await self.statuses()
-                if holds(seen):
-                    return
-                await pause(POLL_S)
-        raise AssertionError(f"after {WAIT_S:g} s still not: {what}; {seen}")
+
+        async def is_satisfied() -> bool:
+            nonlocal seen
+            return holds(seen := await self.statuses())
+
+        await until(is_satisfied, lambda: f"{what}; {seen}")
 
     def log(self, node: int) -> str:
         """Return a node's standard error."""

@@ -20,6 +20,7 @@ from jepsen_like.live.network import Link, LinkConditions
 from jepsen_like.live.proxy import HOST, open_proxy
 from paxos.testing.processes import free_base_port
 from tests.golden import release
+from tests.waiting import until
 
 NODES = (1, 2, 3)
 DELAY_S = 0.01
@@ -97,12 +98,14 @@ class Sites:
         for node in nodes:
             self._read_writes(node)
         missing = dict.fromkeys(nodes, 10)
-        with trio.fail_after(WAIT_S):
-            while max(missing.values()) > 0:
-                await trio.sleep(0.05)
-                for node in nodes:
-                    assert self._processes[node].poll() is None, f"node {node} has ended"
-                    missing[node] -= self._read_writes(node)
+
+        def have_written():
+            for node in nodes:
+                assert self._processes[node].poll() is None, f"node {node} has ended"
+                missing[node] -= self._read_writes(node)
+            return max(missing.values()) <= 0
+
+        await until(have_written, lambda: f"more writes, by node: {missing}")
 
     async def inject_faults(self, seconds):
         """Kill and isolate every node in turn, at least once and for ``seconds``."""
@@ -176,7 +179,7 @@ def test_embedded_clients_are_linearizable_under_kills_and_partitions(tmp_path, 
 @each_duration
 def test_embedded_clients_are_linearizable_during_a_rolling_upgrade(tmp_path, unpacked, seconds):
     async def run():
-        async with open_sites(tmp_path, unpacked(release.V0_7)) as sites:
+        async with open_sites(tmp_path, unpacked(release.LATEST)) as sites:
             for node in NODES:
                 sites.kill(node)
                 sites.code[node] = THIS_TREE

@@ -33,10 +33,9 @@ READ_THE_VARIABLE = {
 
 
 def each_release(releases):
-    """Parametrize a test by release. From 0.5.0 on, the cases are in the slow suite."""
-    slow = release.RELEASES[3:]
+    """Parametrize a test by release. Every CI run includes the latest one."""
     cases = [
-        pytest.param(each, id=each.version, marks=[pytest.mark.slow] * (each in slow))
+        pytest.param(each, id=each.version, marks=[pytest.mark.gate] * (each is release.LATEST))
         for each in releases
     ]
     return pytest.mark.parametrize("recorded", cases)
@@ -119,6 +118,7 @@ def test_released_commands_keep_their_flags(unpacked, recorded):
     assert sorted(set(released["commands"]) - present) == []
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize(("name", "arguments"), READ_THE_VARIABLE.items())
 def test_command_reads_the_cluster_file_path_from_the_environment(tmp_path, name, arguments):

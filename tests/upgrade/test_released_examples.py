@@ -21,33 +21,54 @@ from tests.golden import release
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
+PACKAGES = ("paxos", "transports", "statemachines", "jepsen_like")
 
-def without_texts(name, source):
-    """Return a Python program without comments and with all its strings emptied."""
-    if not name.endswith(".py"):
-        return source
+
+def read_examples(recorded):
+    """Return the source of each Python program and shell script of a release, by path."""
+    with tarfile.open(recorded.examples) as archive:
+        names = [name for name in archive.getnames() if name.endswith((".py", ".sh"))]
+        return {name: archive.extractfile(name).read().decode() for name in names}
+
+
+def is_library_import(node):
+    return isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] in PACKAGES
+
+
+def behavior(name, source):
+    """Return a program without its comments, its docstrings and its imports from this library."""
+    if name.endswith(".sh"):
+        return re.sub(r"(?m)^\s*#.*\n", "", source)
     tree = ast.parse(source)
+    tree.body = [node for node in tree.body if not is_library_import(node)]
     for node in ast.walk(tree):
-        if isinstance(node, ast.Constant) and isinstance(node.value, str):
-            node.value = ""
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            node.value.value = ""
     return ast.dump(tree)
 
 
-def programs():
-    """Yield the examples that run to an end. Services have their own tests below.
-
-    From 0.4.0 on, one that differs from an earlier release's only in its texts runs nightly.
-    """
-    seen = set()
+def distinct_examples(pattern):
+    """Return a case for each distinct program that matches, from the first release that has it."""
+    cases = {}
     for recorded in release.RELEASES:
-        with tarfile.open(recorded.examples) as archive:
-            for name in archive.getnames():
-                if re.fullmatch(r"examples/(?!web_|counter_service)\w+\.(py|sh)", name):
-                    code = without_texts(name, archive.extractfile(name).read().decode())
-                    is_repeated = code in seen and recorded not in (release.V0_2, release.V0_3)
-                    marks = [pytest.mark.nightly] if is_repeated else []
-                    seen.add(code)
-                    yield pytest.param(recorded, name, id=f"{recorded.version}-{name}", marks=marks)
+        for name, source in read_examples(recorded).items():
+            if re.fullmatch(pattern, name):
+                case = pytest.param(recorded, name, id=f"{recorded.version}-{name}")
+                cases.setdefault(behavior(name, source), case)
+    return pytest.mark.parametrize(("recorded", "example"), list(cases.values()))
+
+
+def test_imports_of_released_examples_resolve_to_the_same_objects_in_equal_programs():
+    """This stands in for running a program again when only its import paths have changed."""
+    first_imports = {}
+    for recorded in release.RELEASES:
+        for name, source in read_examples(recorded).items():
+            if name.endswith(".py"):
+                statements = list(filter(is_library_import, ast.parse(source).body))
+                imported = {}
+                exec(compile(ast.Module(statements, []), name, "exec"), {}, imported)
+                first = first_imports.setdefault(behavior(name, source), imported)
+                assert imported == first, f"{name} of {recorded.version}"
 
 
 @pytest.fixture
@@ -60,7 +81,7 @@ def one_dask_cluster_at_a_time(example):
 
 
 @pytest.mark.usefixtures("one_dask_cluster_at_a_time")
-@pytest.mark.parametrize(("recorded", "example"), list(programs()))
+@distinct_examples(r"examples/(?!web_|counter_service)\w+\.(py|sh)")  # services are tested below
 def test_released_example_runs_unchanged(recorded, example, tmp_path):
     release.extract(recorded.examples, tmp_path)
     if example.endswith(".sh"):
@@ -82,11 +103,12 @@ def test_released_example_runs_unchanged(recorded, example, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_released_service_example_counts_on_after_a_crash(tmp_path):
-    release.extract(release.V0_7.examples, tmp_path)
+@distinct_examples(r"examples/counter_service\.py")
+def test_released_service_example_counts_on_after_a_crash(recorded, example, tmp_path):
+    release.extract(recorded.examples, tmp_path)
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     environment = os.environ | {"PAXOS_DATA": "data", "PAXOS_URL": url, "PAXOS_PEERS": url}
-    command = [sys.executable, "-W", "error", "examples/counter_service.py"]
+    command = [sys.executable, "-W", "error", example]
     totals = []
     for _ in range(2):
         with subprocess.Popen(

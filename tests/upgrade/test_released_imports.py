@@ -78,7 +78,8 @@ def released_exports() -> dict[str, set[str]]:
     return exports
 
 
-@pytest.mark.costly
+@pytest.mark.slow
+@pytest.mark.gate
 def test_every_name_in_a_released_export_list_is_still_exported() -> None:
     exports = released_exports()
     assert "holds" in exports["statemachines.edge_config"]

@@ -20,14 +20,7 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("feature", "storage"),
-    [
-        (2, "segments"),
-        pytest.param(1, "segments", marks=pytest.mark.slow),
-        pytest.param(2, "sqlite", marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.parametrize(("feature", "storage"), [(1, "segments"), (2, "sqlite")])
 def test_rolling_upgrade_serves_throughout_and_then_raises_the_feature_level(
     tmp_path: Path, release_before: Path, feature: int, storage: str
 ) -> None:

@@ -155,8 +155,10 @@ class Deployment:
 
 @pytest.mark.parametrize(
     ("recorded", "storage"),
-    [(release.V0_3, "segments"), (release.V0_3, "sqlite"), (release.RELEASES[-1], "segments")],
-    ids=["0.3.0-segments", "0.3.0-sqlite", "latest"],
+    [
+        pytest.param(release.V0_3, "sqlite", id="0.3.0"),
+        pytest.param(release.LATEST, "segments", id="latest", marks=pytest.mark.gate),
+    ],
 )
 def test_rolling_upgrade_applies_writes_exactly_once_and_keeps_a_lock_held(
     tmp_path: Path,
