@@ -79,6 +79,7 @@ def test_invariant_violation_is_found_and_shrunk_to_one_step(
     assert len(failure_text.format_steps(found.run).splitlines()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_shrinking")
 def test_invariant_that_mutates_the_state_is_reported() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import chain, islice
+
 import pytest
 
 from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Permission, covers
 from jepsen_like.sim.plan import generate_profile_plan
-from jepsen_like.sim.simulation import simulate
 from paxos.core.acl import AccessControlList, Grant
 from paxos.core.serving import authorizer
 from paxos.core.state_machine import RequiredPermission
+from tests.jepsen_like.sim.seeds import profile_runs, require_no_violation, run_until_reached
 
 FIRST = (1, True, Permission("anna", ADMINISTER, ""))
 BOBS = Permission("bob", "write", "site-1")
@@ -22,13 +24,11 @@ def test_acl_profile_enables_the_acl_workload_without_churn() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_simulated_clients_get_exactly_their_granted_permissions() -> None:
-    refused = 0
-    for seed in range(6):
-        outcome = simulate(seed, plan=generate_profile_plan("rights", seed))
-        assert outcome.number is None, outcome.text
-        refused += outcome.coverage["right was missing"]
-    assert refused > 100
+    runs = require_no_violation(profile_runs("rights", 0, 60))
+    first = list(islice(runs, 6))  # always run, because the mutant R1 relies on them
+    run_until_reached(chain(first, runs), ["right was missing"], hits=101)
 
 
 class Stale(AccessControlList):
@@ -47,8 +47,7 @@ def test_checker_detects_permission_that_outlives_its_revocation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(authorizer, "AccessControlList", Stale)
-    outcomes = [simulate(seed, plan=generate_profile_plan("rights", seed)) for seed in range(4)]
-    assert 19 in [outcome.number for outcome in outcomes]
+    assert any(outcome.number == 19 for outcome in profile_runs("rights", 0, 60))
 
 
 def test_permission_covers_descendant_paths_by_whole_segments() -> None:

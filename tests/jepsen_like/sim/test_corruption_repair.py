@@ -2,31 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
+from itertools import count, islice
 
 import pytest
 
-from jepsen_like.sim.plan import generate_plan
+from jepsen_like.sim.plan import CORRUPTION_FAULTS, generate_plan
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import generate_schedule
 from jepsen_like.sim.shrink import run_case
+from jepsen_like.sim.simulation import Outcome
 from paxos.core.replica import Replica
+from tests.jepsen_like.sim.seeds import require_no_violation, run_until_reached
 
 MARK = "unknown slot was mended by a snapshot"
-# About one bit rot seed in 15 reaches MARK. A change to what nodes write to the log changes which.
-SEEDS = (48, 568, 657)
 
 
-def compacting(seed: int) -> Case:
-    """Return a case with log corruption and aggressive compaction."""
-    plan = generate_plan(seed)
-    limits = replace(plan.limits, snapshot_entries=4, kept_entries=0)
-    plan = replace(plan, limits=limits, codec=False)
-    return Case(seed, plan, generate_schedule(seed, plan))
+def compacting_runs(first_seed: int) -> Iterator[Outcome]:
+    """Run the seeds whose main fault is log corruption, with aggressive compaction."""
+    for seed in count(first_seed):
+        plan = generate_plan(seed)
+        if plan.faults[:1] == CORRUPTION_FAULTS:
+            limits = replace(plan.limits, snapshot_entries=4, kept_entries=0)
+            plan = replace(plan, limits=limits, codec=False)
+            yield run_case(Case(seed, plan, generate_schedule(seed, plan)), Replica)
 
 
 @pytest.mark.slow
-def test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot() -> None:
-    outcomes = [run_case(compacting(seed), Replica) for seed in SEEDS]
-    assert [outcome.text for outcome in outcomes if outcome.number is not None] == []
-    assert sum(outcome.coverage[MARK] for outcome in outcomes) > 0
+def test_corruption_with_aggressive_compaction_violates_no_invariant(first_seed: int) -> None:
+    outcomes = require_no_violation(compacting_runs(first_seed))
+    assert len(list(islice(outcomes, 3))) == 3
+
+
+@pytest.mark.nightly
+def test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot(first_seed: int) -> None:
+    # About one run in 10 reaches the point.
+    run_until_reached(islice(compacting_runs(first_seed), 300), [MARK])

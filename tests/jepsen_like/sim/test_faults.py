@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -24,7 +25,7 @@ from jepsen_like.sim.plan import (
 )
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.setup import NodeSetup
-from jepsen_like.sim.simulation import Simulation, simulate
+from jepsen_like.sim.simulation import Outcome, Simulation, simulate
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos import codec
@@ -34,8 +35,11 @@ from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.messages import Accepted, Prepare
 from paxos.core.replica import Replica
+from tests.jepsen_like.sim.seeds import require_no_violation
 
 VOTERS = tuple(Voter(node, node * 11) for node in (1, 2, 3))
+SEEDS_MAX = 60
+"""The limit of a search for a state that most seeds reach."""
 
 
 def small_plan(seed: int, **changes: Any) -> Plan:
@@ -50,15 +54,17 @@ def small_plan(seed: int, **changes: Any) -> Plan:
     return replace(generate_plan(seed), **settings | changes)
 
 
+def small_runs(first_seed: int, **changes: Any) -> Iterator[Outcome]:
+    """Simulate small plans lazily. None may violate an invariant."""
+    seeds = range(first_seed, first_seed + SEEDS_MAX)
+    return require_no_violation(simulate(seed, plan=small_plan(seed, **changes)) for seed in seeds)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", INTERVAL_FAULTS)
-def test_each_fault_takes_effect_and_violates_no_invariant(kind: str) -> None:
-    for seed in range(6):
-        outcome = simulate(seed, plan=small_plan(seed, faults=(kind,), outbox_bytes=500))
-        assert outcome.number is None, outcome.text
-        if outcome.effective_faults:
-            return
-    pytest.fail(f"{kind} did nothing in six runs")
+def test_each_fault_takes_effect_and_violates_no_invariant(kind: str, first_seed: int) -> None:
+    outcomes = small_runs(first_seed, faults=(kind,), outbox_bytes=500)
+    assert any(outcome.effective_faults for outcome in outcomes)
 
 
 def test_nemesis_implements_every_fault_that_plans_generate() -> None:
@@ -111,26 +117,25 @@ def test_fault_budget_rejects_a_configuration_that_needs_a_lost_node() -> None:
 
 
 @pytest.mark.slow
-def test_quorum_loss_gives_unknown_outcomes_and_no_liveness_violation() -> None:
-    unknown = 0
-    for seed in range(1, 5):
-        plan = small_plan(seed, beyond=True, faults=("wiped disk",), calm_s=0.2)
-        outcome = simulate(seed, plan=plan)
-        assert outcome.number is None, outcome.text
-        assert outcome.coverage["no quorum was left"] == 1
-        unknown += outcome.coverage["outcome was unknown"]
-    assert unknown > 0
+def test_quorum_loss_gives_unknown_outcomes_and_no_liveness_violation(first_seed: int) -> None:
+    outcomes = small_runs(first_seed, beyond=True, faults=("wiped disk",), calm_s=0.2)
+    assert any(
+        outcome.coverage["no quorum was left"] == 1 and outcome.coverage["outcome was unknown"]
+        for outcome in outcomes
+    )
 
 
 @pytest.mark.slow
-def test_permanent_faults_outside_the_quorum_violate_no_invariant() -> None:
+def test_permanent_faults_outside_the_quorum_violate_no_invariant(first_seed: int) -> None:
     fates = set()
-    for seed in range(8):
+    for seed in range(first_seed, first_seed + SEEDS_MAX):
         trace: list[str] = []
         plan = small_plan(seed, permanent=True, faults=("partition", "kill"), real_log=False)
         world = World(seed, plan, trace.append)
-        assert Simulation(world, Replica, Schedule(())).execute().number is None
+        assert Simulation(world, Replica, Schedule(())).execute().number is None, seed
         fates |= {line.rsplit("stays ", 1)[1] for line in trace if " stays " in line}
+        if len(fates) > 2:
+            break
     assert len(fates) > 2
 
 

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -23,6 +25,9 @@ def output_with_hash_seed(hash_seed: str) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.processes
 def test_state_machine_output_is_independent_of_the_hash_seed() -> None:
     one, other = output_with_hash_seed("1"), output_with_hash_seed("2")
     assert len(one) > 60

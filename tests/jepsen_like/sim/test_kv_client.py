@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import replace
 from itertools import count, islice
 
@@ -13,10 +12,11 @@ from jepsen_like.sim.plan import PROFILES, generate_plan, generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 from paxos.core.config import FEATURE, FEATURE_KV
 from statemachines.edge_config.leases import LeaseTable
+from tests.jepsen_like.sim.seeds import run_until_reached
 
 
-def kv_plans():
-    return ((seed, plan) for seed in count() if (plan := generate_plan(seed)).kv)
+def kv_plans(first_seed=0):
+    return ((seed, plan) for seed in count(first_seed) if (plan := generate_plan(seed)).kv)
 
 
 def test_only_the_default_profile_has_the_etcd_workload():
@@ -28,17 +28,10 @@ def test_only_the_default_profile_has_the_etcd_workload():
 
 
 @pytest.mark.slow
-def test_etcd_workload_covers_upgrades_outages_and_compactions():
+def test_etcd_workload_covers_upgrades_outages_and_compactions(first_seed):
     wanted = [mark.name for mark in COVERAGE_POINTS if "etcd_workload" in mark.example_test]
-    seen = Counter()
-    for seed, plan in islice(kv_plans(), 40):
-        outcome = simulate(seed, plan=plan)
-        assert outcome.number is None, (seed, outcome.text)
-        seen.update(outcome.coverage)
-        if all(seen[name] for name in wanted):
-            break
-    assert wanted
-    assert [name for name in wanted if not seen[name]] == []
+    plans = islice(kv_plans(first_seed), 150)  # one in five reaches the rarest point
+    run_until_reached((simulate(seed, plan=plan) for seed, plan in plans), wanted)
 
 
 @pytest.mark.slow
@@ -52,6 +45,6 @@ def test_etcd_workload_covers_upgrades_outages_and_compactions():
 def test_simulator_detects_a_broken_lease_table(monkeypatch, method, broken, text):
     monkeypatch.setattr(LeaseTable, method, broken)
     outcomes = (
-        simulate(seed, plan=replace(plan, feature=FEATURE)) for seed, plan in islice(kv_plans(), 10)
+        simulate(seed, plan=replace(plan, feature=FEATURE)) for seed, plan in islice(kv_plans(), 60)
     )
     assert any(outcome.number == 21 and text in outcome.text for outcome in outcomes)

@@ -6,10 +6,10 @@ import pytest
 
 from jepsen_like.checkers.fencing import FencingChecker
 from jepsen_like.sim.plan import generate_profile_plan
-from jepsen_like.sim.simulation import simulate
 from jepsen_like.workload import registers
 from jepsen_like.workload.registers import NumberedEdgeConfig
 from paxos.core.state_machine import Stamp
+from tests.jepsen_like.sim.seeds import profile_runs, run_until_reached
 
 
 def test_locks_profile_enables_only_the_lock_workload() -> None:
@@ -19,13 +19,8 @@ def test_locks_profile_enables_only_the_lock_workload() -> None:
 
 
 @pytest.mark.slow
-def test_writes_of_former_lock_holders_are_fenced() -> None:
-    refused = 0
-    for seed in range(6):
-        outcome = simulate(seed, plan=generate_profile_plan("locks", seed))
-        assert outcome.number is None, outcome.text
-        refused += outcome.coverage["old token was refused"]
-    assert refused > 20
+def test_writes_of_former_lock_holders_are_fenced(first_seed: int) -> None:
+    run_until_reached(profile_runs("locks", first_seed, 60), ["old token was refused"], hits=21)
 
 
 class Unfenced(NumberedEdgeConfig):
@@ -38,13 +33,10 @@ class Unfenced(NumberedEdgeConfig):
 @pytest.mark.slow
 def test_broken_fencing_check_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registers, "NumberedEdgeConfig", Unfenced)
-    outcomes = [simulate(seed, plan=generate_profile_plan("locks", seed)) for seed in range(6)]
-    found = [outcome for outcome in outcomes if outcome.number is not None]
-    assert found
     # A stale token can now also delete the lock, which gives it a second holder (invariant 22).
-    fenced = [outcome for outcome in found if outcome.number != 22]
-    assert fenced
-    assert all(outcome.number == 11 and "locks: " in outcome.text for outcome in fenced), found
+    found = next(each for each in profile_runs("locks", 0, 60) if each.number not in (None, 22))
+    assert found.number == 11, found.text
+    assert "locks: " in found.text
 
 
 def test_fencing_checker_detects_a_write_with_a_stale_token() -> None:

@@ -12,10 +12,12 @@ from jepsen_like.sim.schedule import generate_schedule
 from jepsen_like.sim.shrink import run_case
 from paxos.core.config import FEATURE
 from paxos.core.replica import Replica
+from tests.jepsen_like.sim.seeds import run_until_reached
 from tests.jepsen_like.sim.variants import MixesSnapshots
 
 MARK = "piece of another snapshot came"
-SEEDS = (5, 8, 9, 10)
+SEEDS_MAX = 40
+"""Every second seed reaches ``MARK``."""
 
 
 def mixing(seed: int) -> Case:
@@ -57,12 +59,11 @@ def mixing(seed: int) -> Case:
 
 
 @pytest.mark.slow
-def test_chunks_of_different_snapshots_are_not_mixed() -> None:
-    outcomes = [run_case(mixing(seed), Replica) for seed in SEEDS]
-    assert [outcome.text for outcome in outcomes if outcome.number is not None] == []
-    assert sum(outcome.coverage[MARK] for outcome in outcomes) > 0
+def test_chunks_of_different_snapshots_are_not_mixed(first_seed: int) -> None:
+    seeds = range(first_seed, first_seed + SEEDS_MAX)
+    run_until_reached((run_case(mixing(seed), Replica) for seed in seeds), [MARK])
 
 
+@pytest.mark.slow
 def test_checker_detects_mixing_chunks_of_two_snapshots() -> None:
-    outcomes = [run_case(mixing(seed), MixesSnapshots) for seed in SEEDS]
-    assert 6 in [outcome.number for outcome in outcomes]
+    assert any(run_case(mixing(seed), MixesSnapshots).number == 6 for seed in range(SEEDS_MAX))

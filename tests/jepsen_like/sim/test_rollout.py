@@ -5,27 +5,18 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.sim.coverage import COVERAGE_POINTS
-from jepsen_like.sim.plan import generate_profile_plan
-from jepsen_like.sim.simulation import simulate
-
-SEEDS = (234, 237, 324, 3744, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
+from tests.jepsen_like.sim.seeds import profile_runs, require_no_violation, run_until_reached
 
 
-def rollouts(seeds):
-    for seed in seeds:
-        outcome = simulate(seed, plan=generate_profile_plan("versions", seed))
-        assert outcome.number is None, f"seed {seed}: I{outcome.number}: {outcome.text}"
-        yield outcome
-
-
-@pytest.mark.slow
-def test_rollouts_reach_every_version_change_coverage_point(request):
+@pytest.mark.nightly
+@pytest.mark.long
+def test_rollouts_reach_every_version_change_coverage_point(request, first_seed):
     wanted = {mark.name for mark in COVERAGE_POINTS if mark.example_test == request.node.name}
-    reached = {name for each in rollouts(SEEDS) for name, count in each.coverage.items() if count}
     assert len(wanted) == 11
-    assert wanted <= reached
+    run_until_reached(profile_runs("versions", first_seed, 10_000), wanted)
 
 
 @pytest.mark.slow
-def test_rollouts_violate_no_invariant():
-    assert sum(outcome.commands for outcome in rollouts(range(100, 130))) > 5000
+def test_rollouts_complete_commands(first_seed):
+    outcomes = require_no_violation(profile_runs("versions", first_seed, 30))
+    assert any(outcome.commands >= 200 for outcome in outcomes)

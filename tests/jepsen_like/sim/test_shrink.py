@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -35,14 +37,9 @@ STEPS = 20
 BROKEN = [(AcceptsBelowPromise, 2), (PromisesBeforeSync, 7), (IgnoresReports, 4)]
 
 
-FIRST_SEED = 3
-"""Shrinking finds a local minimum. That of seed 2 has 25 steps for ``IgnoresReports``."""
-
-
-def first_found(factory: ReplicaFactory) -> int:
-    return next(
-        seed for seed in range(FIRST_SEED, 50) if simulate(seed, factory).number is not None
-    )
+def failing_cases(factory: ReplicaFactory, number: int) -> Iterator[Case]:
+    """Yield the cases in which a broken replica violates invariant ``number``."""
+    return (generate_case(seed) for seed in range(200) if simulate(seed, factory).number == number)
 
 
 @pytest.mark.slow
@@ -50,11 +47,14 @@ def first_found(factory: ReplicaFactory) -> int:
 def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant(
     factory: ReplicaFactory, number: int
 ) -> None:
-    case = generate_case(first_found(factory))
-    shrunk = shrink(case, factory)
-    assert shrunk.outcome.number == number
+    # Shrinking finds a local minimum, which for an occasional seed has a few more steps.
+    for case in islice(failing_cases(factory, number), 3):
+        shrunk = shrink(case, factory)
+        assert shrunk.outcome.number == number
+        assert shrunk.steps <= case_size(case, run_case(case, factory))
+        if shrunk.steps <= STEPS:
+            break
     assert shrunk.steps <= STEPS
-    assert shrunk.steps <= case_size(case, run_case(case, factory))
     assert f"VIOLATION I{number}" in shrunk.trace[-1]
     assert shrunk.explanation[-1].wrong
     assert 1 < len(shrunk.explanation) <= STEPS_MAX + 1
@@ -75,8 +75,8 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
 @pytest.mark.slow
 def test_shrinking_a_replica_with_two_bugs_preserves_the_original_bug() -> None:
     """Both break I7, and the other one is easily met in a smaller run of the first."""
-    found = [run_case(generate_case(seed), HastyInTwoWays) for seed in range(14)]
-    late = [each for each in found if "sends Accepted(" in each.text]
+    found = (run_case(generate_case(seed), HastyInTwoWays) for seed in range(200))
+    late = list(islice((each for each in found if "sends Accepted(" in each.text), 5))
     assert late
     for first in late:
         shrunk = shrink(generate_case(first.seed), HastyInTwoWays, runs=40)
@@ -86,13 +86,14 @@ def test_shrinking_a_replica_with_two_bugs_preserves_the_original_bug() -> None:
 
 @pytest.mark.slow
 def test_shrinking_twice_gives_the_same_run_and_the_same_trace() -> None:
-    case = generate_case(first_found(IgnoresReports))
+    case = next(failing_cases(IgnoresReports, 4))
     one, two = (shrink(case, IgnoresReports, runs=40) for _ in range(2))
     assert one == two
 
 
+@pytest.mark.slow
 def test_shrinking_without_a_budget_returns_the_original_plan() -> None:
-    case = generate_case(first_found(IgnoresReports))
+    case = next(failing_cases(IgnoresReports, 4))
     shrunk = shrink(case, IgnoresReports, runs=1)
     assert shrunk.runs == 1
     assert shrunk.case.plan == case.plan

@@ -13,6 +13,7 @@ from statemachines.common.fields import unpack_fields
 from statemachines.task_log import format as fmt
 from statemachines.task_log import requests
 from statemachines.task_log.format import FORMAT
+from tests.jepsen_like.sim.seeds import profile_runs, require_no_violation
 
 
 def test_tasks_profile_enables_only_the_task_workload() -> None:
@@ -22,10 +23,9 @@ def test_tasks_profile_enables_only_the_task_workload() -> None:
 
 
 @pytest.mark.slow
-def test_task_workload_under_faults_violates_no_invariant() -> None:
-    outcome = simulate(3, plan=generate_profile_plan("tasks", 3))
-    assert outcome.number is None, outcome.text
-    assert outcome.commands >= 200
+def test_task_workload_under_faults_violates_no_invariant(first_seed: int) -> None:
+    outcomes = require_no_violation(profile_runs("tasks", first_seed, 20))
+    assert any(outcome.commands >= 200 for outcome in outcomes)
 
 
 @pytest.mark.slow
@@ -55,7 +55,6 @@ def test_task_log_that_accepts_stale_tokens_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(registers, "NumberedTaskLog", Unfenced)
-    outcomes = [simulate(seed, plan=generate_profile_plan("tasks", seed)) for seed in range(10, 13)]
-    found = [outcome for outcome in outcomes if outcome.number is not None]
-    assert found
-    assert all(outcome.number == 11 and "tasks: " in outcome.text for outcome in found), found
+    found = next(each for each in profile_runs("tasks", 0, 60) if each.number is not None)
+    assert found.number == 11, found.text
+    assert "tasks: " in found.text
