@@ -125,8 +125,9 @@ async def test_edge_follows_another_edge_within_its_scope(tmp_path: Path) -> Non
 @pytest.mark.slow
 @trio_test
 async def test_staleness_grows_offline_and_includes_the_staleness_of_the_relay(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("paxos.edge.follower.POLL_INTERVAL_S", 0.2)
     main = Cluster(tmp_path / "cluster")
     lost = trio.Event()
 
@@ -142,7 +143,11 @@ async def test_staleness_grows_offline_and_includes_the_staleness_of_the_relay(
             open_edge([main.url], tmp_path / "1", scope=SCOPE, listen=ANY_PORT, pass_on=RELAY),
             edge_client(main.url, tmp_path / "2", ["site-7/hall/"], via=RELAY) as edge,
         ):
-            assert await reported_staleness(edge) < 5
+
+            async def is_fresh() -> bool:
+                return await reported_staleness(edge) < 2
+
+            await until(is_fresh)
             lost.set()
             with trio.move_on_after(3):
                 await trio.sleep_forever()

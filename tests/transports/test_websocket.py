@@ -19,6 +19,7 @@ from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from tests.waiting import HANG_GUARD_S, until
 from transports import websocket
 from transports.framing import encode_frames
+from transports.tls import accept_queue
 from transports.websocket import WebSocketTransport
 
 UPGRADE = (
@@ -166,7 +167,7 @@ def test_invalid_message_closes_the_channel_with_frame_invalid(
 def test_connection_without_an_http_upgrade_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 0.05)
 
     async def test(there: Listening) -> None:
         async with await trio.open_tcp_stream("127.0.0.1", there.port) as stranger:

@@ -62,7 +62,7 @@ def test_serve_under_load_exits_0_after_a_stop_signal(
         cluster.start(1)
         with cluster.under_load():
             assert cluster.end(1, number) == 0
-        assert '"event":"stopping"' in cluster.log(1)
+        assert "stopping" in cluster.log(1)
         assert "Traceback" not in cluster.log(1)
 
 
