@@ -1,28 +1,45 @@
-"""Every program in ``examples`` runs to completion in an empty directory."""
+"""Every file in ``examples`` is exercised: as a program, by pytest, or by another test."""
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
 from tests.docs.pages import ROOT
 
-SERVICE = ROOT / "examples" / "counter_service.py"
-"""It runs until it is stopped. The README's test starts three instances of it."""
-EXAMPLES = sorted(set((ROOT / "examples").rglob("*.py")) - {SERVICE})
+EXAMPLES = ROOT / "examples"
 TIMEOUT_S = 300.0
 
+EXERCISED_ELSEWHERE = {
+    "counter_service.py": ("README.md", "python examples/counter_service.py"),
+    "shop/app.py": ("docs/tutorial.md", "uvicorn app:app"),
+    "shop/load.py": ("docs/tutorial.md", "python load.py"),
+    "shop/shop.py": ("examples/shop/test_shop.py", "from shop import"),
+    "task_fleet.py": ("tests/cli/test_task_fleet_example.py", '"task_fleet.py"'),
+    "web_fastapi.py": ("tests/client/test_web_applications.py", "fastapi_served"),
+    "web_flask.py": ("tests/client/test_web_applications.py", "flask_served"),
+    "web_replica.py": ("tests/client/test_web_applications.py", "check_embedded_replicas"),
+}
+"""Modules, servers, and a program with a stricter test: the page or test that runs each, and how.
 
-@pytest.mark.slow
-@pytest.mark.processes
-@pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
-def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -> None:
+Running such a module as a program would only define its names, and succeed whatever they do.
+"""
+
+TEST_FILES = sorted(EXAMPLES.rglob("test_*.py"))
+PROGRAMS = sorted(
+    set(EXAMPLES.rglob("*.py")) - {*TEST_FILES, *(EXAMPLES / name for name in EXERCISED_ELSEWHERE)}
+)
+
+
+def run_python(directory: Path, *arguments: str) -> None:
     child = subprocess.run(
-        [sys.executable, "-W", "error", str(example)],
-        cwd=tmp_path,
+        [sys.executable, *arguments],
+        cwd=directory,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -30,3 +47,45 @@ def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -
         check=False,
     )
     assert child.returncode == 0, child.stdout + child.stderr
+
+
+def is_program(source: str) -> bool:
+    """Return whether a module does more at its top level than define names."""
+    return any(
+        isinstance(statement, ast.If | ast.With | ast.For)
+        or (isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call))
+        for statement in ast.parse(source).body
+    )
+
+
+def test_no_example_that_only_defines_names_is_run_as_a_program() -> None:
+    assert not is_program((EXAMPLES / "web_flask.py").read_text(encoding="utf-8"))
+    assert [path for path in PROGRAMS if not is_program(path.read_text(encoding="utf-8"))] == []
+
+
+@pytest.mark.parametrize("name", EXERCISED_ELSEWHERE)
+def test_example_that_is_not_run_here_is_used_by_another_test(name: str) -> None:
+    user, usage = EXERCISED_ELSEWHERE[name]
+    assert (EXAMPLES / name).is_file()
+    assert usage in (ROOT / user).read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("example", PROGRAMS, ids=lambda path: path.stem)
+def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -> None:
+    run_python(tmp_path, "-W", "error", str(example))
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("example", TEST_FILES, ids=lambda path: path.stem)
+def test_example_test_file_passes_under_pytest(example: Path, tmp_path: Path) -> None:
+    (tmp_path / "pytest.ini").touch()  # a user's defaults instead of this project's settings
+    run_python(
+        tmp_path,
+        *("-m", "pytest", str(example), "-c", "pytest.ini", "-W", "error", "--junitxml=report.xml"),
+        *(f"--basetemp={tmp_path / 'temporary'}", "--paxos-seed=1", "--paxos-budget=10"),
+    )
+    cases = list(ElementTree.parse(tmp_path / "report.xml").iter("testcase"))
+    assert any(case.find("skipped") is None for case in cases)
