@@ -28,6 +28,7 @@ FORKED_COMMANDS = (
     ("paxos.cli", "serve"),
     ("paxos.cli", "edge"),
     ("jepsen_like.live.node",),
+    ("tests.archive.node_program",),
     ("tests.formation.node",),
 )
 """How the words after ``python -m`` begin."""

@@ -6,6 +6,8 @@ import json
 import os
 import shutil
 import signal
+import subprocess
+import sys
 import threading
 import time
 import urllib.error
@@ -13,7 +15,6 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import count
-from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,11 +25,11 @@ from jepsen_like.checkers.linearizability import check
 from jepsen_like.history import Entry
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient
-from tests.formation.forks import fork
 from tests.waiting import wait_until
 
 T = TypeVar("T")
 
+ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 90.0
 OPERATION_PAUSE_S = 0.1
 NAMES = "abcdef"
@@ -61,7 +62,7 @@ class Deployment:
         self.root = root
         self.port = free_base_port(len(NAMES) + 2)
         self.urls = {n: f"{scheme}://127.0.0.1:{self.port + i}" for i, n in enumerate(NAMES)}
-        self.processes: dict[str, BaseProcess] = {}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.peers = "abc"
         self.timers = dict(SHORT_TIMERS)
 
@@ -85,20 +86,30 @@ class Deployment:
     def launch(
         self, name: str, words: Sequence[str], environment: Mapping[str, str], crash_after: int = 0
     ) -> None:
-        self.processes[name] = fork(
-            words, environment, self.root / f"{name}.log", crash_after, self.timers
-        )
+        if "PYTHONSAFEPATH" in environment:  # it selects another release, which has no tests
+            program = ["paxos.cli"]
+        else:
+            program = ["tests.formation.node", str(crash_after), json.dumps(self.timers)]
+        log = self.root / f"{name}.log"
+        log.write_bytes(b"")
+        with log.open("ab") as output:
+            self.processes[name] = subprocess.Popen(
+                [sys.executable, "-m", *program, *words],
+                env=environment,
+                cwd=ROOT,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
 
-    def exit_status(self, name: str) -> int | None:
-        self.processes[name].join(TIMEOUT_S)
-        return self.processes[name].exitcode
+    def exit_status(self, name: str) -> int:
+        return self.processes[name].wait(TIMEOUT_S)
 
     def kill(self, names: Sequence[str]) -> None:
         for name in names:
             process = self.processes.pop(name)
             process.kill()
-            process.join()
-            process.close()
+            process.wait()
 
     def wipe(self, names: str) -> None:
         self.kill([name for name in names if name in self.processes])
@@ -108,7 +119,6 @@ class Deployment:
     @contextmanager
     def paused(self, name: str) -> Iterator[None]:
         pid = self.processes[name].pid
-        assert pid
         os.kill(pid, signal.SIGSTOP)
         yield
         os.kill(pid, signal.SIGCONT)

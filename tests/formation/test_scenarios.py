@@ -7,9 +7,9 @@ import shutil
 import pytest
 
 from tests.formation.deployment import Deployment, http_get
-from tests.formation.forks import CRASHED
+from tests.formation.node import CRASHED
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 INITIAL_IDS = {"a": 1, "b": 2, "c": 3}
 
