@@ -126,7 +126,6 @@ def is_exempt(source: Source) -> bool:
     return source.module in EXEMPT or bool(OLD_RELEASE_PROGRAMS.fullmatch(source.module))
 
 
-@pytest.mark.costly
 @pytest.mark.parametrize("rule", [polling_loops, real_time_limits])
 def test_tests_follow_the_rule(rule: Callable[[Source], list[str]]) -> None:
     sources = [source for source in load("tests") if not is_exempt(source)]

@@ -23,7 +23,7 @@ from paxos.input.quantities import timestamp_text
 from tests.archive.s3_server import BUCKET, point_at
 
 CLUSTER, OTHER = "a" * 32, "b" * 32
-ON_S3 = pytest.param("s3", marks=[pytest.mark.slow, pytest.mark.processes])
+ON_S3 = pytest.param("s3", marks=pytest.mark.slow)
 
 
 @pytest.fixture(params=["directory", ON_S3])
@@ -68,7 +68,7 @@ def test_write_that_fails_halfway_leaves_no_file(location):
     assert list(open_store(location).keys("a")) == []
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_listing_follows_pages_and_starts_after_any_slot(location):
     archive = ClusterArchive(location, CLUSTER)
     files = [log(slot, slot) for slot in (*range(1, 1100), 999_999, 10**6, 10**9)]
@@ -87,7 +87,6 @@ def test_empty_or_deleted_file_is_corrupt_and_not_an_outage(location):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("bucket", "variable", "value", "fact"),
     [
@@ -139,6 +138,7 @@ def test_nothing_expires_behind_a_corrupt_snapshot_or_without_replicated_time(lo
 _slots = st.integers(1, 30)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(_slots, st.integers(0, 6))), st.sets(_slots))
 def test_ranges_and_chains_cover_exactly_the_reachable_slots(spans, snapshots):
     logs = [log(first, first + length) for first, length in spans]

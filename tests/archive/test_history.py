@@ -75,6 +75,7 @@ def copy(recorded, tmp_path):
     return SimpleNamespace(archive=tmp_path / "a", files=files, log=by_slot, directory=directory)
 
 
+@pytest.mark.slow
 def test_commands_show_their_idempotency_keys(recorded):
     [keyed] = [each for each in paxos.open_history(recorded.archive).commands() if each.key]
     assert (keyed.key, keyed.command) == ("once", Add("cy", 1))
@@ -255,7 +256,7 @@ def test_damaged_snapshot_is_replaced_by_the_log_before_it(copy, tmp_path, damag
     assert restored_money(copy.archive, tmp_path / "r")["ann"] == 21
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_no_flipped_bit_restores_a_wrong_state(recorded, copy):
     path = copy.directory / copy.log[recorded.slots[4]].key
     data = path.read_bytes()
@@ -307,6 +308,7 @@ def test_inspect_prints_ranges_commands_and_a_state(recorded):
     assert json.loads(state) == {"money": {"ann": 3}, "count": 2}
 
 
+@pytest.mark.slow
 def test_empty_node_forms_no_cluster_beside_an_archive_with_data(recorded, copy, tmp_path):
     node = {"data": tmp_path / "d", "url": f"tcp://127.0.0.1:{free_base_port(1)}"}
     with pytest.raises(paxos.ConfigurationInvalid, match=f"{recorded.made.cluster}.*paxos restore"):

@@ -32,7 +32,6 @@ from tests.formation.deployment import Deployment, http_get
 
 ROOT = Path(__file__).parents[2]
 NAMES = "abc"
-LOSS_S_MAX = 5.0
 MACHINE = ("--machine", "bank=tests.archive.bank:machine")
 
 
@@ -145,15 +144,17 @@ def archive(request, tmp_path, monkeypatch):
     yield str(tmp_path / "mount" / "shop"), cut
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize(
-    ("rounds", "outage_s", "samples"),
+    ("rounds", "outage_s", "samples", "loss_s_max"),
     [
-        pytest.param(1, 5, 5, marks=pytest.mark.slow, id="short"),
-        pytest.param(4, 60, 50, marks=[pytest.mark.nightly, pytest.mark.long], id="full"),
+        pytest.param(1, 5, 5, None, marks=pytest.mark.slow, id="short"),
+        # The bound on lost time holds only on a machine that keeps up, so this case runs alone.
+        pytest.param(4, 60, 50, 5.0, marks=[pytest.mark.nightly, pytest.mark.alone], id="full"),
     ],
 )
-def test_archive_restores_random_times_after_faults(tmp_path, archive, rounds, outage_s, samples):
+def test_archive_restores_random_times_after_faults(
+    tmp_path, archive, rounds, outage_s, samples, loss_s_max
+):
     location, cut_archive = archive
     with ExitStack() as stack:
         run = LiveRun(tmp_path, location, stack)
@@ -181,18 +182,22 @@ def test_archive_restores_random_times_after_faults(tmp_path, archive, rounds, o
             run.until(lambda: run.status(run.leader())["archive"]["error"])
             cut_archive(False)
             run.until(lambda: run.status(run.leader())["archive"]["lag_s"] < 2)
-            run.write_for(2 * LOSS_S_MAX)
-            killed_at = time.time()
+            if loss_s_max:
+                run.write_for(2 * loss_s_max)
+                archived_at = time.time() - loss_s_max
+            else:
+                archived_at = time.time()
+                run.until(lambda: paxos.open_history(location).ranges[0].until > archived_at * 1e6)
             run.kill(NAMES)
         for name in NAMES:
             shutil.rmtree(tmp_path / name)
 
-    required = sum(at < killed_at - LOSS_S_MAX for at in run.acknowledged)
+    required = sum(at < archived_at for at in run.acknowledged)
     assert restored_money(location, tmp_path / "end", *MACHINE)["ann"] >= required > 0
     whole, *rest = paxos.open_history(location).ranges
     # A snapshot of the last second may have arrived before its log.
-    assert whole.first == 1 and all(each.since > (killed_at - LOSS_S_MAX) * 1e6 for each in rest)
-    assert whole.until > (killed_at - LOSS_S_MAX) * 1e6
+    assert whole.first == 1 and all(each.since > archived_at * 1e6 for each in rest)
+    assert whole.until > archived_at * 1e6
     assert any(file.is_snapshot for file in open_archive(location).files)
     states, seed = run.states(), secrets.randbits(32)
     print(f"seed {seed}")
@@ -211,8 +216,10 @@ def test_archive_restores_random_times_after_faults(tmp_path, archive, rounds, o
 
 
 @pytest.mark.slow
-@pytest.mark.processes
-def test_serve_shows_its_archive_and_uploads_the_rest_when_it_stops(tmp_path, archive):
+@pytest.mark.parametrize(
+    "archive", ["directory", pytest.param("s3", marks=pytest.mark.gate)], indirect=True
+)
+def test_serve_shows_its_archive_and_a_restore_has_its_last_write(tmp_path, archive):
     location, _ = archive
     hosts = Deployment(tmp_path)
     hosts.peers, http = "a", hosts.port + 7
@@ -228,10 +235,13 @@ def test_serve_shows_its_archive_and_uploads_the_rest_when_it_stops(tmp_path, ar
     finally:
         hosts.kill(list(hosts.processes))
     assert paxos.open_history(location).state("config") == {"last": "word"}
+    result = restore(location, tmp_path / "r")
+    assert result.exit_code == 0, result.output
+    with paxos.blocking.open_node(tmp_path / "r" / "cluster.toml", 1) as node:
+        assert node.client.config.get("last").value == b"word"
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_secure_cluster_records_the_caller_and_is_restored_with_its_acl(tmp_path, monkeypatch):
     monkeypatch.setenv("PAXOS_ARCHIVE", archive := str(tmp_path / "archive"))
     with replicas(tmp_path / "c", "tcp", 1, "segments", "--secure") as cluster:

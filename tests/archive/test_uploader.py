@@ -57,6 +57,7 @@ async def snapshot_archived(made, archive, slot):
     await until(lambda: any(each.last >= slot for each in files_of(made, archive).list_snapshots()))
 
 
+@pytest.mark.slow
 async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
     made, archive = create(tmp_path / "c", 3, snapshot_entries=5, kept_entries=1), tmp_path / "a"
     slots = []
@@ -68,6 +69,7 @@ async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
     assert [money(archive, slot)["ann"] for slot in slots] == list(range(1, 33))
 
 
+@pytest.mark.slow
 async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeypatch):
     made, archive = create(tmp_path / "c", 3), tmp_path / "a"
     async with running(made, archive) as nodes:
@@ -79,6 +81,7 @@ async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeyp
         assert money(archive) == {"ann": 6}
 
 
+@pytest.mark.slow
 async def test_two_uploaders_at_once_leave_every_slot_restorable(tmp_path, monkeypatch):
     monkeypatch.setattr(uploader, "LEADER_DELAY_S", 0)
     monkeypatch.setattr(uploader, "FOLLOWER_DELAY_S", 0)
@@ -193,6 +196,7 @@ async def test_unexpected_error_is_reported_and_does_not_stop_the_node(tmp_path,
         await add(node, "ann", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("writes", "has_earlier_error"), [(0, False), (10, False), (10, True)])
 async def test_rolled_back_copy_does_not_write_into_the_archive(
     tmp_path, monkeypatch, writes, has_earlier_error

@@ -8,7 +8,6 @@ from benchmarks import archive
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_archive_benchmark_reports_both_ratios(capsys, monkeypatch) -> None:
     monkeypatch.setenv("PAXOS_ARCHIVE", "")  # the benchmark changes it
     monkeypatch.setattr(archive, "WARMUP_S", 0.5)

@@ -19,7 +19,6 @@ def test_relay_tree_divides_replica_traffic_by_the_edges_per_branch() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_edge_benchmark_with_real_processes_finishes_and_prints_its_report(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -16,7 +16,6 @@ SMALL = Cost("keys", 1_000, MINIMAL, 6.0, 4.0, 0.1, (2.0, 9.0, 2.5), 2.0, 2.0, 0
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_benchmark_subprocess_reports_equal_call_counts_for_100_and_300_keys(
     tmp_path: Path,
 ) -> None:

@@ -125,7 +125,6 @@ round_trip_ms()  # the connection also works once the relay is gone
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_delay_applies_to_both_directions_of_an_open_connection() -> None:
     if reason := network.unavailable():
         pytest.skip(reason)
@@ -134,7 +133,6 @@ def test_delay_applies_to_both_directions_of_an_open_connection() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_multipaxos_cluster_completes_load_restart_and_failover_measurements(
     tmp_path: Path,
 ) -> None:
@@ -148,7 +146,6 @@ def test_multipaxos_cluster_completes_load_restart_and_failover_measurements(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="the comparison runs on Linux only")
 def test_baseline_server_handles_write_and_read_loads(tmp_path: Path) -> None:
     with children("floor", tmp_path) as owned:

@@ -24,7 +24,6 @@ def test_quantity_levels_off_only_if_it_was_measured_and_has_stopped_growing(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_short_run_reports_every_node(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
     monkeypatch.setattr(soak, "SETTLING_S", 0.0)
     result = soak.measure(minutes=0.1, rounds_per_s=10, idle_s=0.5, parent=tmp_path)

@@ -14,7 +14,6 @@ from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(scope="module")
@@ -41,6 +40,7 @@ def issue_client(cluster: Replicas, name: str, directory: Path) -> dict[str, str
     return {CONFIG_ENV_VAR: str(directory / "cluster.toml")}
 
 
+@pytest.mark.slow
 def test_grant_and_explain_accept_a_path_with_a_leading_slash(secure: Replicas) -> None:
     def explain(key: str) -> str:
         return secure("access", "explain", "pg", "write", key).output.strip()

@@ -86,7 +86,6 @@ def test_ca_renewal_keeps_other_cas_and_rejects_their_keys(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_ca_is_renewed_under_writes_and_again_after_it_has_expired(tmp_path: Path) -> None:
     tls, alice = tmp_path / "c/tls", tmp_path / "alice"
     with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:

@@ -87,7 +87,6 @@ def test_negative_numbers_are_parsed_as_arguments() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_keys_and_values_with_dashes_are_written_and_read_back(tcp_cluster: Replicas) -> None:
     assert tcp_cluster("config", "put", "dashes/offset", "-5").exit_code == 0
     assert tcp_cluster("config", "put", "-dash", "--verbose").exit_code == 0

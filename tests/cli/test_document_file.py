@@ -11,8 +11,6 @@ import pytest
 
 from tests.cli.replicas import Replicas, json_lines, paxos
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.mark.slow
 def test_transaction_with_duplicate_if_is_rejected_and_changes_nothing(

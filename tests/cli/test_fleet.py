@@ -11,8 +11,6 @@ from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.terminal.screens import COLUMNS, run_on_terminal
 
-pytestmark = pytest.mark.processes
-
 HOSTILE = "\x1b[31mred\x07"
 
 
@@ -54,6 +52,7 @@ def test_fleet_lists_unhealthy_sites_first_in_table_and_json(fleet: Replicas) ->
     assert fleet("fleet", "--forget", "eu/a").exit_code == 1
 
 
+@pytest.mark.slow
 def test_rollout_can_be_paused_resumed_rolled_back_and_deleted(fleet: Replicas) -> None:
     fleet("config", "put", "n/1/fps", "25")
     fleet("config", "put", "n/3/fps", "25")

@@ -106,7 +106,6 @@ def sandbox():
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("line", SELF_CONTAINED)
 def test_help_example_exits_with_status_0(line, sandbox):
     prepare(sandbox, line)
@@ -121,7 +120,6 @@ def test_example_whose_key_is_absent_fails(sandbox):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("line", WAIT_FOR_NEW_NODES)
 def test_membership_example_exits_with_status_0_once_its_nodes_run(line, sandbox):
     prepare(sandbox, line)
@@ -143,7 +141,6 @@ def test_membership_example_exits_with_status_0_once_its_nodes_run(line, sandbox
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("line", WAIT_FOR_A_WRITE)
 def test_watch_example_exits_with_status_0_after_a_write(line, sandbox):
     prepare(sandbox, line)
@@ -158,7 +155,6 @@ def test_watch_example_exits_with_status_0_after_a_write(line, sandbox):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("line", ENDLESS_WATCHES)
 def test_endless_watch_example_prints_a_change(line, sandbox):
     prepare(sandbox, line)
@@ -174,7 +170,6 @@ def test_endless_watch_example_prints_a_change(line, sandbox):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("line", SERVERS)
 def test_server_example_becomes_ready(line, sandbox):
     prepare(sandbox, line)

@@ -17,8 +17,6 @@ from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import Replicas, replicas
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
@@ -86,6 +84,7 @@ def test_contended_lock_waits_or_exits_1(cluster: Replicas, begin: StartCommand)
     assert wait_for_exit(second) == (0, "mine\n", "")
 
 
+@pytest.mark.slow
 def test_signal_is_forwarded_to_the_command(cluster: Replicas, begin: StartCommand) -> None:
     script = "trap 'echo told; exit 5' TERM; echo runs; while :; do sleep 0.1; done"
     process = begin(cluster, "signals", "--", "sh", "-c", script)

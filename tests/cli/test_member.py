@@ -20,8 +20,6 @@ from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
 WAIT_S = "60"
 
 

@@ -15,8 +15,6 @@ import pytest
 from tests.cli.replicas import Replicas
 from tests.waiting import HANG_GUARD_S, wait_until
 
-pytestmark = pytest.mark.processes
-
 
 @contextmanager
 def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
@@ -56,6 +54,7 @@ def test_watch_flushes_each_change_and_exits_130_on_sigint(
         assert process.stderr.read() == b""
 
 
+@pytest.mark.slow
 def test_list_exits_without_a_traceback_on_a_broken_pipe(tcp_cluster: Replicas) -> None:
     document = {f"pipes-list/{number:04d}": "x" * 100 for number in range(2000)}
     imported = tcp_cluster("config", "import", "-", stdin=json.dumps(document).encode())

@@ -12,7 +12,7 @@ from paxos.testing.processes import free_base_port
 from tests.cli.launcher import EXAMPLE, directory_with_paxos
 from tests.cli.replicas import find_processes
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("transport", ["tcp", "ws"])

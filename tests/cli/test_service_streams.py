@@ -81,7 +81,6 @@ def test_stalled_reader_does_not_block_the_writer(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_replicas_with_unwritable_stderr_serve_through_leader_changes(tmp_path):
     with replicas(tmp_path / "cluster") as cluster:
         for node in cluster.nodes:
@@ -99,7 +98,6 @@ def test_replicas_with_unwritable_stderr_serve_through_leader_changes(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("reader", ["gone", "asleep"])
 def test_replica_with_unread_stderr_keeps_serving_and_stops_cleanly(tmp_path, reader):
     with replicas(tmp_path / "cluster", count=1) as cluster:
@@ -122,7 +120,6 @@ def test_replica_with_unread_stderr_keeps_serving_and_stops_cleanly(tmp_path, re
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_worker_with_unwritable_output_keeps_running_tasks(task_cluster):
     command = [sys.executable, "-m", "paxos.cli", "worker", "--node", "unheard", "--exec", "cat"]
     with open(FULL, "wb") as full:

@@ -8,8 +8,6 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.processes
-
 FULL = ">/dev/full"
 CLOSED = ">&-"
 NO_READER = "| true"
@@ -83,6 +81,7 @@ def test_all_changes_are_made_even_if_the_first_output_fails(tcp_cluster):
         assert "cancelled" in tcp_cluster("task", "show", name).output
 
 
+@pytest.mark.slow
 def test_read_with_unwritable_stdout_exits_6(tcp_cluster):
     assert tcp_cluster("config", "put", "unheard/read", "1").exit_code == 0
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}

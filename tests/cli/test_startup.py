@@ -9,8 +9,6 @@ import pytest
 
 from tests.cli.replicas import Replicas
 
-pytestmark = pytest.mark.processes
-
 NODE_ONLY = {
     "structlog",
     "asyncio",
@@ -37,6 +35,7 @@ def test_serve_imports_neither_rich_nor_the_etcd_client() -> None:
     assert not modules & {"rich.console", "pygments", "statemachines.edge_config.kv.types"}
 
 
+@pytest.mark.slow
 def test_config_get_imports_no_server_modules(tcp_cluster: Replicas) -> None:
     assert tcp_cluster("config", "put", "startup", "1").exit_code == 0
     modules = imported_by("config", "get", "startup", "--config", str(tcp_cluster.config))

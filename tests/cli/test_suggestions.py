@@ -44,7 +44,6 @@ def test_missing_config_error_mentions_the_environment_variable(command):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_linearizable_read_without_a_quorum_suggests_a_local_read(fresh_cluster):
     assert fresh_cluster("config", "put", "k", "1").exit_code == 0
     fresh_cluster.wait_equal()

@@ -21,7 +21,6 @@ from tests.cli.replicas import Replicas, replicas
 from tests.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.processes,
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
 ]
 
@@ -136,6 +135,7 @@ def test_command_is_terminated_when_the_lock_holder_is_killed(
     wait_until(lambda: not running(tmp_path), "the command has ended")
 
 
+@pytest.mark.slow
 def test_command_is_terminated_when_the_watchdog_is_killed_too(
     begin: StartCommand, tmp_path: Path
 ) -> None:
@@ -147,6 +147,7 @@ def test_command_is_terminated_when_the_watchdog_is_killed_too(
     wait_until(lambda: not running(tmp_path), "the command has ended")
 
 
+@pytest.mark.slow
 def test_command_exit_terminates_background_processes_but_not_daemons(
     cluster: Replicas, begin: StartCommand, tmp_path: Path, terminal: Any
 ) -> None:
@@ -158,6 +159,7 @@ def test_command_exit_terminates_background_processes_but_not_daemons(
     assert running_under_next_holder(cluster, tmp_path) == daemons
 
 
+@pytest.mark.slow
 def test_ctrl_c_reaches_the_command(begin: StartCommand, tmp_path: Path, terminal: Any) -> None:
     holder = lock(begin, tmp_path, "echo $$ >> pids; exec sleep 120", terminal=terminal[1])
     started(tmp_path, 1)

@@ -29,7 +29,6 @@ def fleet() -> ModuleType:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_fleet_that_loses_a_worker_and_the_leader_has_one_result_per_task(tmp_path: Path) -> None:
     (tmp_path / "temporary").mkdir()
     done = subprocess.run(

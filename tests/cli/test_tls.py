@@ -19,7 +19,6 @@ from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(scope="module", params=["tcp", "ws"])
@@ -69,6 +68,7 @@ def test_edge_with_upstream_urls_uses_the_certificate_from_the_environment(
             edge.terminate()
 
 
+@pytest.mark.slow
 def test_backup_and_restore_keep_a_cluster_secure(secure: Replicas, tmp_path: Path) -> None:
     backup = str(tmp_path / "b")
     assert secure("config", "put", "k", "25").exit_code == 0  # an empty log has no backup
@@ -177,6 +177,7 @@ def test_node_on_a_non_loopback_plaintext_address_warns_once(
         assert cluster.log(1).count("NOT ENCRYPTED") == warned
 
 
+@pytest.mark.slow
 def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     secure: Replicas, tmp_path: Path
 ) -> None:

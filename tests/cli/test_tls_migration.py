@@ -12,7 +12,6 @@ from tests.cli.replicas import Replicas, paxos, replicas
 from tests.waiting import wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-pytestmark = pytest.mark.processes
 
 ENCRYPTED = {"tcp": "tls", "ws": "wss"}
 

@@ -14,7 +14,7 @@ from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, replicas
 from tests.waiting import HANG_GUARD_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

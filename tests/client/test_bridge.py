@@ -19,8 +19,6 @@ from paxos.client.bridge.requests import command_target
 from statemachines.edge_config.client import put_command
 from tests.waiting import HANG_GUARD_S
 
-pytestmark = pytest.mark.processes
-
 
 def test_concurrent_threads_mixing_direct_and_event_loop_calls_all_complete(served: Path) -> None:
     revisions: list[int] = []

@@ -127,6 +127,7 @@ def test_canceled_command_is_applied_at_most_once(name):
     at_every_step(call, check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONSUMERS)
 def test_canceled_consumer_loses_no_item(name):
     async def check(client, effects, is_done):

@@ -37,6 +37,7 @@ async def test_unreachable_cluster_error_lists_every_url_and_reason(ledger_name:
         assert "nobody listens" in caught.value.reason
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_reads_are_refused_and_writes_have_unknown_outcome(
     memory_cluster: Any, ledger_name: str
 ) -> None:

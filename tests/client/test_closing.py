@@ -14,8 +14,6 @@ from tests.cli.replicas import Replicas, replicas
 from tests.client.flavors import FLAVORS
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.fixture(scope="module", params=["tcp", "ws", "tls with ACLs"])
 def cluster(
@@ -51,6 +49,7 @@ def test_command_line_leaves_no_session(cluster: Replicas) -> None:
     wait_for_no_sessions(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flavor", FLAVORS)
 def test_embedded_node_that_stops_leaves_no_session(flavor: str, tmp_path: Path) -> None:
     arguments = {"data": tmp_path, "url": f"tcp://127.0.0.1:{free_base_port(1)}"}

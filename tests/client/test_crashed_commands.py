@@ -83,7 +83,7 @@ with paxos.blocking.open_local({"m": Machine}, replicas=1) as client:
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_program_without_logging_setup_prints_each_traceback_once_and_no_warning() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60, check=True

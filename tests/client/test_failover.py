@@ -59,7 +59,6 @@ async def written(config: Path) -> dict[str, int]:
         return {item.key: item.version async for item in EdgeConfigClient(client).items()}
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("clients", "kills", "every_s"),
     [

@@ -21,7 +21,6 @@ def test_result_unpacks_as_a_slot_and_data_pair() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_isolated_follower_serves_reads_only_within_max_age(
     tmp_path: Path,
 ) -> None:

@@ -41,6 +41,7 @@ async def test_preferred_follower_serves_reads_with_read_your_writes(
             assert cluster.nodes[follower].status()["connections"] == 1
 
 
+@pytest.mark.slow
 async def test_reads_fail_over_from_the_preferred_replica_and_return_to_it(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -60,6 +61,7 @@ async def test_reads_fail_over_from_the_preferred_replica_and_return_to_it(
             assert cluster.nodes[follower].status()["connections"] == 1
 
 
+@pytest.mark.slow
 async def test_wrong_preferred_url_is_logged_once(memory_cluster, ledger_name, caplog):
     async with memory_cluster() as cluster:
         await cluster.start()
@@ -70,6 +72,7 @@ async def test_wrong_preferred_url_is_logged_once(memory_cluster, ledger_name, c
     assert caplog.text.count(f"reads go to another replica until {typo} is reachable") == 1
 
 
+@pytest.mark.slow
 async def test_follower_reads_fall_back_to_the_leader_at_feature_level_2(
     memory_cluster: Any, ledger_name: str
 ) -> None:

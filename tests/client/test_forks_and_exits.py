@@ -16,7 +16,6 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_forked_client_reconnects_or_raises_and_every_process_exits(
     served: Path,
 ) -> None:
@@ -63,7 +62,7 @@ lock.acquire()
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_client_is_usable_in_exit_handlers_and_then_releases_its_locks(served: Path) -> None:
     done = run_program(EXIT_HANDLERS, served)
     assert (done.returncode, done.stderr) == (0, "")
@@ -89,7 +88,6 @@ with paxos.blocking.open_node(sys.argv[1], 1) as node:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
 def test_node_with_a_forked_child_can_be_reopened(transport: str, tmp_path: Path) -> None:
     file = cluster.bootstrap_cluster(
@@ -121,7 +119,7 @@ with paxos.blocking.open_node(sys.argv[1], 1) as node:
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_forked_child_has_no_copy_of_the_sockets_of_a_node(tmp_path: Path) -> None:
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
     file = cluster.bootstrap_cluster(

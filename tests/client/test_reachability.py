@@ -20,6 +20,7 @@ from tests.statemachines.recipes.waiters import until_waiting
 from transports.tls import session
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize("near", [None, 1])
 @pytest.mark.parametrize("timeout_s", [1, 1.3, 2.7, 10])

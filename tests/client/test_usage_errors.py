@@ -98,7 +98,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.processes
 def test_client_used_after_fork_raises_in_the_child_only() -> None:
     done = subprocess.run(
         [sys.executable, "-c", FORK],

@@ -17,8 +17,6 @@ from paxos.testing.processes import free_base_port
 from statemachines.edge_config.machine import EdgeConfigLimits
 from statemachines.task_log.machine import TaskLogLimits
 
-pytestmark = pytest.mark.costly
-
 LONG = "x" * 500
 
 
@@ -97,6 +95,7 @@ def test_disaster_recovery_ignores_the_limits_of_a_log_that_the_snapshot_covers(
     assert disaster_recovery.build_snapshot(file, recovered).head.through >= slot
 
 
+@pytest.mark.slow
 def test_limit_that_changes_only_the_state_needs_a_snapshot(file):
     with start(file) as node:
         for value in range(30):
@@ -130,6 +129,7 @@ def test_start_with_the_wrong_limits_can_be_undone(file):
         assert node.client.config.get("k").value == "acknowledged"
 
 
+@pytest.mark.slow
 def test_corrupt_record_is_rewritten_and_a_missing_one_is_not_taken_for_the_defaults(file):
     reject_a_write(file)
     record = file.data_directory(1) / "limits.json"

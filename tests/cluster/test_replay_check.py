@@ -16,8 +16,6 @@ from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_cli
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.costly
-
 
 @dataclass
 class Stock:
@@ -90,6 +88,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", CHANGES.values(), ids=CHANGES)
 def test_incompatible_command_change_blocks_startup_without_modifying_data(file, changed):
     restock(file)

@@ -35,6 +35,7 @@ def _bytes(*objects: object) -> bytes:
     return b"".join(msgpack.packb(each) for each in objects)
 
 
+@pytest.mark.slow
 @given(configurations())
 def test_configuration_round_trips_with_exact_types(
     configuration: Configuration,
@@ -44,6 +45,7 @@ def test_configuration_round_trips_with_exact_types(
     assert type_errors(back) == []
 
 
+@pytest.mark.slow
 @given(configuration_sequences())
 def test_configuration_sequence_round_trips(
     governing: tuple[Governing, ...],
@@ -67,6 +69,7 @@ def test_arbitrary_bytes_raise_only_configuration_invalid(packed: bytes) -> None
     _assert_rejected_or_canonical(b"\x96\x01\x01" + packed)
 
 
+@pytest.mark.slow
 @given(configurations(), st.integers(0), st.integers(1, 255))
 def test_configuration_with_a_corrupt_byte_is_rejected_or_canonical(
     configuration: Configuration, position: int, change: int

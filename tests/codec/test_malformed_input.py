@@ -75,6 +75,7 @@ def test_arbitrary_bytes_after_a_valid_tag_raise_only_protocol_error(tag: int, b
     _assert_rejected_or_well_typed(codec.decode_record, bytes([tag]) + body)
 
 
+@pytest.mark.slow
 @given(st.sampled_from(TAGS), st.lists(wire_objects, max_size=4), st.binary(max_size=17))
 @example(0x14, [[[1, 2], float("nan"), 3]], b"")
 @example(0x18, [[{}]], b"")
@@ -108,6 +109,7 @@ def test_message_with_a_stray_msgpack_header_is_rejected_or_well_typed(frame: by
             )
 
 
+@pytest.mark.slow
 @given(messages, st.data())
 def test_truncated_message_is_rejected_or_has_fewer_items(
     message: Any, data: st.DataObject
@@ -131,6 +133,7 @@ def test_truncation_at_any_byte_raises_only_protocol_error(frame: bytes) -> None
         _assert_rejected_or_well_typed(codec.decode, frame[:length])
 
 
+@pytest.mark.slow
 @given(records, st.data())
 def test_truncated_record_is_rejected(record: Any, data: st.DataObject) -> None:
     entry = codec.encode_record(record)
@@ -312,7 +315,6 @@ HOSTILE = {
 }
 
 
-@pytest.mark.costly
 @pytest.mark.parametrize("unit", HOSTILE.values(), ids=HOSTILE.keys())
 def test_forged_lengths_use_memory_proportional_to_the_input(unit: bytes) -> None:
     body = unit * (SIZE // len(unit))

@@ -63,6 +63,7 @@ FAMILIES = [
 ]
 
 
+@pytest.mark.slow
 @given(messages)
 def test_message_round_trips_with_exact_types(message: Message) -> None:
     back = codec.decode(codec.encode(message))
@@ -71,6 +72,7 @@ def test_message_round_trips_with_exact_types(message: Message) -> None:
     assert type_errors(back) == []
 
 
+@pytest.mark.slow
 @given(records)
 def test_record_round_trips_with_exact_types(record: Record) -> None:
     back = codec.decode_record(codec.encode_record(record))

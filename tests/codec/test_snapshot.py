@@ -42,6 +42,7 @@ SMALL = make_snapshot([(SESSIONS_SECTION, b"table"), ("a", b""), ("a", b"one"), 
 BYTES = b"".join(encode(SMALL))
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(st.sampled_from([SESSIONS_SECTION, "a", "é"]), st.binary(max_size=50)), max_size=8

@@ -37,6 +37,7 @@ def complete_submissions_before(found: list[Submit | OpenSession], place: int) -
     return count, size
 
 
+@pytest.mark.slow
 @given(st.lists(submissions, max_size=8))
 def test_batch_round_trips_in_order(
     found: list[Submit | OpenSession],
@@ -44,6 +45,7 @@ def test_batch_round_trips_in_order(
     assert codec.unpack_batch(wrapped(*found)) == found
 
 
+@pytest.mark.slow
 @given(st.lists(submissions, max_size=3), st.binary(max_size=60), st.lists(submissions, max_size=3))
 def test_garbage_submission_does_not_affect_the_rest_of_the_batch(
     before: list[Submit | OpenSession], nonsense: bytes, after: list[Submit | OpenSession]
@@ -104,6 +106,7 @@ def test_batch_of_arbitrary_bytes_never_raises(commands: bytes) -> None:
     assert all(isinstance(each, Submit | OpenSession | Malformed | Proved) for each in unpacked)
 
 
+@pytest.mark.slow
 @given(st.lists(submissions, min_size=1, max_size=4), st.integers(0), st.integers(1, 255))
 def test_batch_with_a_corrupt_byte_keeps_the_earlier_submissions(
     found: list[Submit | OpenSession], position: int, change: int
@@ -116,6 +119,7 @@ def test_batch_with_a_corrupt_byte_keeps_the_earlier_submissions(
     assert unpacked[:untouched] == found[:untouched]
 
 
+@pytest.mark.slow
 @given(st.lists(submissions, min_size=1, max_size=4), st.data())
 def test_truncated_batch_keeps_the_complete_submissions(
     found: list[Submit | OpenSession], data: st.DataObject

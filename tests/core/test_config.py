@@ -34,6 +34,7 @@ def version(number: int) -> Configuration:
     return Configuration(number, Quorums.majority(voters), next_node=99)
 
 
+@pytest.mark.slow
 @given(
     alpha=st.integers(1, 5),
     log=st.lists(st.tuples(st.booleans(), st.integers(1, 5)), max_size=20),

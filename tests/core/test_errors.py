@@ -32,7 +32,6 @@ def test_copy_of_an_error_has_its_type_text_and_fields(error: Exception) -> None
     assert error_fields(copy.deepcopy(error)) == error_fields(error)
 
 
-@pytest.mark.processes
 def test_errors_round_trip_through_a_process_pool() -> None:
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         back = pool.submit(list, ERRORS).result(60)

@@ -25,7 +25,6 @@ DEPLOY = ROOT / "examples" / "deploy"
 WAIT_S = 90
 
 pytestmark = [
-    pytest.mark.processes,
     pytest.mark.slow,
     pytest.mark.skipif(
         bool(namespaces.unsupported_reason()), reason=namespaces.unsupported_reason()

@@ -29,7 +29,6 @@ EXAMPLE = (ROOT / "examples" / "deploy" / "nginx.conf").read_text()
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = [
-    pytest.mark.processes,
     pytest.mark.skipif(NGINX is None, reason="nginx is not installed"),
 ]
 

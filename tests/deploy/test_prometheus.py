@@ -20,7 +20,6 @@ DEPLOY = ROOT / "examples" / "deploy"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.processes,
     pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed"),
 ]
 

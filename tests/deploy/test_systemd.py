@@ -19,7 +19,6 @@ from tests.docs.pages import ROOT
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.processes,
     pytest.mark.skipif(
         os.geteuid() != 0 or shutil.which("systemd-nspawn") is None,
         reason="to boot systemd takes root and systemd-nspawn",

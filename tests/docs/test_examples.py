@@ -71,14 +71,12 @@ def test_example_that_is_not_run_here_is_used_by_another_test(name: str) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("example", PROGRAMS, ids=lambda path: path.stem)
 def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -> None:
     run_python(tmp_path, "-W", "error", str(example))
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("example", TEST_FILES, ids=lambda path: path.stem)
 def test_example_test_file_passes_under_pytest(example: Path, tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").touch()  # a user's defaults instead of this project's settings

@@ -61,7 +61,6 @@ def page_case(page: Path):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("page", [page_case(page) for page in pages()])
 def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path) -> None:
     from_nothing = str(page.relative_to(ROOT)) in CLEAN_INSTALL_PAGES
@@ -80,7 +79,6 @@ def test_only_the_cluster_files_page_runs_paxos_init() -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.processes
 def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
     require_wheels()
     install = in_console(

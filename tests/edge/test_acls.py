@@ -26,6 +26,7 @@ def grants(*paths):
     return [Grant("node 1", "administer"), *(Grant("admin", "read", "config", p) for p in paths)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spelling", [".schemas", ".schemas/"])
 @trio_test
 async def test_schemas_apply_at_an_edge_that_may_read_only_its_scope(spelling, tmp_path):

@@ -173,6 +173,7 @@ async def test_keys_leases_and_large_values_replicate_by_full_and_incremental_sy
     assert edge.errors == []
 
 
+@pytest.mark.slow
 @with_virtual_time
 async def test_large_revision_is_applied_atomically_and_keeps_its_events():
     cluster, rng = Cluster(), random.Random(2)

@@ -10,6 +10,7 @@ from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
 from tests.edge.loopback import Cluster, edge_client, wait_for_value
 
 
+@pytest.mark.slow
 @trio_test
 async def test_resynchronization_ends_only_the_watches_of_changed_keys(tmp_path):
     cluster = Cluster(tmp_path / "cluster")

@@ -76,6 +76,7 @@ async def test_edge_offline_past_history_retention_resynchronizes(
             assert there == await client.config.list("site-7/")
 
 
+@pytest.mark.slow
 @trio_test
 async def test_offline_writes_are_visible_locally_and_uploaded_after_reconnect(
     tmp_path: Path,
@@ -296,6 +297,7 @@ async def test_new_edge_waits_for_its_initial_sync_and_logs_the_outage_once(
             assert (await edge.config.get("site-7/fps")).value == 25
 
 
+@pytest.mark.slow
 @trio_test
 async def test_changing_the_scope_discards_the_old_copy(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
@@ -432,7 +434,7 @@ async def test_edge_that_missed_10_000_changes_fetches_under_200_kb(
         assert meter.bytes < 200_000
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 @trio_test
 async def test_edge_on_a_unix_socket_serves_programs_and_the_command_line(tmp_path, short_path):
     main, url = Cluster(tmp_path / "cluster"), f"unix://{short_path}/edge.sock"

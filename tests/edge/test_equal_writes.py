@@ -137,6 +137,7 @@ def test_upload_started_by_release_0_3_completes_exactly_once(values, rule, in_f
         check(edge, values, rule)
 
 
+@pytest.mark.slow
 @each_pattern
 @pytest.mark.parametrize("rule", [None, "site-wins", "append"])
 def test_delayed_transaction_from_release_0_3_is_not_duplicated_after_upgrade(values, rule) -> None:

@@ -84,6 +84,7 @@ async def answer_to(talk: NodeConnection, *messages: object) -> object:
         return await talk.receive()
 
 
+@pytest.mark.slow
 @trio_test
 async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
     site: SiteSetup,
@@ -115,6 +116,7 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
         assert (await client.read("counter", b"")).data == b"2"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_closed", [False, True], ids=["next command", "closed session"])
 @trio_test
 async def test_delayed_duplicate_of_an_acknowledged_command_is_not_forwarded(
@@ -170,6 +172,7 @@ async def test_forwarded_command_waits_for_the_uplink_until_its_timeout(site: Si
                 await is_done.wait()
 
 
+@pytest.mark.slow
 @trio_test
 async def test_session_read_of_the_local_copy_works_after_a_forwarded_command(
     site: SiteSetup,
@@ -241,7 +244,6 @@ def wait_for_task(main: Replicas) -> dict[str, object]:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_task_finished_offline_is_reported_once_after_reconnect(tmp_path: Path) -> None:
     outbox = ["--outbox", str(tmp_path / "outbox"), "--lease", "60s", "--exec", "sh"]
     with replicas(tmp_path / "cluster", count=1) as main:
@@ -269,7 +271,6 @@ def test_task_finished_offline_is_reported_once_after_reconnect(tmp_path: Path) 
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_worker_is_notified_of_a_task_lost_while_disconnected(tmp_path: Path) -> None:
     with replicas(tmp_path / "cluster", count=1) as main:
         main.start(1)

@@ -99,6 +99,7 @@ async def test_edge_advertises_the_url_on_which_it_listens(tmp_path):
         assert edge.url in (await run(list_, edge.url)).stdout
 
 
+@pytest.mark.slow
 @trio_test
 async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeypatch):
     monkeypatch.setattr(follower, "STOP_TIMEOUT_S", 30.0)

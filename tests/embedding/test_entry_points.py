@@ -35,6 +35,7 @@ def note(client, machine="audit"):
     return typed.BlockingClient(client, machine).submit(audit.Note("line"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_builtins_can_be_added_but_not_removed(open_node, tmp_path, url, has_snapshot):
     with open_node() as node:
@@ -61,6 +62,7 @@ def test_builtins_can_be_added_but_not_removed(open_node, tmp_path, url, has_sna
     }
 
 
+@pytest.mark.slow
 def test_builtins_do_not_take_over_a_state_machine_of_the_same_name(open_node):
     machines = {"tasks": audit.machine}
     with open_node(machines=machines) as node:
@@ -77,6 +79,7 @@ def test_builtins_keep_the_class_that_the_cluster_file_names():
     assert classes == {**DEFAULT_MACHINES, "tasks": "mine:Log"}
 
 
+@pytest.mark.slow
 def test_builtins_do_not_replace_a_store_with_other_limits(open_node):
     machines = {"config": lambda: paxos.EdgeConfig(EdgeConfigLimits(value_bytes_max=100))}
     with open_node(machines=machines) as node:
@@ -101,6 +104,7 @@ class Slotted:
         return getattr(self.inner, name)
 
 
+@pytest.mark.slow
 def test_discarded_instance_with_slots_is_freed_by_the_next_start(open_node):
     machine = Slotted()
     state = weakref.ref(machine.inner)
@@ -114,6 +118,7 @@ def test_discarded_instance_with_slots_is_freed_by_the_next_start(open_node):
     assert state() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factory", [audit.machine, Slotted])
 def test_instance_serves_only_one_node_once(open_node, tmp_path_factory, factory):
     machines, other = {"audit": factory()}, tmp_path_factory.mktemp("other")
@@ -156,6 +161,7 @@ def test_open_local_runs_the_builtins_by_default_or_on_request():
         assert note(client) == 1
 
 
+@pytest.mark.slow
 async def test_open_client_defaults_to_the_variables_of_a_node(tmp_path, url, monkeypatch):
     with pytest.raises(paxos.ConfigurationInvalid, match="PAXOS_PEERS"):
         paxos.blocking.open_client()

@@ -48,7 +48,7 @@ class Observer(Counter):
         return b""
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_node_changes_no_process_wide_setting_even_during_apply(tmp_path):
     before, machine = settings(), Observer()
     frozen = gc.get_freeze_count()

@@ -65,6 +65,7 @@ async def test_local_read_sees_the_clients_own_writes() -> None:
             assert (await node.client.read(NAME, b"", max_age=60)).data == b"%d" % count
 
 
+@pytest.mark.slow
 async def test_steady_local_reads_refresh_before_max_age_is_reached() -> None:
     async with three_embedded_nodes() as ((_, node, _), _):
         for _ in range(100):

@@ -453,7 +453,7 @@ print(node.client.submit("m", b"x").data)
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_process_exits_cleanly_with_an_unclosed_node(file: ClusterFile) -> None:
     root = str(Path(__file__).parents[2])
     done = subprocess.run(
@@ -477,7 +477,7 @@ threading.Event().wait()
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_exit_on_failure_ends_the_process_with_the_traceback(file: ClusterFile) -> None:
     done = subprocess.run(
         [sys.executable, "-c", FAILING, str(file.path)],

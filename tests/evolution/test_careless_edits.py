@@ -247,7 +247,6 @@ EDITS = [
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("edit", EDITS, ids=lambda edit: re.sub(r"\W+", "_", edit.title))
 def test_code_change_rolled_out_under_load_keeps_every_acknowledged_write(
     edit: Edit, tmp_path

@@ -10,7 +10,7 @@ import trio
 from tests.evolution.deployments import VERSION_2, deploy
 from tests.evolution.rollout import NODES, ORIGINAL, Rollout, edited, under_load
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 
 async def run(rollout: Rollout, *arguments: str) -> str:

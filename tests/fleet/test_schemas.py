@@ -234,6 +234,7 @@ async def test_invalid_data_in_schema_keys_raises_schema_invalid() -> None:
         await ValidatingConfig(link).put("fps", 1)
 
 
+@pytest.mark.slow
 @given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5))
 def test_any_document_matches_its_own_const_schema(document: Any) -> None:
     value = json.dumps(document).encode()

@@ -80,7 +80,7 @@ def test_state_machine_is_added_to_a_release_0_6_cluster_after_the_upgrade(hosts
     assert hosts.until(lambda: note(hosts)) == 1
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_single_node_can_add_a_state_machine_immediately_but_not_remove_it(hosts):
     def open_node(**more):
         machines = {"config": EdgeConfig(), **more}

@@ -49,6 +49,7 @@ def test_variable_is_ignored_if_the_setting_has_a_value(tmp_path, monkeypatch):
     assert not read_settings(data=tmp_path, url=URL).misspelled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variable", ["PAXOS_PEER", "PAXOS_PEER_URLS", "PAXOS_PEER_LIST"])
 def test_misspelled_peer_list_forms_no_cluster_but_allows_a_restart(
     tmp_path, monkeypatch, variable

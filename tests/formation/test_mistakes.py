@@ -17,7 +17,7 @@ import paxos
 from paxos.formation.messages import decode_home
 from tests.formation.deployment import NEVER_S, TIMEOUT_S, Deployment, http_get
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 INITIAL_IDS = {"a": 1, "b": 2, "c": 3}
 EXAMPLES = Path(__file__).parents[2] / "examples"

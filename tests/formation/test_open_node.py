@@ -78,7 +78,7 @@ class Nodes:
         stopped.set()
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 async def test_wiped_node_with_a_seeded_generator_gets_a_new_identity(
     tmp_path: Path, urls: list[str]
 ) -> None:
@@ -119,7 +119,7 @@ async def test_replaced_node_on_its_old_directory_fails_once_and_then_rejoins(
             await nodes.stop(0, 1, 2)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_asyncio_nodes_form_a_cluster_over_websocket(tmp_path: Path, urls: list[str]) -> None:
     peers = [url.replace("tcp", "ws") for url in urls]
 
@@ -149,6 +149,7 @@ def test_asyncio_wait_for_peers_can_be_canceled(tmp_path: Path, urls: list[str])
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_single_node_reopens_from_environment_variables(
     alone: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,6 +161,7 @@ def test_single_node_reopens_from_environment_variables(
             paxos.blocking.open_node()
 
 
+@pytest.mark.slow
 def test_custom_state_machine_names_are_recorded_and_required_on_reopen(
     tmp_path: Path, urls: list[str]
 ) -> None:
@@ -198,6 +200,7 @@ def _contents(directory: Path) -> dict[Path, int]:
     return {path: path.stat().st_size for path in directory.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "fact"),
     [
@@ -217,6 +220,7 @@ def test_corrupt_single_node_directory_is_rejected_and_unmodified(
     assert _contents(alone["data"]) == before
 
 
+@pytest.mark.slow
 def test_other_clusters_directory_or_a_log_subdirectory_is_rejected(alone: dict[str, Any]) -> None:
     with pytest.raises(paxos.ConfigurationInvalid, match=f"not to {'a' * 32}"):
         paxos.blocking.open_node(cluster="a" * 32, **alone)
@@ -238,6 +242,7 @@ async def _start_waiting(data: Path, urls: list[str]) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 def test_waiting_node_does_not_overwrite_restored_data(
     alone: dict[str, Any], tmp_path: Path, urls: list[str]
 ) -> None:

@@ -13,7 +13,7 @@ from statemachines.edge_config import EdgeConfig
 from tests.formation.deployment import Deployment
 from tests.golden import release
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 MACHINE = "config=statemachines.edge_config:EdgeConfig"
 

@@ -9,7 +9,7 @@ from jepsen_like.cli.simulate import simulate_command
 from jepsen_like.formation_sim.simulation import simulate
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace() -> None:
     for seed in range(5):
         first: list[str] = []
@@ -25,6 +25,7 @@ def test_seed_sweep_reaches_full_coverage_without_a_violation() -> None:
     assert done.return_value == 0, done.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     [

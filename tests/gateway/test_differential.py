@@ -18,7 +18,7 @@ from tests.gateway.etcd_clients import GrpcClient, JsonClient, as_json
 from tests.gateway.programs import gateway, real_etcd
 from tests.gateway.random_requests import KEYS, Requests
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 SEED = os.environ.get("DIFFERENTIAL_SEED", "1")
 ROUNDS = int(os.environ.get("DIFFERENTIAL_ROUNDS", "16"))

@@ -19,9 +19,8 @@ from tests.security.clusters import found, node_of
 
 PREFIX = {"key": b"/service/db/", "range_end": b"/service/db0"}
 
-pytestmark = pytest.mark.costly
 
-
+@pytest.mark.slow
 async def test_edge_serves_reads_and_watches_after_a_restart_without_its_cluster(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
 

@@ -12,7 +12,7 @@ import pytest
 from tests.cli.replicas import json_lines, replicas
 from tests.gateway.programs import TIMEOUT_S, environment, gateway, read_line, require, running
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 
 class Etcdctl:

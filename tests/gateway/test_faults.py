@@ -13,7 +13,7 @@ from jepsen_like.cli.run import run_command
 from jepsen_like.history import read_history
 from jepsen_like.live import gateways
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = pytest.mark.slow
 
 
 def run(out: Path, *arguments: str) -> dict:

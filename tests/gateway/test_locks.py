@@ -149,6 +149,7 @@ async def test_canceled_duplicate_request_deletes_its_key_unless_it_holds_the_lo
         assert (await version(gateway, 1), await version(gateway, 2)) == (2, 0)
 
 
+@pytest.mark.slow
 async def test_lock_handover_traffic_is_linear_in_the_number_of_waiters(monkeypatch):
     count, transferred = 20, []
     read, changes = KvClient.range, KvClient.changes

@@ -114,6 +114,7 @@ async def cancel_reason_of(stream):
     return response.cancel_reason
 
 
+@pytest.mark.slow
 async def test_each_caller_has_exactly_its_own_grants(secure):
     async with secure.running():
         alice, bob = secure.caller("alice"), secure.caller()
@@ -169,6 +170,7 @@ async def test_watch_without_credentials_is_refused_and_its_stream_stays_open(se
             assert refusal.cancel_reason == "etcdserver: user name is empty"
 
 
+@pytest.mark.slow
 async def test_login_works_on_another_gateway_and_no_token_is_logged(secure):
     with capture_logs() as logs:
         async with secure.running(), open_gateway(secure.gateway_file) as other:
@@ -233,6 +235,7 @@ async def test_revoked_grant_ends_watches(secure, grant):
         assert (await alice.error("Range", key=b"/alice/a"))[0] == StatusCode.PERMISSION_DENIED
 
 
+@pytest.mark.slow
 async def test_revoked_certificate_loses_its_connection_and_a_new_one_works(secure):
     async with secure.running():
         alice = secure.caller("alice")

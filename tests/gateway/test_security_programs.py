@@ -13,7 +13,7 @@ from tests.cli.replicas import replicas
 from tests.gateway.programs import TIMEOUT_S, environment, gateway, read_line, require, running
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -273,6 +273,7 @@ async def test_slow_reader_has_a_bounded_backlog_and_does_not_delay_others(monke
     assert ended.compact_revision == 101
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("readable", [None, ("a/",)], ids=["all keys", "one path"])
 @with_virtual_time
 async def test_watches_are_multiplexed_onto_few_long_polls(readable):
@@ -344,6 +345,7 @@ RANGES = [KeyRange(*each) for each in ((b"a/", b"a0"), (b"a/2", b"b/2"), (b"b", 
 RANGES += [KeyRange(key, b"") for key in KEYS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 @with_virtual_time
 async def test_events_arrive_once_in_order_and_progress_reports_skip_none(seed, monkeypatch):
@@ -407,6 +409,7 @@ _RANGE = st.builds(KeyRange, _BYTES, st.just(b"") | _BYTES) | st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(_RANGE, unique=True, max_size=8), _BYTES)
 def test_range_index_and_parent_ranges_match_a_linear_scan(ranges, key):
     index = RangeIndex()

@@ -13,7 +13,8 @@ from pathlib import Path
 import trio
 
 from paxos.archive import uploader
-from tests.archive.clusters import add_files, create, files_of, running, until
+from tests.archive.clusters import add_files, create, files_of, running
+from tests.waiting import until
 
 
 async def write(directory: Path, archive: Path) -> None:

@@ -55,7 +55,6 @@ def test_every_record_type_in_a_release_0_2_log_is_readable(
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 @EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)
 def test_cluster_written_by_release_0_2_retains_all_acknowledged_writes(

@@ -38,7 +38,7 @@ from paxos.core.messages import (
 from tests.codec import examples
 from tests.golden import release
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.gate]
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 ECHO = """
 import sys
@@ -115,6 +115,8 @@ def _message_before(message: Message) -> Message:
             return message
 
 
+@pytest.mark.gate
+@pytest.mark.slow
 @settings(deadline=None)
 @given(message=examples.messages.filter(lambda each: type(each) not in LATER).map(_message_before))
 def test_message_without_newer_features_round_trips_through_release_0_2(
@@ -124,6 +126,8 @@ def test_message_without_newer_features_round_trips_through_release_0_2(
     assert ask(echo, "message", payload) == payload.hex()
 
 
+@pytest.mark.gate
+@pytest.mark.slow
 @settings(deadline=None)
 @given(record=examples.records_2)
 def test_record_without_newer_features_round_trips_through_release_0_2(

@@ -30,7 +30,6 @@ for line in sys.stdin:
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_etcd_commands_at_feature_level_6_behave_as_in_release_0_5(tmp_path):
     requests = RequestGenerator(Random(0), KvModel())
     commands = [encode(requests.command()) for _ in range(200)]

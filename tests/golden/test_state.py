@@ -65,6 +65,8 @@ def as_client(made: cluster.ClusterFile, name: str) -> cluster.ClusterFile:
     return dataclasses.replace(made, tls=tls)
 
 
+@pytest.mark.gate
+@pytest.mark.slow
 @each_cluster
 def test_each_golden_log_has_a_snapshot_and_later_records(
     feature: int, storage: str, tmp_path: Path

@@ -83,6 +83,7 @@ def test_console_logger_writes_to_stderr(capsys: pytest.CaptureFixture[str]) -> 
     assert "disk full" in captured.err
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("autojump_clock")
 async def test_node_logs_readiness_leader_changes_and_peer_connections(memory_cluster: Any) -> None:
     stream = io.StringIO()

@@ -72,6 +72,7 @@ async def test_dashboard_lists_sites_and_their_config_drift(
     assert revision == 3  # looking changed nothing
 
 
+@pytest.mark.slow
 async def test_dashboard_reports_an_unreachable_voter_with_a_fix(free_ports: list[int]) -> None:
     async with cluster(free_ports[0], running=2):
         told = await document(free_ports[0], lambda told: len(told["findings"]) == 1)
@@ -81,6 +82,7 @@ async def test_dashboard_reports_an_unreachable_voter_with_a_fix(free_ports: lis
     assert lost["is_urgent"]
 
 
+@pytest.mark.slow
 async def test_dashboard_reports_data_hidden_by_the_acl(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -78,6 +78,7 @@ async def first_site(port: int) -> dict[str, Any]:
     return (await document(port, lambda told: bool(told["fleets"])))["fleets"]["config"]["sites"][0]
 
 
+@pytest.mark.slow
 async def test_secure_cluster_reports_config_drift_with_values_redacted(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path)
     async with with_secrets(file):
@@ -94,6 +95,7 @@ async def test_http_values_setting_disables_redaction(tmp_path: Path) -> None:
         assert (await first_site(port))["drifts"][0]["wanted"] == f"new {SECRET}"
 
 
+@pytest.mark.slow
 async def test_dashboard_handles_binary_keys_and_non_unicode_reports(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path, setting='http_values = "show"\n')
     report = b'{"health": "bad", "detail": "\\ud800", "runs": {}}'
@@ -105,6 +107,7 @@ async def test_dashboard_handles_binary_keys_and_non_unicode_reports(tmp_path: P
         assert "[2J" not in await all_pages(port)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["", "site-1/"])
 async def test_edge_of_a_secure_cluster_redacts_values(scope: str, tmp_path: Path) -> None:
     file, _ = bootstrap(tmp_path)
@@ -119,6 +122,7 @@ async def test_edge_of_a_secure_cluster_redacts_values(scope: str, tmp_path: Pat
             assert SECRET not in await all_pages(port)
 
 
+@pytest.mark.slow
 async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path, replicas=2)
     async with AsyncExitStack() as stack:
@@ -134,6 +138,7 @@ async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> Non
     assert told["findings"][0]["text"].startswith("STATES DIFFER")
 
 
+@pytest.mark.slow
 async def test_snapshot_error_text_is_shown_only_to_administrators(tmp_path: Path) -> None:
     class Unsavable(EdgeConfig):
         def snapshot(self) -> Iterable[bytes]:

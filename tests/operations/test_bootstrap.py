@@ -169,6 +169,7 @@ async def _use_all(file: ClusterFile) -> None:
             assert (await tasks.submit([task_spec("a", "work")])).created == (("a", 1),)
 
 
+@pytest.mark.slow
 def test_state_machines_added_at_restore_start_empty_on_every_node(
     old: ClusterFile,
 ) -> None:
@@ -211,6 +212,7 @@ async def _check_initial_configuration(file: ClusterFile) -> None:
         assert [member["node"] for member in told["members"]] == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_restored_cluster_starts_at_configuration_version_1(
     old: ClusterFile,
 ) -> None:

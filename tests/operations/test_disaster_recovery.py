@@ -220,6 +220,7 @@ async def _read(file: ClusterFile) -> None:
         assert found.item.value == b"9"
 
 
+@pytest.mark.slow
 def test_recovered_cluster_serves_the_state_and_sources_are_unmodified(
     file: ClusterFile, tmp_path: Path
 ) -> None:

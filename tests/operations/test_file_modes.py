@@ -12,8 +12,6 @@ from paxos import cluster
 from paxos.cli.data.backup import backup, restore
 from paxos.testing.processes import free_base_port
 
-pytestmark = pytest.mark.costly
-
 
 @pytest.fixture
 def _open_umask():

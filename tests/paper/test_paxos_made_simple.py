@@ -255,6 +255,7 @@ class OneDecision:
                 self.in_transit += [(owner, accept) for accept in proposer.propose(0, 0, NOW)]
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_p2_at_most_one_value_is_chosen_under_any_schedule(data: st.DataObject) -> None:
     """2.1, P2: random schedules with losses, copies and restarts choose one value or none."""
@@ -413,6 +414,7 @@ def test_dueling_proposers_livelock_without_choosing_a_value() -> None:
         assert isinstance(answer(accept(acceptor, mine, V)), Nack)
 
 
+@pytest.mark.slow
 def test_nodes_that_start_together_elect_one_leader() -> None:
     """2.4: a single distinguished proposer; randomised timeouts find one from a symmetric start."""
     for seed in range(20):

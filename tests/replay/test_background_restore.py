@@ -15,8 +15,6 @@ from statemachines.task_log import TaskLog
 from statemachines.task_log.requests import task_spec
 from tests.replay import shop
 
-pytestmark = pytest.mark.costly
-
 
 async def catch_up(made):
     """Restart node 3 after the others have compacted their logs, and wait for equal states."""
@@ -48,6 +46,7 @@ def made(tmp_path, monkeypatch):
     return shop.create_cluster(tmp_path, 3, snapshot_entries=25, kept_entries=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [shop.TransactionalShop, shop.Shop])
 def test_only_a_transactional_state_is_restored_in_another_thread(made, monkeypatch, state):
     threads, restore = [], typed.Machine.restore
@@ -62,6 +61,7 @@ def test_only_a_transactional_state_is_restored_in_another_thread(made, monkeypa
     assert (threads[-1] is threading.current_thread()) == (state is shop.Shop)
 
 
+@pytest.mark.slow
 def test_failed_restore_stops_the_node_with_its_cause(made, monkeypatch):
     monkeypatch.setattr(shop, "STATE", shop.TransactionalShop)
     monkeypatch.setattr(TaskLog, "restore", lambda *_: 1 / 0)

@@ -18,8 +18,6 @@ from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
 from tests.replay.shop import Label, Reserve, Restock, machine
 
-pytestmark = pytest.mark.costly
-
 
 @pytest.fixture(scope="module", params=[("segments", 6), ("sqlite", 5)], ids=str)
 def made(request, tmp_path_factory):
@@ -92,6 +90,7 @@ def test_replay_check_fails_without_recorded_results(directory, tmp_path):
         check_replay(copy, {"shop": machine})
 
 
+@pytest.mark.slow
 def test_torn_results_file_is_checked_up_to_the_last_intact_entry(directory, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "copy")
     whole, counts = (copy / RESULTS_FILE_NAME).read_bytes(), []

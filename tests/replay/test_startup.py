@@ -23,8 +23,6 @@ from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
 from tests.replay.shop import Reserve, Restock, machine
 
-pytestmark = pytest.mark.costly
-
 
 @pytest.fixture(autouse=True, params=[shop.Shop, shop.TransactionalShop])
 def state(request, monkeypatch):
@@ -47,6 +45,7 @@ def refusal(made, make, node=1):
     return str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("storage", "feature", "make"),
     [("segments", 6, machine), ("sqlite", 5, machine), ("segments", 6, shop.Versioned)],
@@ -86,6 +85,7 @@ def test_last_command_is_checked_even_if_not_marked_decided(tmp_path):
     assert "Reserve(sku='a', count=1) was 4" in refusal(made, shop.edited)
 
 
+@pytest.mark.slow
 def test_deleting_the_results_file_lets_changed_code_start(tmp_path):
     made = shop.create_cluster(tmp_path)
     shop.write(made)
@@ -148,6 +148,7 @@ def test_restarted_node_trusts_its_state_digests_after_the_probation_period(tmp_
         assert "the state after slot" in refusal(made, partial(machine, "state"), node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("edit", "diverges"), [("result", 1), ("result", 0), ("state", 0)])
 def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, diverges, has_run):
@@ -183,6 +184,7 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, div
     assert check_replay(made.data_directory(3), {"shop": machine}).commands == 5 + has_run
 
 
+@pytest.mark.slow
 def test_correct_code_starts_after_an_initial_member_diverged(tmp_path):
     made = shop.create_cluster(tmp_path, replicas=3)
 
@@ -222,6 +224,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_missing_or_corrupt_results_file_never_stops_a_node(tmp_path, fault):
     made = shop.create_cluster(tmp_path)
@@ -250,6 +253,7 @@ def test_node_with_only_built_in_state_machines_writes_no_results_file(tmp_path)
     assert list(made.data_directory(1).glob(RESULTS_GLOB)) == []
 
 
+@pytest.mark.slow
 def test_single_node_passes_the_replay_check_after_losing_its_last_batches(tmp_path):
     made = shop.create_cluster(tmp_path)
     directory = made.data_directory(1)

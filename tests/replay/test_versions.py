@@ -21,8 +21,6 @@ from paxos.testing.replay import ReplayDiffers, check_replay
 from tests.replay import shop
 from tests.replay.shop import Label, Left, Reserve, Restock, Shop, machine
 
-pytestmark = pytest.mark.costly
-
 
 @dataclass
 class Depot:
@@ -90,6 +88,7 @@ def switch(made, *, snapshot=False):
     trio.run(run)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("feature", [5, 6])
 def test_new_version_passes_the_replay_check_before_and_after_activation(tmp_path, feature):
     made = shop.create_cluster(tmp_path, feature=feature)
@@ -111,6 +110,7 @@ def test_new_version_passes_the_replay_check_before_and_after_activation(tmp_pat
         shop.read_stock(made, machine)
 
 
+@pytest.mark.slow
 def test_old_version_can_be_deleted_once_a_snapshot_covers_it(tmp_path):
     made = shop.create_cluster(tmp_path)
     shop.write(made)

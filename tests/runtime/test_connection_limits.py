@@ -55,6 +55,7 @@ def connect_and_handshake(stack: ExitStack, url: str) -> socket.socket:
     return sock
 
 
+@pytest.mark.slow
 async def test_admins_and_new_clients_connect_when_idle_clients_fill_the_quota(
     short_lived_path: Path,
 ) -> None:
@@ -117,6 +118,7 @@ def message(declared: int, data: bytes) -> bytes:
     return b"\x82" + length + bytes(4) + data
 
 
+@pytest.mark.slow
 async def test_partial_websocket_messages_share_the_memory_budget(
     short_lived_path: Path,
 ) -> None:

@@ -17,6 +17,7 @@ from tests.transports.connect_proxy import connect_proxy
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
+@pytest.mark.slow
 async def test_nodes_clients_and_edges_connect_through_an_http_proxy(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

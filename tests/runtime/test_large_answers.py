@@ -130,6 +130,7 @@ async def status_of(talk: NodeConnection, submit: Submit) -> tuple[int, bytes]:
     return answer.results[0].status, answer.results[0].data
 
 
+@pytest.mark.slow
 async def test_retry_of_an_oversized_result_gets_the_same_error_after_restart(
     short_lived_path: Path,
 ) -> None:

@@ -34,6 +34,7 @@ async def test_node_that_joins_catches_up_and_votes(memory_cluster: Any, ledger_
         assert years.cluster.ledgers[joined.node].commands[:5] == [b"c%d" % n for n in range(5)]
 
 
+@pytest.mark.slow
 async def test_node_joining_after_compaction_catches_up_from_a_snapshot(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -48,6 +49,7 @@ async def test_node_joining_after_compaction_catches_up_from_a_snapshot(
         assert len(years.cluster.ledgers[joined.node].commands) == 61
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [True, False])
 async def test_cluster_works_without_a_removed_node_and_rejects_it_on_restart(
     memory_cluster: Any, ledger_name: str, leads: bool
@@ -91,6 +93,7 @@ async def test_replacing_every_initial_node_keeps_all_acknowledged_commands(
         await years.cluster.caught_up()
 
 
+@pytest.mark.slow
 async def test_member_that_was_down_while_its_peers_were_replaced_catches_up(
     memory_cluster: Any, ledger_name: str
 ) -> None:

@@ -15,8 +15,6 @@ from transports.memory import MemoryNetwork
 
 DELAY_S = 0.025
 
-pytestmark = pytest.mark.costly
-
 
 class WideAreaNetwork(MemoryNetwork):
     """Delays the frames between hosts. With ``is_one_site``, only the remote client is distant."""
@@ -92,6 +90,7 @@ async def write_delays(client):
     return await delays(client.config.put, "key", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("voters", "expected"), [(3, [2, 2, 3]), (5, [2, 3, 4])])
 def test_write_delays_at_the_leader_at_a_follower_and_at_a_remote_client(voters, expected):
     async def test():
@@ -101,6 +100,7 @@ def test_write_delays_at_the_leader_at_a_follower_and_at_a_remote_client(voters,
     run(test)
 
 
+@pytest.mark.slow
 def test_leader_answers_while_the_subscription_is_lost_and_the_client_subscribes_again():
     async def test():
         async with open_clients() as (network, clients):
@@ -122,6 +122,7 @@ def test_remote_client_of_replicas_at_one_site_opens_no_second_connection():
     run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["leader", "follower"])
 def test_read_does_not_wait_for_the_barrier_in_flight(place):
     async def test():

@@ -31,6 +31,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 FREE_BYTES_MIN = min_free_bytes(Limits())
 
 
+@pytest.mark.slow
 async def test_full_disks_block_writes_allow_local_reads_and_recover(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -138,6 +139,7 @@ async def test_address_in_use_error_includes_the_url(memory_cluster: Any) -> Non
             await cluster_open(other, 1)
 
 
+@pytest.mark.slow
 async def test_second_process_with_the_same_node_id_does_not_disturb_the_first(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -269,6 +271,7 @@ async def test_exception_in_the_with_block_releases_the_log_and_address(
         await cluster.caught_up()
 
 
+@pytest.mark.slow
 async def test_killing_the_leader_during_writes_loses_no_acknowledged_command(
     memory_cluster: Any, ledger_name: str, acknowledged: Any
 ) -> None:

@@ -37,6 +37,7 @@ async def wait_released(node: Node) -> Removal:
         return await node.released()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 async def test_running_node_reports_its_removal_and_that_its_data_can_be_deleted(
     memory_cluster: Any, ledger_name: str, leads: bool
@@ -78,6 +79,7 @@ async def test_node_removed_while_down_learns_of_it_after_restart(
         assert removed.status()["configuration"]["version"] < removed.status()["removed_by"]
 
 
+@pytest.mark.slow
 async def test_removed_node_refuses_stale_reads_and_watches(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -97,6 +99,7 @@ async def test_removed_node_refuses_stale_reads_and_watches(
             assert (await client.read(ledger_name, b"all")).data == b"before"
 
 
+@pytest.mark.slow
 async def test_node_without_a_quorum_never_assumes_it_was_removed(
     memory_cluster: Any, ledger_name: str
 ) -> None:

@@ -139,6 +139,7 @@ def test_every_public_name_resolves_and_unknown_names_raise() -> None:
         _ = paxos.open_mode
 
 
+@pytest.mark.slow
 def test_library_example_is_short_and_prints_the_total() -> None:
     example = EXAMPLES / "library.py"
     assert len(example.read_text().splitlines()) <= 30

@@ -65,6 +65,7 @@ async def test_witness_redirects_clients_to_the_leader(
             assert (await client.watch_once(ledger_name, b"0")).data == b"1"
 
 
+@pytest.mark.slow
 async def test_witness_compacts_its_log_and_keeps_its_role_after_restart(
     memory_cluster: Any, ledger_name: str
 ) -> None:

@@ -99,6 +99,7 @@ async def test_client_that_was_given_tls_follows_member_urls_over_tls(tmp_path: 
         assert {each["node"] for each in told.values()} == {1, 2}
 
 
+@pytest.mark.slow
 async def test_relay_port_of_an_edge_does_not_write_with_the_edges_certificate(
     tmp_path: Path,
 ) -> None:

@@ -121,6 +121,7 @@ def test_nodes_with_certificates_of_an_external_ca_admit_only_mapped_names(tmp_p
     trio.run(main)
 
 
+@pytest.mark.slow
 def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
     tmp_path, ca, monkeypatch
 ):
@@ -145,6 +146,7 @@ def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
     trio.run(main)
 
 
+@pytest.mark.slow
 def test_restart_without_the_options_still_uses_tls(tmp_path, ca):
     (url,) = peer_urls(count=1)
     paxos.blocking.open_node(data=tmp_path / "d", url=url, tls_cert=ca / "node-any.pem").close()
@@ -152,6 +154,7 @@ def test_restart_without_the_options_still_uses_tls(tmp_path, ca):
         assert node.url.startswith("tls://")
 
 
+@pytest.mark.slow
 def test_shared_ca_issues_renews_and_revokes_bundles(tmp_path, ca):
     (url,), shared = peer_urls(count=1), ("--shared", ca.parent)
     paxos_cert("issue", "client", "ann", tmp_path / "ann", *shared)

@@ -365,6 +365,7 @@ def run(profile: str, seed: int, feature: int) -> None:
                 assert first == second, command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("feature", "seeds"),
     [

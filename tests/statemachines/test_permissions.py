@@ -189,6 +189,7 @@ fields = st.recursive(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [store(), log()], ids=["edge configuration", "task log"])
 @given(kind=st.integers(0, 40), rest=st.lists(fields, max_size=6))
 def test_arbitrary_request_is_rejected_or_declares_its_permissions(

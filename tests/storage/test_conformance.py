@@ -25,7 +25,6 @@ def name_of(check: Check) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.costly
 @pytest.mark.parametrize("check", CHECKS, ids=name_of)
 def test_segment_storage_passes_the_conformance_suite(check: Check) -> None:
     check(SegmentFixture)

@@ -187,6 +187,7 @@ def bits(draw: st.DrawFn) -> tuple[int, str, int, int]:
     return seed, name, draw(st.integers(0, size - 1)), draw(st.integers(0, 7))
 
 
+@pytest.mark.slow
 @given(bits())
 def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
     where: tuple[int, str, int, int],

@@ -173,7 +173,6 @@ def write_with_full_disk_intervals(disk: ModelDisk, synced: list[int]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.costly
 def test_crash_at_any_point_on_a_full_disk_preserves_synced_records(disk: ModelDisk) -> None:
     rng = Random(5)
     crashed, step = True, 0

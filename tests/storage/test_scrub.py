@@ -176,6 +176,7 @@ def test_scrub_tolerates_a_file_that_disappears_after_the_listing(tmp_path: Path
     assert told[-1] == (report.bytes_read, report.bytes_read)
 
 
+@pytest.mark.slow
 def test_scrub_memory_is_bounded_by_the_segment_size(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     segments.create(directory, IDENTITY)

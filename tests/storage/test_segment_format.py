@@ -227,6 +227,7 @@ def test_bitmap_marks_exactly_the_sectors_that_are_not_all_zero(body: bytes) -> 
     assert nonzero_sectors(body) == naive_bitmap(body)
 
 
+@pytest.mark.slow
 @given(st.lists(piece, min_size=1, max_size=4).map(b"".join), st.data())
 def test_unexpectedly_zeroed_sectors_are_detected_as_lost(body: bytes, data: st.DataObject) -> None:
     sectors = range(-(-len(body) // SECTOR_BYTES))

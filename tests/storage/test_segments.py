@@ -273,6 +273,7 @@ def test_full_disk_at_startup_raises_and_leaves_the_log_unchanged() -> None:
 record_sizes = st.lists(st.integers(0, 20_000), max_size=12)
 
 
+@pytest.mark.slow
 @given(st.lists(record_sizes, max_size=6), st.integers(4, 24), st.booleans())
 @example([[11_000, 11_000, 100], [20_000, 20_000], [7000] * 8], 8, True)
 @example([[100_000], [301_000, 301_000]], 100, True)  # neither fits what is left of the first
@@ -296,6 +297,7 @@ def test_write_within_the_reserved_space_succeeds_on_a_full_disk(
     assert records(disk) == written
 
 
+@pytest.mark.slow
 def test_concurrent_reserve_and_sync_on_a_real_disk_lose_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK_BYTES)
@@ -522,7 +524,6 @@ def test_second_open_is_rejected_with_the_pid_of_the_holder(tmp_path: Path) -> N
     open_segments(directory).close()
 
 
-@pytest.mark.processes
 def test_kill_during_a_write_preserves_acknowledged_records(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     create(directory, IDENTITY)

@@ -424,7 +424,6 @@ def test_missing_segment_above_the_compaction_point_is_corruption() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.costly
 def test_compaction_during_writes_on_a_real_disk_loses_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node", segment_bytes=8 * BLOCK_BYTES)

@@ -206,6 +206,7 @@ lives = st.lists(
 
 
 # A third of the profile's examples: each runs three logs, one of them with real syncs.
+@pytest.mark.slow
 @settings(max_examples=settings().max_examples // 3)
 @given(lives)
 def test_all_backends_recover_the_same_records_after_random_restarts(

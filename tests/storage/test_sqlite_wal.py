@@ -190,7 +190,6 @@ def test_batch_stays_staged_while_the_database_is_full(directory: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.costly
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__.removeprefix("check_"))
 def test_sqlite_with_wal_loss_detection_passes_the_conformance_suite(
     check: Check, tmp_path: Path

@@ -169,6 +169,7 @@ def test_tasks_that_wait_for_their_own_tasks_finish_on_one_slot(client: Client) 
         assert [each.result() for each in handles] == [4, 4, 4]
 
 
+@pytest.mark.slow
 def test_batch_is_split_into_commands_and_can_be_submitted_again(client: Client) -> None:
     @task
     def size(data: bytes) -> int:

@@ -19,8 +19,6 @@ from paxos import typed
 from paxos.cli.watchdog import process_table
 from tests.tasks import shop
 
-pytestmark = pytest.mark.processes
-
 ORDERS_PER_KILL = 19
 """With one task that misbehaves, which makes 5 %."""
 

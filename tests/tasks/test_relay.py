@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 import trio
 
 from paxos import CommandFailed, Stamp, typed
@@ -84,6 +85,7 @@ def run(scenario: Callable[[Cluster, trio.Nursery], Awaitable[None]]) -> None:
     on_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_relay_follows_a_machine_that_was_missing_for_a_while() -> None:
     async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
         nursery.start_soon(Relay(cluster, "tasks", [mail]).run)
@@ -98,6 +100,7 @@ def test_relay_follows_a_machine_that_was_missing_for_a_while() -> None:
     run(scenario)
 
 
+@pytest.mark.slow
 def test_workers_of_two_task_logs_create_each_task_in_only_one() -> None:
     async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
         cluster.machines["urgent"] = TaskLog()

@@ -24,7 +24,7 @@ def fan_out() -> None:
         pool.submit(wait).result()
 
 
-@pytest.mark.parametrize("processes", [None, pytest.param(1, marks=pytest.mark.processes)])
+@pytest.mark.parametrize("processes", [None, 1])
 def test_wait_in_a_thread_of_a_task_lends_its_slot(
     processes: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

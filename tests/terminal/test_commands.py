@@ -11,8 +11,6 @@ import pytest
 from tests.terminal.conftest import CONTROL_SEQUENCES, FORGED
 from tests.terminal.screens import COLUMNS, NO_COLOR_ENV, PLAIN, on_terminal, run_on_terminal
 
-pytestmark = pytest.mark.processes
-
 UNESCAPED = re.compile(rb"\x1b\[31mred|\x1b\]0;|\x07|\xe2\x80\xae|\xc2\x9b")
 """Control sequences from user data that must never reach the terminal."""
 
@@ -80,10 +78,12 @@ def test_backup_and_scrub_print_their_result_on_a_terminal(show, tmp_path):
     assert "sound: no corruption found" in show("scrub --node 1").unwrapped
 
 
+@pytest.mark.slow
 def test_inspect_shows_the_segments(show, cluster):
     assert "segment" in show(f"inspect {cluster.data(1)}").unwrapped
 
 
+@pytest.mark.slow
 def test_worker_prints_its_tasks_and_exits_on_ctrl_c(cluster):
     command = [sys.executable, "-m", "paxos.cli", "worker", "--node", "shown", "--exec", "cat"]
     with on_terminal(*command, env={"PAXOS_CONFIG": str(cluster.config)}) as terminal:

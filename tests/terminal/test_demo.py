@@ -27,7 +27,6 @@ reporter.end("The end.", success=True)
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_demo_completes_on_a_terminal():
     terminal = run_on_terminal("demo")
     assert terminal.process.returncode == 0, terminal.text

@@ -11,6 +11,7 @@ from paxos.testing import processes
 from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 
 
+@pytest.mark.slow
 def test_successive_calls_return_different_ports(monkeypatch):
     monkeypatch.setattr(processes, "_is_port_free", lambda port: True)
     monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
@@ -19,7 +20,7 @@ def test_successive_calls_return_different_ports(monkeypatch):
         assert len({base + n for base in bases[first : first + 30] for n in range(3)}) == 90
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_subprocesses_of_different_xdist_workers_get_different_ports():
     # A probe would briefly occupy the ports of the real workers.
     program = (

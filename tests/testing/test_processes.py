@@ -12,8 +12,6 @@ import trio
 from paxos.testing.processes import ReplicaProcessFailed, replica_processes, serve_command
 from tests.cli.replicas import Replicas, find_processes
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Replicas:
@@ -25,6 +23,7 @@ def _state(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
 
 
+@pytest.mark.unforked
 @pytest.mark.slow
 def test_replica_processes_are_stopped_on_context_exit(cluster: Replicas) -> None:
     async def act() -> None:
@@ -57,6 +56,7 @@ def test_replica_processes_are_stopped_on_context_exit(cluster: Replicas) -> Non
     assert find_processes(str(cluster.config)) == []
 
 
+@pytest.mark.unforked
 @pytest.mark.slow
 def test_startup_failure_includes_the_process_output(cluster: Replicas) -> None:
     shutil.rmtree(cluster.data(2))

@@ -275,6 +275,7 @@ class AnswersDifferently(Register):
         return b"%d" % self.asked
 
 
+@pytest.mark.slow
 def test_correct_register_passes_every_check() -> None:
     check_state_machine(f"{__name__}:Register", Exercise(COMMANDS, [b"get", b"nonsense"]))
 
@@ -322,6 +323,7 @@ def test_overriding_apply_disables_inherited_batching() -> None:
     assert as_batch_machine(Louder()) is None
 
 
+@pytest.mark.slow
 def test_suite_detects_results_that_depend_on_the_hash_seed() -> None:
     with pytest.raises(StateMachineBroken, match="command 0 differs under another hash seed"):
         check_environment_ignored(f"{__name__}:ShowsHashes", COMMANDS)

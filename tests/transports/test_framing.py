@@ -136,6 +136,7 @@ def test_idle_decoder_uses_little_memory() -> None:
         assert peak_bytes() < len(cutters) * 64 * 1024
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.sampled_from(b"\x00\x01\x02\xc4\xc5"), max_size=8).map(bytes)))
 def test_fast_path_decoder_matches_the_msgpack_unpacker(pieces: list[bytes]) -> None:
     by_hand, unpacking = FrameDecoder(), FrameDecoder()

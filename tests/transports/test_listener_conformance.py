@@ -156,6 +156,7 @@ def layers(listener: Listener, opened: contextlib.ExitStack) -> list[Connect]:
     return [bare, *[inside_tls] * bool(listener.tls), *[behind_preamble] * bool(listener.preamble)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("misbehave", MISBEHAVIORS)
 @pytest.mark.parametrize("kind", LISTENERS)
 async def test_listener_still_serves_after_a_client_misbehaves(

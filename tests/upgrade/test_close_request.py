@@ -27,7 +27,6 @@ print(b"".join(executor._sessions.chunks()).hex())
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("recorded", release.RELEASES, ids=lambda each: each.version)
 def test_close_request_has_the_same_result_and_effect_in_an_earlier_release(unpacked, recorded):
     root = Path(__file__).parents[2]

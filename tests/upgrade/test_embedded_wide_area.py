@@ -30,7 +30,6 @@ WAIT_S = 120.0
 PROGRAM = Path(__file__).with_name("embedded_program.py")
 THIS_TREE = Path(paxos.__file__).parents[1]
 
-pytestmark = pytest.mark.processes
 each_duration = pytest.mark.parametrize(
     "seconds",
     [pytest.param(0, marks=pytest.mark.slow), pytest.param(600, marks=pytest.mark.nightly)],

@@ -24,7 +24,6 @@ def test_old_path_imports_the_same_module_object(old):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("old", ["paxos.core.rights", "statemachines.task_log_client"])
 def test_old_path_works_as_the_first_import_without_warnings(old):
     package, _, name = old.rpartition(".")

@@ -23,7 +23,7 @@ from tests.upgrade.rolling import (
     running,
 )
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 DOWNGRADE_ERROR = "start the version that wrote it"

@@ -35,7 +35,7 @@ READ_THE_VARIABLE = {
 def each_release(releases):
     """Parametrize a test by release. Every CI run includes the latest one."""
     cases = [
-        pytest.param(each, id=each.version, marks=[pytest.mark.gate] * (each is release.LATEST))
+        pytest.param(each, id=each.version, marks=pytest.mark.gate * (each is release.LATEST))
         for each in releases
     ]
     return pytest.mark.parametrize("recorded", cases)
@@ -75,7 +75,6 @@ def accepts(now, before):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_released_function_signatures_remain_compatible(released):
     assert "paxos:Client.submit" in released["functions"]
     # Programs get clients and nodes from functions, so their constructors are private.
@@ -89,7 +88,6 @@ def test_released_function_signatures_remain_compatible(released):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @each_release(release.SINCE_0_3)
 def test_released_public_api_keeps_its_names_and_signatures(unpacked, recorded, api):
     before = report_of(public_api, release.environment(unpacked(recorded)))
@@ -107,7 +105,6 @@ def test_released_public_api_keeps_its_names_and_signatures(unpacked, recorded, 
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @each_release(release.RELEASES)
 def test_released_commands_keep_their_flags(unpacked, recorded):
     released = report_of(surface, release.environment(unpacked(recorded)))
@@ -119,7 +116,6 @@ def test_released_commands_keep_their_flags(unpacked, recorded):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize(("name", "arguments"), READ_THE_VARIABLE.items())
 def test_command_reads_the_cluster_file_path_from_the_environment(tmp_path, name, arguments):
     environment = os.environ | {"PAXOS_CONFIG": str(tmp_path / "named.toml")}

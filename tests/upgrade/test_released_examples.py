@@ -19,7 +19,7 @@ from tests.cli.launcher import directory_with_paxos
 from tests.client import web_applications as web
 from tests.golden import release
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 PACKAGES = ("paxos", "transports", "statemachines", "jepsen_like")
 

@@ -25,7 +25,7 @@ from tests.golden import release
 from tests.upgrade import mirror_program
 from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, in_release
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 SCOPE = "site/"
 FOLLOWING, LATE = 1, 2

@@ -16,8 +16,6 @@ from tests.upgrade.rolling import (
     running,
 )
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("feature", "storage"), [(1, "segments"), (2, "sqlite")])

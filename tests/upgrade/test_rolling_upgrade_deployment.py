@@ -28,7 +28,7 @@ from tests.upgrade.rolling import (
     running,
 )
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 OLD_WORKER, NEW_WORKER, HOLDER = CLIENTS = (1, 2, 3)
 UPGRADED_EDGE, OLD_EDGE = EDGES = (1, 2)

@@ -16,7 +16,7 @@ from tests.golden import hotel, release
 from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, running
 from tests.waiting import until
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 OLD_WORKER = """
 import sys, trio, paxos

@@ -21,7 +21,7 @@ from statemachines.worker.pipelines import wait_result
 from tests.golden import release
 from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, raise_feature, running
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 OLD_WORKERS = """
 import sys, trio, paxos

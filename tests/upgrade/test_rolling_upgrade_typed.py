@@ -13,7 +13,7 @@ from tests.golden import inventory, quirks, release
 from tests.upgrade import inventory_v2
 from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, bootstrap_with_old_release, pause, running
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 FIRST, SECOND = f"{inventory.__name__}:stock_machine", f"{inventory_v2.__name__}:machine"
 THIRD = f"{inventory_v2.__name__}:adopted"

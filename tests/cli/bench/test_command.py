@@ -6,8 +6,6 @@ import pytest
 
 from tests.cli.replicas import Replicas, json_lines
 
-pytestmark = pytest.mark.processes
-
 FIELDS = {
     "ops",
     "errors",
@@ -66,6 +64,7 @@ def test_bench_writes_values_of_the_requested_size(tcp_cluster: Replicas) -> Non
     assert 333 in {item["size"] for item in written}
 
 
+@pytest.mark.slow
 def test_bench_text_output_shows_throughput_and_latency(tcp_cluster: Replicas) -> None:
     done = tcp_cluster("bench", "--duration", "0.2", "--warmup", "0")
     assert "per second" in done.stdout

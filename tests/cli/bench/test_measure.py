@@ -78,6 +78,7 @@ def test_report_separates_leader_and_follower_cpu_when_known(
     assert summed["follower_cpu_s_per_1000"] == followed
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.floats(min_value=0, max_value=100), min_size=1),
     st.sampled_from([0.5, 0.99, 0.999]),

@@ -22,7 +22,6 @@ def test_doctor_runs_local_checks_before_the_first_start(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_doctor_reports_an_unreachable_voter_and_exits_1(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=3) as cluster:
         cluster.start(1, 2)
@@ -75,7 +74,6 @@ def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkey
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_doctor_ignores_the_files_of_a_removed_node(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:
         cluster.start(1, 2)

@@ -21,7 +21,6 @@ from tests.gateway.gateways import Cluster, Gateway
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_gateway_starts_before_its_cluster_serves_it_and_exits_on_sigterm(tmp_path):
     with replicas(tmp_path / "cluster") as cluster:
         command = [sys.executable, "-m", "paxos.cli", "gateway", "--config", str(cluster.config)]

@@ -10,7 +10,7 @@ from paxos.core.config import FEATURE
 from tests.cli.replicas import json_lines, replicas
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_path):

@@ -19,8 +19,6 @@ from paxos.cli.cluster.serve import stop_on_signal
 from tests.cli.replicas import Replicas, flip_a_bit, paxos, replicas
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
 BLOCK = 4096
 
 

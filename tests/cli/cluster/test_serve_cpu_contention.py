@@ -13,7 +13,7 @@ import pytest
 
 from tests.cli.replicas import Replicas, json_lines, replicas
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.nightly, pytest.mark.alone]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.alone]
 
 LOAD_S = 4
 # Ends by itself if this process is killed.

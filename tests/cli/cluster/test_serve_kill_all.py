@@ -12,8 +12,6 @@ from paxos.errors import OutcomeUnknown, RequestRefused
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, replicas
 
-pytestmark = pytest.mark.processes
-
 WRITERS = 8
 WRITES_BEFORE_THE_KILL = 200
 
@@ -59,6 +57,7 @@ async def read_all(cluster: Replicas) -> dict[str, bytes]:
         return {item.key: item.value async for item in store.items("kill-all/")}
 
 
+@pytest.mark.unforked
 @pytest.mark.parametrize("storage", ["segments", pytest.param("sqlite", marks=pytest.mark.slow)])
 def test_killing_all_replicas_under_load_loses_no_acknowledged_write(
     tmp_path: Path, storage: str

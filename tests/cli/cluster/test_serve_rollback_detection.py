@@ -13,7 +13,7 @@ from paxos.storage.read_only import read_directory
 from tests.cli.replicas import Replicas, replicas
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 STORAGES = ["segments", "sqlite"]
 

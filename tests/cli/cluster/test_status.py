@@ -8,8 +8,6 @@ import pytest
 
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.mark.slow
 def test_status_of_an_idle_cluster_shows_one_leader_and_equal_digests(
@@ -32,6 +30,7 @@ def test_status_of_an_idle_cluster_shows_one_leader_and_equal_digests(
         assert row["connections"] >= 1
 
 
+@pytest.mark.slow
 def test_status_table_has_one_row_per_replica(tcp_cluster: Replicas) -> None:
     lines = tcp_cluster("status").stdout.splitlines()
     assert lines[0].split()[:3] == ["node", "url", "role"]

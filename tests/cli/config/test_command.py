@@ -20,8 +20,6 @@ from paxos.cli.options import CONFIG_ENV_VAR
 from statemachines.edge_config.client import compact_command
 from tests.cli.replicas import Replicas, json_lines, paxos
 
-pytestmark = pytest.mark.processes
-
 PREFIXES = count(1)
 
 
@@ -43,6 +41,7 @@ def put(cluster: Replicas, key: str, value: str) -> int:
     return revision
 
 
+@pytest.mark.slow
 def test_config_put_and_get_over_a_real_cluster_round_trip(cluster: Replicas, prefix: str) -> None:
     done = cluster("config", "put", f"{prefix}fps", "25", "--json")
     assert done.exit_code == 0

@@ -11,8 +11,6 @@ import pytest
 from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.client.etcd_keys import KEYS
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
@@ -38,6 +36,7 @@ def etcd_export(keys: list[bytes]) -> bytes:
     return json.dumps({"header": {}, "kvs": rows}).encode()
 
 
+@pytest.mark.slow
 def test_every_listed_key_is_printable_and_accepted_by_the_other_commands(store: Replicas) -> None:
     assert store("config", "import", "-", stdin=etcd_export(KEYS)).exit_code == 0
     names = store("config", "list", "-k").stdout.splitlines()
@@ -51,6 +50,7 @@ def test_every_listed_key_is_printable_and_accepted_by_the_other_commands(store:
         assert change["key"] == name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [["export"], ["list", "--json"]], ids=" ".join)
 def test_exported_keys_are_imported_unchanged(store: Replicas, command: list[str]) -> None:
     store("config", "import", "-", stdin=etcd_export(KEYS))

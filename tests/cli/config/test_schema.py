@@ -8,8 +8,6 @@ import pytest
 
 from tests.cli.replicas import Replicas
 
-pytestmark = pytest.mark.processes
-
 INTEGER_SCHEMA = b'{"type": "integer", "minimum": 1}'
 
 
@@ -50,6 +48,7 @@ def test_schema_is_set_shown_enforced_and_removed(tcp_cluster: Replicas) -> None
     assert paxos("config", "put", "hall/cam-2/fps", "0").exit_code == 0
 
 
+@pytest.mark.slow
 def test_invalid_json_schema_is_rejected(tcp_cluster: Replicas) -> None:
     refused = tcp_cluster("config", "schema", "set", "yard", "-", stdin=b'{"type": "whole"}')
     assert refused.exit_code == 2

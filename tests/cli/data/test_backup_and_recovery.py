@@ -15,8 +15,6 @@ from paxos.core.consensus.quorum import Quorums
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 
-pytestmark = pytest.mark.processes
-
 
 @pytest.fixture
 def damaged(backup: Path, tmp_path: Path) -> Path:
@@ -143,6 +141,7 @@ def test_upgrade_fails_while_a_member_is_unreachable(tmp_path: Path) -> None:
         assert shown["feature"] == shown["feature_before"] == FEATURE
 
 
+@pytest.mark.slow
 def test_upgrade_hold_option_requires_feature_level_8(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         text = cluster.config.read_text()
@@ -176,6 +175,7 @@ def test_upgrade_error_identifies_the_outdated_member(
     assert "to raise it further, upgrade node 2 first" in done.stdout
 
 
+@pytest.mark.slow
 def test_rejected_snapshot_request_reports_node_and_reason(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         text = cluster.config.read_text()

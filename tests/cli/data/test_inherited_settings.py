@@ -30,7 +30,7 @@ def restore(backup, tmp_path):
     return run
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "options", "url", "storage"),
     [
@@ -49,7 +49,6 @@ def test_restore_keeps_transport_and_storage_unless_overridden(restore, old, opt
     assert (made.nodes[0].url, made.storage) == (url, storage)
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("old", "options", "http"),
     [
@@ -67,7 +66,6 @@ def test_restored_nodes_have_monitoring_addresses_that_do_not_collide(restore, o
     assert [made.http(entry.id) for entry in made.nodes] == http
 
 
-@pytest.mark.processes
 def test_restore_makes_a_directory_for_each_host(restore):
     made = restore("--replicas 1 --secure", "--host c.invalid --host d.invalid")
     assert list(made.urls.values()) == ["tls://c.invalid:7001", "tls://d.invalid:7001"]

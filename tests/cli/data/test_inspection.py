@@ -9,8 +9,6 @@ import pytest
 
 from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 
-pytestmark = pytest.mark.processes
-
 
 def stopped_node(directory: Path, storage: str) -> Replicas:
     """Run a node, write five values to it, and stop it."""
@@ -23,6 +21,7 @@ def stopped_node(directory: Path, storage: str) -> Replicas:
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
 def test_inspect_of_an_intact_log_exits_0_with_a_summary(tmp_path: Path, storage: str) -> None:
     cluster = stopped_node(tmp_path, storage)
@@ -52,6 +51,7 @@ def test_inspect_of_a_directory_in_use_reports_the_pid(tcp_cluster: Replicas) ->
     assert json_lines(told)[0]["in_use_by"] == tcp_cluster.running[1].pid
 
 
+@pytest.mark.slow
 def test_inspect_of_a_corrupt_log_exits_5_with_the_location(tmp_path: Path) -> None:
     cluster = stopped_node(tmp_path, "segments")
     segment = flip_a_bit(cluster.data(1), b"needle-2")

@@ -15,8 +15,6 @@ from paxos.cli.demo import command, scenario
 from paxos.cli.demo.scenario import STEPS, DemoState, Step
 from tests.cli.replicas import find_processes
 
-pytestmark = pytest.mark.processes
-
 LIMIT_S = 40.0
 """The demo's guaranteed maximum run time on 2 cores."""
 

@@ -15,7 +15,7 @@ from tests.cli.replicas import Replicas, find_processes, json_lines
 from tests.cli.workers import Worker
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("edge_1")]
+pytestmark = pytest.mark.usefixtures("edge_1")
 
 NUMBERS = count(1)
 
@@ -55,6 +55,7 @@ def test_task_submit_wait_prints_the_result(task_cluster: Replicas, name: str) -
     assert result == "hello"
 
 
+@pytest.mark.slow
 def test_task_submit_is_idempotent_and_rejects_different_content(
     task_cluster: Replicas, name: str
 ) -> None:
@@ -239,6 +240,7 @@ def test_permanently_failed_task_stays_dead_until_retried(
     assert (json_lines(refused)[0]["outcome"], json_lines(refused)[0]["id"]) == ("refused", name)
 
 
+@pytest.mark.slow
 def test_transient_task_failure_is_retried(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
@@ -249,6 +251,7 @@ def test_transient_task_failure_is_retried(
     assert (tmp_path / "tries").read_text() == "1\n2\n3\n"
 
 
+@pytest.mark.slow
 def test_task_cancel_kills_the_running_program(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:

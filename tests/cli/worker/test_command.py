@@ -18,8 +18,6 @@ from tests.cli.workers import Worker, worker
 from tests.tasks.sample_tasks import second_try
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
 NUMBERS = count(1)
 
 
@@ -86,6 +84,7 @@ def test_task_program_receives_task_details_in_its_environment(
         assert not Path(progress).exists()
 
 
+@pytest.mark.slow
 def test_progress_is_visible_while_the_task_runs(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
@@ -135,6 +134,7 @@ def test_worker_runs_tasks_concurrently_up_to_its_capacity(
 # --- how a worker ends ---------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_stop_signal_finishes_running_tasks_and_deregisters_the_worker(
     task_cluster: Replicas, tmp_path: Path, node: str, number: int
@@ -337,6 +337,7 @@ def test_node_list_shows_the_registered_attributes(
         assert node in live.stdout
 
 
+@pytest.mark.slow
 def test_drained_node_gets_no_new_tasks_until_undrained(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:

@@ -19,7 +19,7 @@ from tests.cli.workers import Worker, worker
 from tests.tasks import hostile_tasks as tasks
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 class Stage:

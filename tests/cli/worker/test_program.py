@@ -16,8 +16,6 @@ from paxos.cli.worker.program import ProgramFailed, ProgramLimits, ProgramMissin
 from tests.cli.replicas import find_processes
 from tests.waiting import until, wait_until
 
-pytestmark = pytest.mark.processes
-
 
 def run(command: Sequence[str], payload: bytes = b"", limits: ProgramLimits | None = None) -> bytes:
     async def act() -> bytes:

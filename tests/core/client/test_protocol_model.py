@@ -14,6 +14,7 @@ from tests.core.client.model import ClientMachine
 pytestmark = pytest.mark.uncounted
 
 
+@pytest.mark.slow
 def test_client_invariants_hold_under_random_faults() -> None:
     run_state_machine_as_test(
         ClientMachine,

@@ -153,6 +153,7 @@ def test_promise_omits_slots_before_the_requested_range() -> None:
     assert [r.slot for r in promise.reports] == [4]
 
 
+@pytest.mark.slow
 @given(st.sets(st.integers(1, 30)), st.integers(0, 10), st.integers(1, 400))
 def test_multipart_promise_covers_every_slot_once_at_any_part_size(
     slots: set[int], after: int, bound: int
@@ -339,6 +340,7 @@ def test_recovery_does_not_mark_decided_or_compacted_slots_as_corrupt() -> None:
     assert replay([], compacted_through=9, unknown=((2, 8),)).unknown == ()
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(1, 20), st.integers(0, 6)), max_size=5),
     st.integers(0, 25),
@@ -373,6 +375,7 @@ OPERATIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(OPERATIONS, st.integers(0, 2**32))
 @example([("accept", 1, 1), ("decide", 1, 1), ("compact", 1, 1), ("restart", 1, 1)], 0)
 def test_compacting_acceptor_matches_a_reference_on_retained_slots(

@@ -14,8 +14,6 @@ from hypothesis import strategies as st
 
 from tests.core.consensus.churn_cluster import STEPS, ChurnCluster
 
-pytestmark = pytest.mark.costly
-
 
 @pytest.mark.slow
 @settings(deadline=None, max_examples=min(settings().max_examples, 1000))
@@ -38,6 +36,7 @@ def test_random_changes_under_faults_are_safe_and_the_cluster_recovers(
     pytest.fail("the cluster did not become whole again")
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_random_schedules_complete_changes_and_wipe_nodes() -> None:
     """Guards against a vacuous test: the random schedules must complete changes and wipe nodes."""

@@ -27,7 +27,6 @@ def names(submissions: list[bytes]) -> str:
     return "".join(chr(each[0]) for each in submissions)
 
 
-@pytest.mark.costly
 @pytest.mark.parametrize("round_trip_s", [0.001, 0.01, 0.1], ids=["near", "region", "far"])
 def test_heavy_writer_raises_light_writer_latency_less_than_fourfold(
     round_trip_s: float,

@@ -84,6 +84,7 @@ def test_restored_executor_behaves_like_the_original() -> None:
     assert [tally.total for tally in other.machines.values()] == [9, 7]
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(
@@ -362,6 +363,7 @@ def test_session_snapshot_has_no_empty_trailing_chunk() -> None:
     assert list(restored.chunks()) == [chunk]
 
 
+@pytest.mark.slow
 @given(ACTIONS, ACTIONS)
 def test_session_snapshot_is_unaffected_by_concurrent_changes(
     before: list[tuple[str, int]], during: list[tuple[str, int]]
@@ -384,6 +386,7 @@ def test_session_snapshot_is_unaffected_by_concurrent_changes(
     assert list(restored.chunks()) == expected
 
 
+@pytest.mark.slow
 @given(ACTIONS, st.integers(1, 100))
 def test_sessions_are_restored_with_any_chunk_boundaries(
     actions: list[tuple[str, int]], width: int

@@ -139,6 +139,7 @@ def test_diverging_migration_is_not_activated_and_can_be_rolled_back():
     assert fleet.notes() == (b"a v1", b"b v1")
 
 
+@pytest.mark.slow
 def test_failed_rehearsal_is_repeated_only_on_request():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
@@ -411,6 +412,7 @@ def test_restore_that_destroys_the_state_stops_the_node():
 # --- below feature level 8 ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_migration_is_rehearsed_once_on_the_leader_alone_below_feature_level_8():
     fleet = running(Letters, Letters, Letters, feature=BEFORE)
     fleet.deploy(typed_2(migration_error=KeyError("x")))

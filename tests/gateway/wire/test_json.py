@@ -228,6 +228,7 @@ OBJECTS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(OBJECTS, max_size=3), st.integers(1, 9))
 def test_json_splitter_handles_arbitrary_chunk_boundaries(objects, step):
     body = " ".join(json.dumps(each, ensure_ascii=False) for each in objects).encode()

@@ -38,6 +38,7 @@ def test_generated_histories_cover_every_model_and_both_verdicts() -> None:
     }
 
 
+@pytest.mark.slow
 def test_third_party_histories_get_their_known_verdicts() -> None:
     if THIRD_PARTY_DIRECTORY is None:
         pytest.skip("PAXOS_HISTORIES names no folder with recorded histories of others")

@@ -34,6 +34,7 @@ def test_checker_finds_most_brute_force_violations_without_false_positives(opera
     assert verdicts[False, "no"] >= DETECTION_RATE_MIN * refutable, verdicts
 
 
+@pytest.mark.slow
 def test_claim_order_check_matches_a_reference_priority_queue() -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(400):

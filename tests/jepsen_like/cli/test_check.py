@@ -116,6 +116,7 @@ def test_check_exits_with_the_worst_status_of_all_files(empty: Path, bad: Path) 
         assert len(lines) == len(files)
 
 
+@pytest.mark.slow
 def test_check_in_a_subprocess_prints_the_verdict_and_sets_the_exit_status() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "jepsen_like", "check", "--model", "counter", str(NO)],

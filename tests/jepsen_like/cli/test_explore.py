@@ -23,7 +23,7 @@ def explore(monkeypatch, capsys):
     return run
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [

@@ -28,6 +28,7 @@ def run(*arguments: str) -> tuple[int, Result]:
     return int(result.return_value or 0), result
 
 
+@pytest.mark.slow
 def test_report_of_a_nonlinearizable_history_marks_the_violation(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     write_history(history, STALE)

@@ -102,6 +102,7 @@ def test_run_without_the_report_extra_prints_an_install_hint(
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.slow
 def test_help_lists_every_workload_and_the_exit_statuses() -> None:
     text = " ".join(run("--help").stdout.split())
     for name in WORKLOADS:
@@ -112,8 +113,8 @@ def test_help_lists_every_workload_and_the_exit_statuses() -> None:
 # --- whole runs ----------------------------------------------------------------------------------
 
 
+@pytest.mark.gate
 @pytest.mark.slow
-@pytest.mark.processes
 def test_register_workload_under_kills_and_partitions_passes_and_is_recorded(
     tmp_path: Path,
 ) -> None:
@@ -137,7 +138,6 @@ def test_register_workload_under_kills_and_partitions_passes_and_is_recorded(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_config_workload_records_and_checks_transactions(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "config", "--nemesis", "kill", "--time", "6", "--json",
@@ -154,7 +154,6 @@ def test_config_workload_records_and_checks_transactions(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_task_workload_passes_both_the_queue_and_the_per_task_check(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "tasks", "--nemesis", "kill,pause", "--time", "16", "--rate", "150",
@@ -173,7 +172,6 @@ def test_task_workload_passes_both_the_queue_and_the_per_task_check(tmp_path: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_lock_workload_under_kills_and_pauses_passes_the_fencing_check(
     tmp_path: Path,
 ) -> None:
@@ -187,7 +185,6 @@ def test_lock_workload_under_kills_and_pauses_passes_the_fencing_check(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("workload", "faults", "models"),
     [("ages", "pause,partition", ["ages"]), ("edges", "kill,edge-reboot", ["ages", "outboxes"])],
@@ -201,7 +198,6 @@ def test_staleness_workloads_find_no_read_staler_than_reported(workload, faults,
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_run_under_churn_and_kills_passes_and_reports_membership_changes(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "register", "--nemesis", "churn,kill", "--time", "7",
@@ -218,7 +214,6 @@ def test_run_under_churn_and_kills_passes_and_reports_membership_changes(tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_run_under_wipes_and_kills_heals_and_loses_nothing(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "append", "--nemesis", "wipe,kill", "--time", "12",
@@ -228,7 +223,6 @@ def test_run_under_wipes_and_kills_heals_and_loses_nothing(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_run_under_corruption_reports_injections_and_repairs(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "append", "--nemesis", "damage", "--time", "9",
@@ -240,7 +234,6 @@ def test_run_under_corruption_reports_injections_and_repairs(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_run_of_a_counter_that_loses_updates_reports_a_violation(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "counter",
@@ -253,7 +246,6 @@ def test_run_of_a_counter_that_loses_updates_reports_a_violation(tmp_path: Path)
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) -> None:
     out = tmp_path / "out"
     command = [*RUN, "--workload", "append", "--time", "60", "--no-report", "--out", str(out)]
@@ -276,7 +268,6 @@ def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) 
 
 
 @pytest.mark.nightly
-@pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_default_faults_meets_coverage_targets(
     name: str, tmp_path: Path
@@ -294,7 +285,6 @@ def test_one_minute_run_under_default_faults_meets_coverage_targets(
 
 
 @pytest.mark.nightly
-@pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_churn_and_kills_meets_coverage_targets(
     name: str, tmp_path: Path
@@ -308,7 +298,6 @@ def test_one_minute_run_under_churn_and_kills_meets_coverage_targets(
 
 
 @pytest.mark.nightly
-@pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_corruption_loses_no_data(name: str, tmp_path: Path) -> None:
     out = tmp_path / "out"

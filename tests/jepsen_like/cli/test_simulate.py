@@ -121,6 +121,7 @@ def test_json_violation_includes_seed_invariant_and_replay_command() -> None:
     assert violations[0]["shrunk"]["story"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["swarm", "edges", "formation"])
 def test_one_clean_seed_exits_0(profile: str) -> None:
     alone = next(seed for seed in range(1000) if generate_plan(seed).nodes == 1)
@@ -128,6 +129,7 @@ def test_one_clean_seed_exits_0(profile: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_insufficient_coverage_exits_2() -> None:
     alone = next(
         n for n in range(10_000) if generate_plan(n).nodes == generate_plan(n + 1).nodes == 1
@@ -155,6 +157,7 @@ def test_invalid_arguments_exit_3_with_the_reason(arguments: list[str], complain
     assert complaint in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [5, 40])  # in this process, and in several
 def test_harness_failure_exits_3_and_reports_the_seed(last: int) -> None:
     done = run_simulate(

@@ -45,7 +45,6 @@ FOUND = {
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize("name", FOUND)
 def test_model_checker_detects_each_mutant(name):
     options, invariant = FOUND[name]

@@ -42,6 +42,7 @@ def single_steps_in(space):
     return successors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, pytest.param(4, marks=pytest.mark.slow)])
 def test_symmetry_reduction_keeps_one_state_per_equivalence_class(voters):
     bounds = Bounds(voters=voters, proposers=1, ballots=1)
@@ -64,7 +65,7 @@ def test_symmetry_permutations_preserve_proposers_and_both_configurations():
     "bounds",
     [
         Bounds(voters=2, proposers=1, ballots=1),
-        pytest.param(Bounds(voters=1, proposers=2, ballots=2), marks=pytest.mark.costly),
+        Bounds(voters=1, proposers=2, ballots=2),
         pytest.param(Bounds(voters=2, proposers=1, ballots=1, crashes=1), marks=pytest.mark.slow),
     ],
     ids=str,

@@ -23,14 +23,12 @@ NAMES = [b"ada", b"bob", b"cy", b"dan", b"eve", b"fay"]
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_correct_state_machine_behaves_the_same_in_every_process() -> None:
     check_across_processes(locate_factory(planted.Counter), [b"add", b"fail", b"add"], [b"total"])
 
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("machine", "commands", "differs"),
     [
@@ -60,7 +58,6 @@ def test_local_class_is_rejected_with_a_hint_to_define_it_at_module_level() -> N
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_missing_source_file_is_reported() -> None:
     address = FactoryLocation("nowhere", "/nowhere/at/all.py", "Counter")
     with pytest.raises(SubprocessLoadError, match="another process cannot run the state machine"):
@@ -69,7 +66,6 @@ def test_missing_source_file_is_reported() -> None:
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_process_exit_is_reported_and_the_next_check_still_runs() -> None:
     with pytest.raises(SubprocessLoadError, match="exited with status 7"):
         check_across_processes(locate_factory(planted.Exits), [b"add"])
@@ -84,7 +80,6 @@ class TalksOnStandardOutput(planted.Counter):
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_printing_to_stdout_does_not_affect_the_check() -> None:
     check_across_processes(locate_factory(TalksOnStandardOutput), [b"add"], [b"total"])
 
@@ -108,7 +103,6 @@ class AsksEveryClock(planted.Counter):
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 @pytest.mark.parametrize(
     "clock",
     [

@@ -99,7 +99,6 @@ def test_report_shows_full_commands_or_their_custom_descriptions() -> None:
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_counter_with_a_valid_invariant_passes() -> None:
     cluster_test(
         planted.Counter,

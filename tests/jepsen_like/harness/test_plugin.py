@@ -78,7 +78,6 @@ def test_buggy_counter_example_and_its_test_total_under_20_lines() -> None:
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_failure_output_has_only_the_steps_and_the_replay_command(run_pytest: Run) -> None:
     failed = run_pytest(LOSSY + TEST, "--paxos-seed", "7")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
@@ -102,7 +101,6 @@ def test_failure_output_has_only_the_steps_and_the_replay_command(run_pytest: Ru
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_report_option_writes_html_and_a_replayable_scenario(
     run_pytest: Run, tmp_path: Path
 ) -> None:
@@ -126,7 +124,6 @@ def test_report_option_writes_html_and_a_replayable_scenario(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_budget_option_limits_the_runs_and_a_summary_is_printed(run_pytest: Run) -> None:
     passed = run_pytest(CORRECT + TEST, "--paxos-budget", "12", "--paxos-seed", "3", "-rP")
     assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr
@@ -137,7 +134,6 @@ def test_budget_option_limits_the_runs_and_a_summary_is_printed(run_pytest: Run)
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_run_with_insufficient_coverage_is_reported_as_unknown(run_pytest: Run) -> None:
     text = CORRECT.replace("self.total += 1", "raise ValueError") + TEST
     failed = run_pytest(text, "--paxos-budget", "5", "--paxos-seed", "3")
@@ -147,7 +143,6 @@ def test_run_with_insufficient_coverage_is_reported_as_unknown(run_pytest: Run) 
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "why"),
     [
@@ -167,7 +162,6 @@ def test_invalid_option_is_rejected_before_any_test_runs(
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_plugin_imports_no_heavy_modules_without_cluster_tests(run_pytest: Run) -> None:
     text = """
 import sys

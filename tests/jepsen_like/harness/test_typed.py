@@ -318,7 +318,6 @@ def test_fail_on_exception_overrides_the_typed_and_untyped_defaults() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_suite_accepts_typed_requests_and_reports_the_offending_field() -> None:
     name = "tests.jepsen_like.harness.typed_shop:"
     check_state_machine(name + "machine", Exercise([Add("a"), Hold("a")], [Find("a")]))

@@ -206,7 +206,6 @@ class NeedsItsMigration(releases.Tenths):
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_non_upgrade_checks_run_the_newest_state_machine_version() -> None:
     test = search(NeedsItsMigration, COMMANDS, examples=6, faults=(), fail_on_exception=True)
     assert 0 < test.tally.refusals < test.tally.commands

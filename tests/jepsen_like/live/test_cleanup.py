@@ -18,9 +18,6 @@ from jepsen_like.live.reaper import process_start_time
 from tests.jepsen_like.live.clusters import process_exists, run
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
-
-
 RUN = """
 import json, sys
 from pathlib import Path

@@ -58,7 +58,6 @@ async def _inject_and_heal(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_corrupt_node_under_load_is_repaired_or_replaced(
     tmp_path: Path,
 ) -> None:
@@ -82,7 +81,6 @@ def test_corrupt_node_under_load_is_repaired_or_replaced(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_corrupt_node_that_exits_with_intact_promises_fails_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ from tests.jepsen_like.live.clusters import (
     wait_fully_connected,
 )
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 WRITES_TIMEOUT_S = 3.0
 """The duration of a fault that blocks all writes."""

@@ -87,7 +87,6 @@ async def _run_change(fault: Churn, cluster: LiveCluster, load: Load) -> ActiveF
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
     tmp_path: Path,
 ) -> None:
@@ -116,7 +115,6 @@ def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_membership_change_without_a_quorum_fails_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

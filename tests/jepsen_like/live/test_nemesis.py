@@ -190,7 +190,6 @@ def test_nemesis_rejects_an_unknown_fault() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_random_faults_under_load_take_effect_and_heal(tmp_path: Path) -> None:
     kinds = ["kill", "pause", "partition"]
 
@@ -214,7 +213,6 @@ def test_random_faults_under_load_take_effect_and_heal(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_heal_all_after_simultaneous_faults_restores_a_leader(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         nemesis = Nemesis(cluster, ["kill"], 1)
@@ -229,7 +227,6 @@ def test_heal_all_after_simultaneous_faults_restores_a_leader(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_unexpected_node_exit_is_reported_with_its_last_output(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         nemesis = Nemesis(cluster, ["kill"], 1)

@@ -21,7 +21,6 @@ HOUR = 3600 * MICRO
 
 
 @pytest.mark.slow
-@pytest.mark.processes
 def test_task_times_stay_valid_after_clocks_a_year_ahead_are_corrected(tmp_path: Path) -> None:
     async def act() -> None:
         machines = {"tasks": "statemachines.task_log:TaskLog"}

@@ -36,6 +36,7 @@ def failing_page() -> str:
     return report.render(failing_run())
 
 
+@pytest.mark.slow
 def test_failing_run_page_begins_with_the_verdict_and_replay_command(
     failing_page: str,
 ) -> None:
@@ -89,6 +90,7 @@ def test_page_omits_sections_without_data() -> None:
     assert 'data-verdict="unknown"' in html
 
 
+@pytest.mark.slow
 def test_missing_counts_are_derived_from_the_history() -> None:
     facts = replace(good_run(100), counts={"seed": 1234})
     figures = re.findall(r"<dt>([^<]*)</dt><dd>([^<]*)</dd>", report.render(facts))
@@ -97,10 +99,12 @@ def test_missing_counts_are_derived_from_the_history() -> None:
     assert sum(int(figure) for _, figure in figures[1:4]) == 100
 
 
+@pytest.mark.slow
 def test_rendering_is_deterministic() -> None:
     assert report.render(failing_run(400)) == report.render(failing_run(400))
 
 
+@pytest.mark.slow
 def test_rendered_page_is_written_as_utf_8(tmp_path: Path) -> None:
     facts = evil_facts()
     report.write(facts, tmp_path / "report.html")
@@ -152,6 +156,7 @@ def test_csp_blocks_external_resources_and_foreign_scripts(failing_page: str) ->
 # --- sizes ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_page_size_stays_small_for_reads_of_growing_lists() -> None:
     history: list[Entry] = []
     for number in range(1_000):
@@ -161,6 +166,7 @@ def test_page_size_stays_small_for_reads_of_growing_lists() -> None:
     assert len(html) < 400_000
 
 
+@pytest.mark.slow
 def test_truncated_page_data_keeps_the_operations_around_the_violation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -175,6 +181,7 @@ def test_truncated_page_data_keeps_the_operations_around_the_violation(
     assert len(json.dumps(data)) < 40_000
 
 
+@pytest.mark.slow
 def test_keys_over_the_limit_are_counted_as_omitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_data, "KEYS_MAX", 5)
     data = embedded_data(report.render(good_run(500, keys=20)))
@@ -196,6 +203,7 @@ def test_availability_check_and_render_report_a_missing_dependency(
         report.render(ReportData("nothing", "unknown", "Nothing was done."))
 
 
+@pytest.mark.slow
 def test_cli_imports_report_dependencies_lazily() -> None:
     program = (
         "import sys, jepsen_like.cli.program, jepsen_like.report\n"

@@ -27,7 +27,6 @@ def output_with_hash_seed(hash_seed: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.gate
-@pytest.mark.processes
 def test_state_machine_output_is_independent_of_the_hash_seed() -> None:
     one, other = output_with_hash_seed("1"), output_with_hash_seed("2")
     assert len(one) > 60

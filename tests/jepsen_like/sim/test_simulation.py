@@ -1,17 +1,14 @@
-"""Simulations of the production replica pass, have enough coverage, and are deterministic."""
+"""Simulations are deterministic, and sweeps require coverage. ``test_seeds.py`` runs the seeds."""
 
 from __future__ import annotations
 
 import hashlib
-import json
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -37,12 +34,6 @@ from paxos.core.limits import Limits
 from paxos.core.replica import Replica, Role
 
 ROOT = Path(__file__).parents[3]
-
-FEW_SEEDS = 12
-SEEDS = 600
-
-RARE_SEEDS = (752,)
-"""Seeds that reach rare states. After a protocol change, full coverage may need more seeds."""
 
 DIGEST_OF_TRACE = """
 import hashlib
@@ -74,58 +65,12 @@ def digest_of_trace(seeds: list[int], surroundings: dict[str, str]) -> str:
     return done.stdout
 
 
-def simulate_in_subprocess(seeds: range) -> dict[str, Any]:
-    """Simulate seeds that violate nothing; return the summary.
-
-    In processes of their own: measuring coverage, which follows forks, would double the time.
-    """
-    words = ["--seeds", f"{seeds.start}:{seeds.stop}", "--jobs", "1", "--json"]
-    done = subprocess.run(
-        [sys.executable, "-m", "jepsen_like", "simulate", *words],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    *violations, last = map(json.loads, done.stdout.splitlines())
-    assert violations == []
-    assert done.returncode == last["status"], done.stderr
-    assert set(last["effects"]) <= set(FAULT_EFFECT_NAMES)
-    return dict(last)
-
-
-@pytest.mark.slow
-def test_production_replica_passes_a_few_seeds() -> None:
-    assert simulate_in_subprocess(range(FEW_SEEDS))["seeds"] == FEW_SEEDS
-
-
-@pytest.mark.slow
-@pytest.mark.long
-def test_production_replica_passes_with_full_coverage() -> None:
-    last = simulate_in_subprocess(range(SEEDS))
-    assert (last["status"], last["shortfalls"], last["seeds"]) == (0, [], SEEDS)
-    # With this many seeds, every fault must take effect and every coverage point must be reached.
-    rare = [range(seed, seed + 1) for seed in RARE_SEEDS]
-    further = [range(first, first + 100) for first in range(SEEDS, LONG_SWEEP_SEEDS, 100)]
-    seen = Counter(last["effects"]) + Counter(last["marks"])
-    for seeds in (*rare, *further):
-        if all(seen[name] for name in (*FAULT_EFFECT_NAMES, *REQUIRED_POINTS)):
-            break
-        last = simulate_in_subprocess(seeds)
-        seen += Counter(last["effects"]) + Counter(last["marks"])
-    assert [name for name in (*FAULT_EFFECT_NAMES, *REQUIRED_POINTS) if not seen[name]] == []
-
-
-@pytest.mark.nightly
-def test_production_replica_passes_the_nightly_seeds() -> None:
-    last = simulate_in_subprocess(range(LONG_SWEEP_SEEDS))
-    assert (last["status"], last["shortfalls"], last["seeds"]) == (0, [], LONG_SWEEP_SEEDS)
-
-
-def first_seed(wanted: Callable[[Plan], bool]) -> int:
+def first_seed_with(wanted: Callable[[Plan], bool]) -> int:
     return next(seed for seed in range(10_000) if wanted(generate_plan(seed)))
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_cluster_slower_than_the_client_timeout_still_makes_progress() -> None:
     plan = generate_plan(1)
     limits = Limits(batch_bytes_max=200)  # of one slot at a time: others wait for seconds
@@ -152,16 +97,18 @@ def test_cluster_slower_than_the_client_timeout_still_makes_progress() -> None:
 def test_trace_is_independent_of_hash_seed_locale_and_time_zone(
     wanted: Callable[[Plan], bool],
 ) -> None:
-    seed = first_seed(wanted)
+    seed = first_seed_with(wanted)
     digests = {digest_of_trace([seed], surroundings) for surroundings in ENVIRONMENTS}
     assert len(digests) == 1
     assert digests != {hashlib.sha256().hexdigest() + "\n"}
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_same_seed_gives_the_same_trace_within_one_process() -> None:
     traces: list[list[str]] = [[], []]
     for trace in traces:
-        simulate(first_seed(lambda plan: plan.real_log), sink=trace.append)
+        simulate(first_seed_with(lambda plan: plan.real_log), sink=trace.append)
     assert traces[0] == traces[1]
 
 
@@ -197,52 +144,6 @@ def commands_of(seed: int, plan: Plan, schedule: Schedule) -> set[str]:
     assert simulation.recorder is not None
     asked = [e.value for e in simulation.recorder.entries if e.f in {"write", "append"}]
     return {value for value in asked if ".0." not in value}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(543, id="disk-is-lost-after-its-voter-answered-for-it"),
-        pytest.param(2257, id="batch-that-a-run-repeats-rots"),
-        pytest.param(3934, id="administrator-dials-when-faults-end"),
-        pytest.param(2815, id="part-of-a-promise-follows-the-whole"),
-    ],
-)
-def test_churn_regression_seed_passes(seed: int) -> None:
-    assert simulate(seed, plan=generate_profile_plan("churn", seed)).number is None
-
-
-def test_confirmed_read_may_wait_across_a_membership_change() -> None:
-    assert simulate(2702).number is None
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(3290, id="chosen-value-in-doubt"),
-        pytest.param(13992, id="disk-of-a-voter-that-knew-is-lost"),
-    ],
-)
-def test_seed_that_caused_a_false_positive_passes(seed: int) -> None:
-    assert simulate(seed).number is None
-
-
-@pytest.mark.slow
-def test_client_over_the_read_limit_of_a_high_latency_replica_makes_progress() -> None:
-    assert generate_plan(5855).limits.reads_max == 2
-    assert simulate(5855).number is None
-
-
-@pytest.mark.slow
-def test_leader_that_learns_a_later_timestamp_between_proposals_passes() -> None:
-    assert simulate(1847, plan=generate_profile_plan("locks", 1847)).number is None
-
-
-@pytest.mark.slow
-def test_active_clients_get_sessions_when_idle_sessions_fill_the_table() -> None:
-    assert simulate(1310, plan=generate_profile_plan("rights", 1310)).number is None
 
 
 def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
@@ -335,13 +236,14 @@ def test_plans_cover_every_fault_and_cluster_size() -> None:
     assert any(plan.phase1 != plan.phase2 for plan in plans)
 
 
+@pytest.mark.slow
 def test_replica_that_fails_to_restart_is_reported_as_a_violation() -> None:
     def start_only_when_empty(voter, configurations, recovered, *arguments, **options):
         if recovered.promised > BALLOT_ZERO:
             raise ConfigurationInvalid("the snapshot is incomplete")
         return Replica(voter, configurations, recovered, *arguments, **options)
 
-    outcomes = (simulate(seed, start_only_when_empty) for seed in range(FEW_SEEDS))
+    outcomes = (simulate(seed, start_only_when_empty) for seed in range(60))
     outcome = next(each for each in outcomes if each.number is not None)
     assert outcome.number == 0
     assert outcome.text.endswith("('the snapshot is incomplete') at restart")

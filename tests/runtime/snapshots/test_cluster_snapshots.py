@@ -53,6 +53,7 @@ async def test_snapshots_are_taken_at_equal_slots_and_the_log_is_compacted(
         assert all(len(found) == 1 for found in digests.values())
 
 
+@pytest.mark.slow
 async def test_full_restart_after_compaction_keeps_all_acknowledged_commands(
     memory_cluster: Any, ledger_name: str
 ) -> None:
@@ -178,6 +179,7 @@ async def test_backup_matches_its_digest_and_contains_the_state(
             assert chunks == commands(20)
 
 
+@pytest.mark.slow
 async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
     memory_cluster: Any, ledger_name: str
 ) -> None:

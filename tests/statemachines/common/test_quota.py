@@ -150,6 +150,7 @@ COMMANDS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from([4, 5]), st.lists(COMMANDS, max_size=8)), max_size=8))
 def test_quota_state_is_identical_for_batched_unbatched_and_restored_stores(batches):
     single, batched = EdgeConfig(), EdgeConfig()

@@ -30,6 +30,7 @@ def test_records_round_trip_at_any_chunk_size(source: list[tuple[Any, ...]], siz
     assert list(read_records(chunks)) == source
 
 
+@pytest.mark.slow
 @given(source=records, size=st.integers(5, 60), data=st.data())
 def test_truncated_snapshot_is_rejected(
     source: list[tuple[Any, ...]], size: int, data: st.DataObject

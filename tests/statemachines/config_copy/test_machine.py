@@ -243,7 +243,7 @@ class CopyMatchesSource(RuleBasedStateMachine):
         )
 
 
-TestCopyMatchesSource = CopyMatchesSource.TestCase
+TestCopyMatchesSource = pytest.mark.slow(CopyMatchesSource.TestCase)
 
 
 def test_scope_watch_reports_exactly_the_changes_in_scope() -> None:

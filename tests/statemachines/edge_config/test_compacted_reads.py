@@ -117,6 +117,7 @@ def test_changes_query_in_brief_mode_omits_only_large_values():
     assert (type(large), large.kv.key, small.kv.value) == (LargeEvent, b"a", b"small")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_reads_match_an_uncompacted_store_or_fail_as_compacted(seed, monkeypatch):
     monkeypatch.setattr(deletions, "DELETIONS_MAX", 5)

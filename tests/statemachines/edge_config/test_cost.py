@@ -11,8 +11,6 @@ from statemachines.edge_config import client
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 
-pytestmark = pytest.mark.costly
-
 AT = Stamp(1, 0, 0)
 
 KEEP = 100
@@ -35,12 +33,14 @@ def calls_of_puts(machine: EdgeConfig) -> int:
     return counter.calls
 
 
+@pytest.mark.slow
 def test_put_with_retention_costs_the_same_at_any_number_of_keys() -> None:
     few, many = calls_of_puts(filled(1000)), calls_of_puts(filled(30_000))
     assert few == many
     assert few < WRITES * 30
 
 
+@pytest.mark.slow
 def test_delete_and_compaction_cost_is_independent_of_the_key_count() -> None:
     def calls(machine: EdgeConfig) -> int:
         commands = [client.delete_command(f"site-{n:06}/fps") for n in range(WRITES)]
@@ -52,6 +52,7 @@ def test_delete_and_compaction_cost_is_independent_of_the_key_count() -> None:
     assert calls(filled(1000)) == calls(filled(30_000))
 
 
+@pytest.mark.slow
 def test_starting_a_snapshot_costs_the_same_at_any_key_count() -> None:
     def calls(machine: EdgeConfig) -> int:
         with CallCounter() as counter:

@@ -47,6 +47,7 @@ def small_machine() -> EdgeConfig:
     return machine
 
 
+@pytest.mark.slow
 @given(data=st.binary(max_size=64) | commands)
 def test_state_machine_raises_only_command_failed_on_arbitrary_bytes(data: bytes) -> None:
     machine = small_machine()
@@ -76,6 +77,7 @@ DECODERS: list[Callable[[bytes], object]] = [
 ]
 
 
+@pytest.mark.slow
 @given(
     data=st.binary(max_size=40)
     | st.lists(trees, max_size=6).map(lambda fields: bytes(packb((1, *fields))))

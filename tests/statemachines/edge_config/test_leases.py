@@ -324,7 +324,7 @@ class LeasesMatchModel(RuleBasedStateMachine):
         assert list(self.store.machine.snapshot()) == list(self.twin.machine.snapshot())
 
 
-TestLeasesMatchModel = LeasesMatchModel.TestCase
+TestLeasesMatchModel = pytest.mark.slow(LeasesMatchModel.TestCase)
 
 
 def test_non_numeric_lease_id_is_rejected() -> None:

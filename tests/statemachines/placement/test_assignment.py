@@ -78,6 +78,7 @@ def test_worked_example_gives_the_documented_optimal_assignment() -> None:
     assert found == brute_force(costs, SIZES, CAPACITIES)
 
 
+@pytest.mark.slow
 @given(problem=problems(equal=False))
 def test_assign_matches_brute_force_on_small_problems(
     problem: tuple[Costs, list[int], list[int]],
@@ -85,6 +86,7 @@ def test_assign_matches_brute_force_on_small_problems(
     assert assign(*problem) == brute_force(*problem)
 
 
+@pytest.mark.slow
 @given(problem=problems(equal=True))
 def test_assign_matches_brute_force_with_equal_demands(
     problem: tuple[Costs, list[int], list[int]],
@@ -92,6 +94,7 @@ def test_assign_matches_brute_force_with_equal_demands(
     assert assign(*problem) == brute_force(*problem)
 
 
+@pytest.mark.slow
 @given(problem=problems(equal=False), steps=st.integers(0, 60))
 def test_truncated_search_respects_capacities_and_is_optimal_if_marked_exact(
     problem: tuple[Costs, list[int], list[int]], steps: int

@@ -76,6 +76,7 @@ jobs_of = st.builds(
 weights_of = st.builds(Weights, amounts, amounts, amounts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells_max", [-1, 1_000], ids=["as-many", "as-few"])
 @given(job=jobs_of, nodes=fleets(), now=st.integers(0, SECOND), weights=weights_of)
 def test_batch_placement_of_one_task_is_as_good_as_single_placement(
@@ -101,6 +102,7 @@ def test_batch_placement_of_one_task_is_as_good_as_single_placement(
         assert got.cost <= best.cost + ROUNDING * (1 + sum(weights) // UNIT)
 
 
+@pytest.mark.slow
 @given(jobs=st.lists(jobs_of, max_size=8), nodes=fleets())
 def test_place_many_picks_an_eligible_node_whenever_one_exists(
     jobs: list[Job], nodes: dict[str, Node]
@@ -256,6 +258,7 @@ def random_jobs(rng: random.Random, count: int, policy: Policy) -> list[Job]:
     ]
 
 
+@pytest.mark.slow
 @given(
     nodes=st.lists(
         st.tuples(st.integers(1, 4), st.sampled_from([1, 2, 4]), st.integers(0, 6)),

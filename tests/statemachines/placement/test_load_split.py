@@ -92,6 +92,7 @@ def test_split_by_energy_matches_the_worked_example() -> None:
     assert switched.exact
 
 
+@pytest.mark.slow
 @given(load=shares_of_load, nodes=tiny_nodes)
 def test_split_by_cost_matches_brute_force(load: int, nodes: list[Node]) -> None:
     assume(load <= sum(node.capacity for node in nodes))
@@ -107,6 +108,7 @@ def test_split_by_cost_matches_brute_force(load: int, nodes: list[Node]) -> None
     )
 
 
+@pytest.mark.slow
 @given(load=shares_of_load, nodes=tiny_nodes, idle_is_free=st.booleans())
 def test_split_by_energy_matches_brute_force(
     load: int, nodes: list[Node], idle_is_free: bool
@@ -124,6 +126,7 @@ def test_split_by_energy_matches_brute_force(
     assert 0 <= split.total - exact < 1
 
 
+@pytest.mark.slow
 @given(
     drawn=st.lists(st.tuples(st.integers(1, 9), st.integers(0, 20)), min_size=1, max_size=7),
     part=st.fractions(0, 1),
@@ -165,6 +168,7 @@ real_nodes = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(nodes=real_nodes, part=st.fractions(0, 1))
 def test_split_by_energy_is_locally_optimal_at_realistic_sizes(
     nodes: list[Node], part: Fraction
@@ -203,7 +207,7 @@ def test_split_by_energy_is_independent_of_node_order(idle_is_free: bool) -> Non
     assert one == split_by_energy(3 * UNIT + 1, nodes[::-1], idle_is_free=idle_is_free)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_split_across_many_identical_nodes_is_exact_within_the_step_limit() -> None:
     curve = Curve(10_000, 100_000, 10_000)
     nodes = [Node(f"n{number:02}", "edge", capacity=2 * UNIT, curve=curve) for number in range(40)]

@@ -101,6 +101,7 @@ def exact_terms(job: Job, node: Node, nodes: dict[str, Node]) -> tuple[Fraction,
     return wait, delay, compute, units * node.price * demand * compute, energy
 
 
+@pytest.mark.slow
 @given(job=jobs, nodes=nodes_of)
 def test_cost_terms_equal_the_exact_values_rounded_up(job: Job, nodes: Iterable[Node]) -> None:
     by_id = fleet(*nodes)
@@ -144,6 +145,7 @@ def naive_choice(job: Job, nodes: dict[str, Node], now: int, weights: Weights) -
     return min(by_rank)[1] if by_rank else None
 
 
+@pytest.mark.slow
 @given(job=jobs, nodes=nodes_of, now=st.integers(0, SECOND), weights=weights_of)
 def test_place_one_matches_the_reference_implementation(
     job: Job, nodes: Iterable[Node], now: int, weights: Weights
@@ -152,6 +154,7 @@ def test_place_one_matches_the_reference_implementation(
     assert place_one(job, by_id, now, weights) == naive_choice(job, by_id, now, weights)
 
 
+@pytest.mark.slow
 @given(job=jobs, nodes=nodes_of, now=st.integers(0, SECOND), weights=weights_of)
 def test_explain_lists_each_node_once_with_the_chosen_node_first(
     job: Job, nodes: tuple[Node, ...], now: int, weights: Weights
@@ -167,6 +170,7 @@ def test_explain_lists_each_node_once_with_the_chosen_node_first(
     assert all(reason for _, reason in told.refused)
 
 
+@pytest.mark.slow
 @given(job=jobs, nodes=nodes_of)
 def test_place_one_is_independent_of_node_order(job: Job, nodes: tuple[Node, ...]) -> None:
     assert place_one(job, fleet(*nodes), 0) == place_one(job, fleet(*reversed(nodes)), 0)

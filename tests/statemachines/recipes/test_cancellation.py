@@ -143,6 +143,7 @@ async def with_fault(client: Any, how: Any, number: int, moment: str, use: Any) 
     return result, made[0].struck
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize(("way", "how"), [*CANCELLATIONS, *((w, unknown_outcome) for w in FLAVORS)])
 def test_interrupted_get_returns_the_item_or_leaves_it_at_the_head(
@@ -181,6 +182,7 @@ RECIPES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recipe", RECIPES)
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
 def test_canceled_recipe_call_releases_its_resources(way: str, how: Any, recipe: str) -> None:
@@ -195,6 +197,7 @@ def test_canceled_recipe_call_releases_its_resources(way: str, how: Any, recipe:
     FLAVORS[way](scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
 def test_canceled_take_keeps_the_item_queued_unless_its_with_block_ran(way: str, how: Any) -> None:
     async def scenario(client: Any) -> None:

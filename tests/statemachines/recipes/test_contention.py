@@ -101,6 +101,7 @@ RECIPES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_bytes_read_scale_linearly_with_the_number_of_waiters(recipe: str) -> None:
     read = []
@@ -292,6 +293,7 @@ def test_barrier_bytes_read_scale_linearly_with_the_number_of_callers() -> None:
     assert barrier_bytes_read(120, 120) <= 15 * barrier_bytes_read(12, 12)
 
 
+@pytest.mark.slow
 def test_barrier_reads_per_caller_stay_bounded_during_a_burst() -> None:
     # The number of lost races depends on trio's random scheduling: a caller reads 3 to 6 kB on
     # average. If all callers compete for the first group, each reads about 350 kB.

@@ -16,8 +16,6 @@ import pytest
 import paxos.blocking
 from tests.cli.replicas import replicas
 
-pytestmark = pytest.mark.processes
-
 
 class Holder:
     """The process of ``tests.statemachines.recipes.holder``."""

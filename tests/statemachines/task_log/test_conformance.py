@@ -13,8 +13,6 @@ from statemachines.task_log.format import MICRO
 from tests.statemachines.task_log.driver import Driver, node_spec
 from tests.statemachines.task_log.random_commands import RandomCommands
 
-pytestmark = pytest.mark.costly
-
 
 def task_log_exercise() -> Exercise:
     """Return random commands without their timestamps, because the suite supplies its own."""

@@ -16,8 +16,6 @@ from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, TaskLogLimits
 from tests.statemachines.task_log.driver import Driver, node_spec
 
-pytestmark = pytest.mark.costly
-
 FEW, MANY = 1000, 20_000
 
 
@@ -91,6 +89,7 @@ def test_claim_from_the_pool_costs_the_same_for_any_number_of_tasks_and_kinds(ha
     assert costs[1] < costs[0] * 1.05
 
 
+@pytest.mark.slow
 def test_submissions_cost_the_same_at_any_number_of_queued_tasks(
     few: FilledLog, many: FilledLog
 ) -> None:

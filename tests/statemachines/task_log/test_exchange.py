@@ -231,7 +231,7 @@ class RandomExchanges(RandomCommands):
         )
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 3))]
 )

@@ -123,6 +123,7 @@ def small_log() -> Driver:
     return driver
 
 
+@pytest.mark.slow
 @given(
     data=st.binary(max_size=64)
     | mutated_requests()
@@ -151,6 +152,7 @@ DECODERS: list[Callable[[bytes], object]] = [
 DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @given(
     data=st.binary(max_size=40)
     | st.lists(trees, max_size=9).map(lambda fields: bytes(packb((1, *fields))))

@@ -410,5 +410,5 @@ class TaskLogAgainstModel(RuleBasedStateMachine):
                 assert row.committed == self.twin.used(name, node.registration)
 
 
-TestTaskLogAgainstModel = TaskLogAgainstModel.TestCase
+TestTaskLogAgainstModel = pytest.mark.slow(TaskLogAgainstModel.TestCase)
 TestTaskLogAgainstModel.settings = settings(stateful_step_count=60)

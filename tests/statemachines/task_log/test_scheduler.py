@@ -163,7 +163,7 @@ def test_upgrade_to_feature_level_8_unbinds_queued_tasks_atomically() -> None:
     assert log.claimed(*idle) == ["t"]
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_random_commands_preserve_scheduler_invariants_across_snapshot_restores(seed: int) -> None:
     rng, log = Random(seed), Driver(SCHEDULER_LIMITS, lead=0, feature=7)
@@ -186,7 +186,7 @@ def test_random_commands_preserve_scheduler_invariants_across_snapshot_restores(
             log.log.restore(twin.log.snapshot())
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_restored_log_behaves_like_the_original_with_small_budgets(seed: int) -> None:
     rng, log = Random(seed), Driver(TaskLogLimits(steps_max=3, evaluations_max=5), lead=0)

@@ -53,7 +53,7 @@ def test_daily_schedule_runs_once_a_day_across_daylight_saving_changes(
     assert times(log) == utc
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["America/New_York", "America/Santiago", "Asia/Kathmandu"])
 @pytest.mark.parametrize(
     "cron", ["30 0,1,2,23 * * 6,0", "*/30 0-3,23 * * 0", "0 9 L * *", "5 4 13 * fri", "0 0 * * 1#2"]
@@ -133,6 +133,7 @@ def test_malformed_schedule_is_rejected(field: str, value: object) -> None:
         Driver(lead=0, feature=8).apply(packb((1, SCHEDULE, spec)))
 
 
+@pytest.mark.slow
 def test_redefinition_keeps_overdue_occurrences_in_order_from_level_9() -> None:
     policy = {"missed": "all", "overlap": "wait"}
     log = scheduled(every=120, **policy)
@@ -159,6 +160,7 @@ def test_ids_of_a_fractional_interval_sort_by_time_from_level_9() -> None:
     assert log.ids() == sorted(log.ids())
 
 
+@pytest.mark.slow
 def test_cron_macro_stands_for_its_expression() -> None:
     macro, fields = (to_recurrence(Schedule("s", cron=each)) for each in ("@daily", "0 0 * * *"))
     assert macro == fields

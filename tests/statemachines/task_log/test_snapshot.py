@@ -29,8 +29,6 @@ from statemachines.task_log.machine import TaskLog
 from tests.statemachines.task_log.driver import Driver, indexes
 from tests.statemachines.task_log.random_commands import IDS, RandomCommands
 
-pytestmark = pytest.mark.costly
-
 LIMITS = TaskLogLimits(keep_changes=40, keep_finished=10, steps_max=6, evaluations_max=9)
 
 SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 25))]

@@ -165,6 +165,7 @@ Nested = tuple[
 ]
 
 
+@pytest.mark.slow
 @given(value_strategy(Nested))
 def test_adding_and_resolving_defaults_round_trips(value):
     form = typed.form_of(Nested)

@@ -248,6 +248,7 @@ def test_scan_covers_timers_migrations_and_default_factories():
         assert part in "\n".join(machine.nondeterminism)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:shop.py:RuntimeWarning")
 def test_node_refuses_a_new_machine_and_runs_a_deployed_one(tmp_path):
     def open_node(**machines):

@@ -32,6 +32,7 @@ def bytes_for_first_chunk(machine):
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [Plain, Transactional])
 def test_first_digest_chunk_uses_memory_independent_of_state_size(state):
     machine, costs = typed.Machine(state), []

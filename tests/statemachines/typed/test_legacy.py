@@ -139,6 +139,7 @@ def filled():
     return Shelves(dict(enumerate(numbers)), dict(enumerate(boxes)), numbers, boxes)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(steps, st.booleans()), max_size=6))
 def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(commands):
     model = filled()
@@ -157,6 +158,7 @@ def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(comm
     assert repr(LegacyStore.restore(store.layout, store.snapshot()).state) == repr(model)
 
 
+@pytest.mark.slow
 @given(steps)
 def test_queries_can_read_containers_but_never_mutate_the_state(script):
     store = LegacyStore(StateLayout(Shelves), filled())

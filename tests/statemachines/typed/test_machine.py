@@ -37,6 +37,7 @@ def exercise() -> Exercise:
     return Exercise([typed.request_bytes(each) for each in commands], queries)
 
 
+@pytest.mark.slow
 def test_typed_state_machine_passes_the_conformance_suite() -> None:
     check_state_machine("tests.statemachines.typed.typed_stock:machine", exercise())
 

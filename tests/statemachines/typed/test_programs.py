@@ -24,7 +24,6 @@ def run(programs, hash_seed):
     return json.loads(child.stdout)
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize(
     "programs",
     [pytest.param(1500, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.nightly)],

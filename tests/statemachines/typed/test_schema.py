@@ -169,6 +169,7 @@ def accepts(schema: Any, plain: Any) -> bool:
     return True
 
 
+@pytest.mark.slow
 @given(edits(), st.data())
 def test_schema_functions_agree_with_the_serializer(pair: tuple[Type, Type], data: Any) -> None:
     old, new = pair

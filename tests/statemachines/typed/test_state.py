@@ -245,6 +245,7 @@ ADOPTIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("adopted", ADOPTIONS.values(), ids=ADOPTIONS)
 def test_switch_to_typed_state_enables_rollback_only_from_the_new_version(adopted):
     fleet = Fleet(plain, plain, plain)

@@ -4,6 +4,7 @@ import sys
 import types
 from itertools import count
 
+import pytest
 from hypothesis import event, example, given
 from hypothesis import strategies as st
 
@@ -208,6 +209,7 @@ def exercise(app):
     assert succeeds(fleet, app.Deposit("z"))
 
 
+@pytest.mark.slow
 @given(mistakes)
 @example({})
 @example({"apply": "object.__setattr__(s, 'hidden', 1)"})

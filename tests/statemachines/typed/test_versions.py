@@ -138,6 +138,7 @@ def test_schema_addition_is_rejected_until_every_member_supports_it(
     assert not fleet.status(1).disabled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "request_", "why"),
     [
@@ -192,6 +193,7 @@ def test_renames_that_keep_wire_names_are_compatible(release):
 SWAPPED = ("count: int\n    version: int", "version: int\n    count: int")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edits", "why"),
     [
@@ -252,6 +254,7 @@ def migrating(release, body):
     return release(RENAMED_STOCK, ("Shop, Add", declared), old=release())
 
 
+@pytest.mark.slow
 def test_previous_classes_run_until_version_activation_and_can_be_deleted_after_it(release):
     new = migrating(release, "Shop(old.stock)")
     fleet = running(release())
@@ -271,6 +274,7 @@ def test_previous_classes_with_a_compatible_state_need_no_migration(release):
     assert states(fleet) == [{"stock": {"a": 10}, "sold": 0, "owner": ""}] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "why"),
     [

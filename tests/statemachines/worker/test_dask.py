@@ -19,7 +19,7 @@ from statemachines.worker.worker import TaskWorker, WorkerBroken
 from tests.statemachines.task_log.fake_replica import FakeConnection, FakeReplica
 
 # Dask's own warnings differ between its releases.
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.filterwarnings("default")]
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("default")]
 
 TASKS = 12
 

@@ -44,7 +44,6 @@ def refuse(given: Job) -> bytes:
     raise TaskFailed(f"not {given.id}", retry=False)
 
 
-@pytest.mark.processes
 def test_job_run_in_another_process_returns_its_result() -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as executor:
         result = trio.run(in_executor(executor, square), work())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 import trio.testing
 
@@ -68,6 +69,7 @@ async def work(file: ClusterFile, name: str, events: list[WorkerEvent]) -> None:
         await TaskWorker(TaskLogClient(client), node, handlers, observe=events.append).run()
 
 
+@pytest.mark.slow
 def test_workers_finish_every_task_once_across_a_leader_failover() -> None:
     events: list[WorkerEvent] = []
 

@@ -20,8 +20,6 @@ from statemachines.worker.outbox import FileOutbox
 from statemachines.worker.worker import TaskWorker
 from tests.statemachines.task_log.fake_replica import FakeConnection, FakeReplica, pass_time
 
-pytestmark = pytest.mark.costly
-
 LEASE_S = 3
 TASKS = 40
 FAULTS = 12

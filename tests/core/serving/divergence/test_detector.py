@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import permutations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -132,6 +133,7 @@ def results(wrong_from: int, known_from: int, last: int, wrong: bool):  # type: 
     return at
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5000), st.integers(0, 3000), st.integers(0, 2000))
 def test_bisection_finds_the_first_diverged_slot(first: int, more: int, lost: int) -> None:
     """Three nodes exchange heartbeats; one went wrong at ``first``."""

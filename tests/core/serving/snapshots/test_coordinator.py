@@ -1107,7 +1107,7 @@ def test_one_mismatching_peer_is_only_counted_but_two_stop_the_node() -> None:
 # --- random event sequences ---
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(
     st.lists(

@@ -258,7 +258,7 @@ def run(examples):
     run_state_machine_as_test(StoreAgainstModel, settings=chosen)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_store_agrees_with_a_model_of_etcd():
     run(settings().max_examples // 2)
 
@@ -274,6 +274,7 @@ pieces = st.binary(max_size=2) | st.text(max_size=2).map(str.encode) | st.sample
 binary_keys = st.lists(pieces, max_size=4).map(b"".join)
 
 
+@pytest.mark.slow
 @given(stem=binary_keys, tails=st.lists(binary_keys, min_size=2, max_size=8))
 def test_key_mapping_keeps_the_order_and_is_reversible(stem, tails):
     keys = sorted({stem + tail for tail in tails} | {stem[:size] for size in range(len(stem))})

@@ -302,6 +302,7 @@ OPERATIONS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(
     st.tuples(st.sampled_from([requests.WRITE, requests.READ]), OPERATIONS)
     | st.tuples(st.just(requests.PAGE), OPERATIONS, FLAGS)
