@@ -18,9 +18,10 @@ def test_same_seed_gives_the_same_trace() -> None:
         assert first == second
 
 
-@pytest.mark.slow
-def test_seed_sweep_reaches_full_coverage_without_a_violation() -> None:
-    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:600"]
+@pytest.mark.nightly
+def test_seed_sweep_reaches_full_coverage_without_a_violation(first_seed: int) -> None:
+    seeds = f"{first_seed}:{first_seed + 3000}"
+    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", seeds]
     done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
     assert done.return_value == 0, done.output
 

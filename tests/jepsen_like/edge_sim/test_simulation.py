@@ -33,9 +33,9 @@ def test_options_of_the_protocol_simulator_are_refused(tmp_path):
     assert "supports no --report" in str(command("--save", tmp_path / "case").exception)
 
 
-@pytest.mark.slow
-def test_production_code_passes_with_full_coverage():
-    done = command("--seeds", "0:30", "--json")
+@pytest.mark.nightly
+def test_production_code_passes_with_full_coverage(first_seed):
+    done = command("--seeds", f"{first_seed}:{first_seed + 300}", "--json")
     (summary,) = map(json.loads, done.stdout.splitlines())
     assert (done.return_value, summary["violations"], summary["shortfalls"]) == (0, 0, [])
 
