@@ -71,8 +71,8 @@ slow: $(VENV)/.wheels  ## Run the slow tests that CI runs on this commit: make s
 
 .PHONY: nightly
 nightly: $(VENV)/.wheels  ## Run every test and mutant, with fresh seeds and many more examples (hours).
-	$(PY) -m pytest --tier=alone
-	HYPOTHESIS_PROFILE=nightly $(PYTEST) --tier=all
+	$(PY) -m pytest --tier=alone; status=$$?; \
+		HYPOTHESIS_PROFILE=nightly $(PYTEST) --tier=all && exit $$status
 
 .PHONY: oldest
 oldest: $(VENV)/.oldest  ## Run a quick part of the tests with the oldest releases that pyproject.toml allows.

@@ -77,7 +77,8 @@ def become(request, streams):
 
 if __name__ == "__main__":
     if not sys.flags.safe_path:
-        del sys.path[0]  # the directory of this script, whose ``statemachines`` holds tests
+        # The tree that is being tested, which may not be the one that is installed.
+        sys.path[0] = os.path.dirname(sys.path[0])
     preload()
     if request := serve(socket.socket(fileno=int(sys.argv[1]))):
         module, *arguments = request["args"]

@@ -12,22 +12,40 @@ ROOT = Path(__file__).parents[1]
 SHARES = 10
 COMMITS_MAX = 100
 
+TASKS = ("paxos/tasks", "statemachines/task_log", "statemachines/worker", "statemachines/placement")
+DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py")
+
 OTHER_SUBJECTS = {
-    "tests/architecture": (),
+    "tests/architecture": (),  # none of these rotate
+    "tests/archive": ("paxos/storage", "paxos/cli/data"),
+    "tests/cli/cluster": (*DURABILITY, "paxos/service.py", "paxos/release.py"),
+    "tests/cli/task": TASKS,
+    "tests/client": (
+        *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
+        *("paxos/event_loops.py", "paxos/exception_groups.py", "statemachines/common"),
+    ),
     "tests/deploy": ("examples/deploy",),
     "tests/docs": (),  # each case has its page or example as a parameter
+    "tests/edge": ("statemachines/edge_config", "statemachines/config_copy"),
+    "tests/embedding": ("paxos/service.py", "paxos/blocking.py", "paxos/typed.py"),
     "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/evolution.md"),
-    "tests/formation": ("paxos/peer_node.py",),
+    "tests/formation": ("paxos/peer_node.py", "jepsen_like/formation_sim"),
     "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),
+    "tests/gateway": ("statemachines/edge_config",),
     "tests/golden": ("paxos/codec", "paxos/storage"),
     "tests/jepsen_like/explore": ("paxos/core/consensus",),
-    "tests/jepsen_like/live": ("paxos/runtime",),
+    "tests/jepsen_like/live": ("paxos/runtime", "paxos/clocks.py"),
     "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
     "tests/mutation": ("tests/mutants",),
+    "tests/operations": (*DURABILITY, "paxos/cli/data"),
     "tests/paper": ("paxos/core/consensus",),
+    "tests/replay": ("paxos/core/serving", "statemachines/typed"),
+    "tests/runtime": ("paxos/core", "paxos/net"),
     "tests/suite": ("tests/forks.py", "tests/fork_server.py", "tests/namespace.py"),
+    "tests/tasks": TASKS,
     "tests/terminal": ("paxos/cli",),
-    "tests/upgrade": ("paxos/codec", "paxos/net", "paxos/_compat.py"),
+    "tests/transports": ("paxos/transport.py",),
+    "tests/upgrade": ("paxos/codec", "paxos/net", "paxos/_compat.py", "paxos/__init__.py"),
 }
 """What the tests in a folder are about, besides the source folder of the same name."""
 
@@ -54,8 +72,8 @@ def is_subject(path, test_file, parameters=()):
     changed, folder = PurePosixPath(path), PurePosixPath(test_file).parent
     if path == test_file or path in parameters:
         return True
-    if changed.parent == folder:
-        return not changed.name.startswith("test_")  # a support module
+    if folder.is_relative_to(changed.parent) and len(changed.parts) > 2:
+        return not changed.name.startswith("test_")  # a support module, here or in a parent
     subjects = [source_folder(folder)]
     for named, others in OTHER_SUBJECTS.items():
         if folder.is_relative_to(named):
@@ -65,8 +83,11 @@ def is_subject(path, test_file, parameters=()):
 
 def share_of_commit(root=ROOT):
     """Return a share from 1 to ``SHARES``. It follows the tree, which a rebase may not change."""
-    tree = _git(root, "rev-parse", "HEAD^{tree}")
-    return int(tree[0], 16) % SHARES + 1 if tree else 1
+    if not (root / ".git").exists():
+        return 1  # a source distribution
+    # If git cannot read the clone, fail: every commit would get the same tests.
+    tree = subprocess.check_output(["git", "rev-parse", "HEAD^{tree}"], cwd=root)
+    return int(tree, 16) % SHARES + 1
 
 
 def in_share(tests, share):
@@ -83,13 +104,13 @@ def changed_tests(tests_for, limit, since=None, root=ROOT):
     """Return the tests whose subject changed.
 
     Args:
-        tests_for: Returns the set of tests for a list of changed files.
+        tests_for: Returns the set of tests for a list of changed files. They must be sortable.
         limit: See below.
         since: The revision to compare with. The default is the branch's upstream.
         root: The repository.
 
     A fresh clone equals its upstream, so nothing says where the submitted commits begin. It goes
-    back from the last commit, and stops before the one that would exceed ``limit`` tests.
+    back from the last commit until it has ``limit`` tests. Only the last commit may exceed that.
     """
     base = _git(root, "merge-base", "HEAD", since or "@{upstream}")
     found = tests_for(_changed_files(root, base[0] if base else "HEAD"))
@@ -99,9 +120,14 @@ def changed_tests(tests_for, limit, since=None, root=ROOT):
     for age, commit in enumerate(earlier):
         more = tests_for(_changed_files(root, commit))
         if age and len(more) > limit:
-            break
+            return found | _spread(sorted(more - found), limit - len(found))
         found = more
     return found
+
+
+def _spread(tests, count):
+    """Return ``count`` of the tests, at even distances."""
+    return {tests[number * len(tests) // count] for number in range(count if tests else 0)}
 
 
 def _changed_files(root, revision):

@@ -110,22 +110,23 @@ def select(items, tier, share=None, since=None):
         return chosen
     rotating = [item for item in chosen if group_of_item(item) == "rotating"]
     due = selection.in_share(rotating, share)
-    changed = selection.changed_tests(_subject_lookup(rotating), len(due), since)
+    positions = selection.changed_tests(_subject_lookup(rotating), len(due), since)
+    changed = [rotating[position] for position in positions]
     return [item for item in chosen if group_of_item(item) == "gate"] + list({*due, *changed})
 
 
 def _subject_lookup(items):
-    """Return a function that gives the tests for a list of changed files."""
+    """Return a function that gives the positions of the tests for a list of changed files."""
     by_files = {}
-    for item in items:
+    for position, item in enumerate(items):
         values = item.callspec.params.values() if hasattr(item, "callspec") else ()
         parameters = tuple(_relative(value) for value in values if isinstance(value, Path))
-        by_files.setdefault((_relative(item.path), parameters), []).append(item)
+        by_files.setdefault((_relative(item.path), parameters), []).append(position)
 
     @cache
     def tests_for(path):
         matching = (key for key in by_files if selection.is_subject(path, *key))
-        return {item for key in matching for item in by_files[key]}
+        return {position for key in matching for position in by_files[key]}
 
     return lambda paths: set().union(*map(tests_for, paths))
 

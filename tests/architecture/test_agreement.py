@@ -51,6 +51,7 @@ def is_in(imported: str, module: str) -> bool:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_safety_modules_do_not_import_election_or_serving_modules() -> None:
     needed = transitive_imports(AGREEMENT, load_below("paxos.core"))
     assert {"acceptor", "learner", "proposer", "config", "records"} <= needed

@@ -230,6 +230,7 @@ class _SetWalker(ast.NodeVisitor):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("package", DETERMINISTIC)
 def test_deterministic_packages_use_no_clock_randomness_or_hash(package: str) -> None:
     sources = load_below(package)
@@ -238,6 +239,7 @@ def test_deterministic_packages_use_no_clock_randomness_or_hash(package: str) ->
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("package", DETERMINISTIC)
 def test_deterministic_packages_never_iterate_over_unsorted_sets(package: str) -> None:
     sources = load_below(package)

@@ -60,6 +60,7 @@ def test_importing_the_top_level_package_loads_no_heavy_modules() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_importing_the_simulator_loads_no_async_or_logging_library() -> None:
     modules = [source.module for source in load_below("jepsen_like.sim")]
     assert loaded_after(modules, ("trio", "structlog", "asyncio")) == []

@@ -173,6 +173,7 @@ def test_acceptor_and_learner_have_no_time_parameters(module: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_core_sends_votes_only_after_a_durable_write() -> None:
     sources = load_below("paxos.core")
     made = {name for source in sources for name in _votes_made(source)}
@@ -243,6 +244,7 @@ def test_vote_created_in_the_runtime_is_flagged() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_production_asserts_only_narrow_types() -> None:
     assert [text for source in load(*PRODUCT) for text in assert_violations(source)] == []
 

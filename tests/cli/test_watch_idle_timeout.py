@@ -12,9 +12,11 @@ import trio
 import paxos
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, replicas
-from tests.waiting import HANG_GUARD_S
 
 pytestmark = pytest.mark.slow
+
+GUARD_S = 45.0
+"""Shorter than the operating system's connection timeouts, which would also end the wait."""
 
 
 @pytest.fixture
@@ -35,7 +37,7 @@ def test_watch_on_a_frozen_replica_fails_over(three: Replicas) -> None:
         ):
             await EdgeConfigClient(watcher).get("k", level="local")  # connects to the follower
             three.running[follower].send_signal(signal.SIGSTOP)
-            with trio.fail_after(HANG_GUARD_S):
+            with trio.fail_after(GUARD_S):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(EdgeConfigClient(watcher).watch_once, "k", 0)
                     await EdgeConfigClient(other).put("k", b"1")

@@ -40,7 +40,7 @@ def clone(tmp_path):
     return Repository(tmp_path / "clone")
 
 
-@pytest.mark.parametrize(("limit", "names"), [(0, "fg"), (3, "efg"), (5, "efg"), (6, "bcdefg")])
+@pytest.mark.parametrize(("limit", "names"), [(0, "fg"), (3, "efg"), (5, "bcefg"), (6, "bcdefg")])
 def test_fresh_clone_takes_the_last_commit_and_earlier_ones_up_to_the_limit(clone, limit, names):
     assert clone.changed(limit) == set(names)
 
@@ -94,6 +94,8 @@ def test_shares_hold_each_test_once():
         ("tests/archive/test_live.py", "tests/archive/test_live.py", True),
         ("tests/archive/test_live.py", "tests/archive/test_store.py", False),
         ("tests/archive/clusters.py", "tests/archive/test_store.py", True),
+        ("tests/cli/replicas.py", "tests/cli/task/test_command.py", True),
+        ("tests/guarantees.md", "tests/cli/task/test_command.py", False),
         ("docs/edge.md", "tests/docs/test_pages.py", False),
     ],
 )
@@ -112,3 +114,15 @@ def test_every_folder_of_tests_has_a_subject_that_exists():
     }
     for folder, subjects in selection.OTHER_SUBJECTS.items():
         assert [path for path in (folder, *subjects) if not (ROOT / path).exists()] == []
+
+
+def test_every_source_file_is_the_subject_of_some_tests():
+    folders = {path.parent.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py")}
+    packages = ("paxos", "transports", "statemachines", "jepsen_like")
+    sources = [str(path.relative_to(ROOT)) for name in packages for path in ROOT.glob(f"{name}/*")]
+    assert [
+        path
+        for path in sources
+        if not path.endswith(("__pycache__", "py.typed"))
+        and not any(selection.is_subject(path, f"{folder}/test_any.py") for folder in folders)
+    ] == []

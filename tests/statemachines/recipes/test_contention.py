@@ -185,11 +185,12 @@ def test_lock_is_free_after_a_request_with_unknown_outcome(unheard: int) -> None
     async def scenario(client: Any) -> None:
         watched = CountingClient(client)
         watched.unheard = unheard  # the lease, the key, or the end of the lease
+        lock = Lock(watched, "it", seconds=3600)  # if it leaks, expiry does not hide that
         if unheard < 3:
             with pytest.raises(paxos.OutcomeUnknown):
-                await Lock(watched, "it").acquire()
+                await lock.acquire()
         else:
-            async with Lock(watched, "it"):
+            async with lock:
                 pass
         async with client.lock("it", wait=HANG_GUARD_S):
             pass

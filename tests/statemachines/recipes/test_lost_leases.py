@@ -50,7 +50,8 @@ def test_losing_a_lock_cancels_its_with_block_under_asyncio() -> None:
                     await asyncio.sleep(60)
             await client.barrier()  # nothing is cancelled any more
             with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.3), client.lock("it"):
+                # If this lock leaks, expiry does not hide that.
+                async with asyncio.timeout(0.3), client.lock("it", seconds=3600):
                     await asyncio.sleep(60)
             async with client.lock("it", wait=HANG_GUARD_S):
                 pass
