@@ -184,7 +184,7 @@ def test_archive_restores_random_times_after_faults(
             run.until(lambda: run.status(run.leader())["archive"]["lag_s"] < 2)
             if loss_s_max:
                 run.write_for(2 * loss_s_max)
-                archived_at = time.time() - loss_s_max
+                archived_at = run.acknowledged[-1] - loss_s_max
             else:
                 archived_at = time.time()
                 run.until(lambda: paxos.open_history(location).ranges[0].until > archived_at * 1e6)

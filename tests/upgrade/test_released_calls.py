@@ -35,7 +35,7 @@ READ_THE_VARIABLE = {
 def each_release(releases):
     """Parametrize a test by release. Every CI run includes the latest one."""
     cases = [
-        pytest.param(each, id=each.version, marks=pytest.mark.gate * (each is release.LATEST))
+        pytest.param(each, id=each.version, marks=[pytest.mark.gate] * (each is release.LATEST))
         for each in releases
     ]
     return pytest.mark.parametrize("recorded", cases)

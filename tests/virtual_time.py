@@ -1,0 +1,43 @@
+"""Virtual time that waits for worker threads.
+
+A mock clock jumps as soon as no task can run, and it does not know about threads. A node that reads
+a snapshot in a thread would race with the clock: on a busy machine, a timeout of ten virtual
+seconds passes before the thread is scheduled. So the clock jumps slowly while a thread is at work.
+It does not stop, because some tests block a thread on purpose and wait for a timeout.
+"""
+
+from collections import Counter
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+JUMP_DELAY_S = 0.05
+"""Real time before each jump while a thread works. A thread that finishes ends the delay."""
+
+_run_sync = trio.to_thread.run_sync
+_threads_by_clock = Counter()
+_own_thresholds = {}
+
+
+async def _run_sync_and_slow_the_clock(*arguments, **options):
+    clock = trio.lowlevel.current_clock()
+    if not isinstance(clock, MockClock):
+        return await _run_sync(*arguments, **options)
+    own_threshold = _own_thresholds.setdefault(clock, clock.autojump_threshold)
+    _threads_by_clock[clock] += 1
+    clock.autojump_threshold = max(own_threshold, JUMP_DELAY_S)
+    try:
+        return await _run_sync(*arguments, **options)
+    finally:
+        _threads_by_clock[clock] -= 1
+        if not _threads_by_clock[clock]:
+            del _threads_by_clock[clock]
+            clock.autojump_threshold = _own_thresholds.pop(clock)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def virtual_time_waits_for_threads():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trio.to_thread, "run_sync", _run_sync_and_slow_the_clock)
+        yield
