@@ -238,7 +238,7 @@ def test_serve_shows_its_archive_and_a_restore_has_its_last_write(tmp_path, arch
     result = restore(location, tmp_path / "r")
     assert result.exit_code == 0, result.output
     with paxos.blocking.open_node(tmp_path / "r" / "cluster.toml", 1) as node:
-        assert node.client.config.get("last").value == b"word"
+        assert node.client.config.get("last").value == "word"
 
 
 @pytest.mark.slow
