@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 ROOT = Path(__file__).parents[1]
 
 SHARES = 10
-COMMITS_MAX = 100
+COMMITS_MAX = 50
 
 TASKS = ("paxos/tasks", "statemachines/task_log", "statemachines/worker", "statemachines/placement")
 DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py")
@@ -18,7 +18,7 @@ DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py")
 OTHER_SUBJECTS = {
     "tests/architecture": (),  # none of these rotate
     "tests/archive": ("paxos/storage", "paxos/cli/data"),
-    "tests/cli/cluster": (*DURABILITY, "paxos/service.py", "paxos/release.py"),
+    "tests/cli/cluster": (*DURABILITY, "paxos/cluster", "paxos/service.py", "paxos/release.py"),
     "tests/cli/task": TASKS,
     "tests/client": (
         *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
@@ -100,28 +100,37 @@ def is_known(revision, root=ROOT):
     return bool(_git(root, "merge-base", "HEAD", revision))
 
 
-def changed_tests(tests_for, limit, since=None, root=ROOT):
-    """Return the tests whose subject changed.
+def find_changes(since=None, root=ROOT):
+    """Return the revision that changes count from, and lists of changed files.
+
+    The default revision is the remote's main branch, and there is one list. But a fresh clone
+    equals that branch, so nothing says where the submitted commits begin. The revision is then
+    None, and the lists are the changes of the last commit, of the last two, and so on.
+    """
+    head = _git(root, "rev-parse", "HEAD")
+    for revision in [since] if since else ["origin/HEAD", "origin/main", "@{upstream}"]:
+        if base := _git(root, "merge-base", "HEAD", revision):
+            if since or base != head:
+                return revision, [_changed_files(root, base[0])]
+            break
+    earlier = _git(root, "rev-list", "--first-parent", f"--max-count={COMMITS_MAX}", "HEAD~1")
+    return None, [_changed_files(root, commit) for commit in earlier or ["HEAD"]]
+
+
+def changed_tests(changes, tests_for, limit):
+    """Return all tests for the first list of changes, and those for later lists up to ``limit``.
 
     Args:
+        changes: The lists from ``find_changes``.
         tests_for: Returns the set of tests for a list of changed files. They must be sortable.
-        limit: See below.
-        since: The revision to compare with. The default is the branch's upstream.
-        root: The repository.
-
-    A fresh clone equals its upstream, so nothing says where the submitted commits begin. It goes
-    back from the last commit until it has ``limit`` tests. Only the last commit may exceed that.
+        limit: A number of tests.
     """
-    base = _git(root, "merge-base", "HEAD", since or "@{upstream}")
-    found = tests_for(_changed_files(root, base[0] if base else "HEAD"))
-    if since or (base and base != _git(root, "rev-parse", "HEAD")):
-        return found
-    earlier = _git(root, "rev-list", "--first-parent", f"--max-count={COMMITS_MAX}", "HEAD~1")
-    for age, commit in enumerate(earlier):
-        more = tests_for(_changed_files(root, commit))
-        if age and len(more) > limit:
-            return found | _spread(sorted(more - found), limit - len(found))
-        found = more
+    found = tests_for(changes[0])
+    for files in changes[1:]:
+        more = tests_for(files) - found
+        if len(found) + len(more) > limit:
+            return found | _spread(sorted(more), limit - len(found))
+        found |= more
     return found
 
 
@@ -136,6 +145,7 @@ def _changed_files(root, revision):
 
 
 def _git(root, *arguments):
-    """Return the lines that git prints. There are none if this is no clone, or has no upstream."""
-    done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True)
+    """Return the lines that git prints. There are none without a clone or the revision."""
+    command = ["git", "-c", "core.quotePath=false", *arguments]
+    done = subprocess.run(command, cwd=root, capture_output=True, text=True)
     return done.stdout.splitlines() if done.returncode == 0 else []

@@ -47,7 +47,7 @@ def pytest_addoption(parser):
     options.addoption(
         "--since",
         metavar="REVISION",
-        help="With --tier=ci: add the tests whose subject changed since then. Default: upstream.",
+        help="With --tier=ci: add the tests whose subject changed since then. Default: origin.",
     )
     options.addoption(
         "--first-seed",
@@ -58,29 +58,41 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     options = config.option
-    if options.tier and options.markexpr == "not nightly":
-        options.markexpr = ""  # the default of a run without a tier
+    names_tests = config.args and all("::" in argument for argument in config.args)
+    if (options.tier or names_tests) and options.markexpr == "not nightly":
+        options.markexpr = ""  # that default is for runs of whole files or folders
     if hasattr(config, "workerinput"):
-        options.first_seed = config.workerinput["first_seed"]
-    elif options.first_seed is None:
+        # Workers must collect the same tests, even if a file is saved while they start.
+        vars(options).update(config.workerinput["choices"])
+        return
+    if (options.share or options.since) and options.tier != "ci":
+        raise pytest.UsageError("--share and --since need --tier=ci")
+    if options.since and not selection.is_known(options.since):
+        raise pytest.UsageError(
+            f"--since: {options.since!r} is not in this clone; fetch it, or name another"
+        )
+    if options.first_seed is None:
         options.first_seed = random.randrange(10**9) if options.tier == "all" else 0
+    options.changes = [[]]
     if options.tier == "ci":
         options.share = options.share or selection.share_of_commit()
-        if options.since and not selection.is_known(options.since):
-            raise pytest.UsageError(
-                f"--since: {options.since!r} is not in this clone; fetch it, or name another"
-            )
+        options.since, options.changes = selection.find_changes(options.since)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node):
-    node.workerinput["first_seed"] = node.config.option.first_seed
+    options = vars(node.config.option)
+    node.workerinput["choices"] = {key: options[key] for key in ("first_seed", "share", "changes")}
 
 
 def pytest_report_header(config):
     options = config.option
     if options.tier == "ci":
-        return f"share: {options.share} of {selection.SHARES} (make slow SHARE={options.share})"
+        latest = "in the latest commits, up to one share of tests (SINCE=REVISION has no limit)"
+        return [
+            f"share: {options.share} of {selection.SHARES} (make slow SHARE={options.share})",
+            f"changes: since {options.since}" if options.since else f"changes: {latest}",
+        ]
     if options.first_seed:
         return f"first seed: {options.first_seed} (repeat with --first-seed={options.first_seed})"
     return None
@@ -96,21 +108,21 @@ def first_seed(pytestconfig):
 def pytest_collection_modifyitems(config, items):
     config.stash[COLLECTED] = list(items)
     if tier := config.option.tier:
-        chosen = set(select(items, tier, config.option.share, config.option.since))
+        chosen = set(select(items, tier, config.option.share, config.option.changes))
         config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
         items[:] = [item for item in items if item in chosen]
     # Start long tests first, so that no worker is idle at the end of the run.
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
 
 
-def select(items, tier, share=None, since=None):
+def select(items, tier, share=None, changes=((),)):
     """Return the tests that one run of a tier includes."""
     chosen = [item for item in items if group_of_item(item) in GROUPS_BY_TIER[tier]]
     if tier != "ci":
         return chosen
     rotating = [item for item in chosen if group_of_item(item) == "rotating"]
     due = selection.in_share(rotating, share)
-    positions = selection.changed_tests(_subject_lookup(rotating), len(due), since)
+    positions = selection.changed_tests(changes, _subject_lookup(rotating), len(due))
     changed = [rotating[position] for position in positions]
     return [item for item in chosen if group_of_item(item) == "gate"] + list({*due, *changed})
 

@@ -2,8 +2,8 @@
 
 A mock clock jumps as soon as no task can run, and it does not know about threads. A node that reads
 a snapshot in a thread would race with the clock: on a busy machine, a timeout of ten virtual
-seconds passes before the thread is scheduled. So the clock jumps slowly while a thread is at work.
-It does not stop, because some tests block a thread on purpose and wait for a timeout.
+seconds passes before the thread is scheduled. So the clock stops when a thread starts work. Some
+tests block a thread on purpose and wait for a timeout, so after a while it jumps again, slowly.
 """
 
 from collections import Counter
@@ -12,8 +12,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+# Real time before the first jump while a thread works, and before each later one. A thread that
+# finishes ends the delay.
+FIRST_JUMP_DELAY_S = 2.0
 JUMP_DELAY_S = 0.05
-"""Real time before each jump while a thread works. A thread that finishes ends the delay."""
 
 _run_sync = trio.to_thread.run_sync
 _threads_by_clock = Counter()
@@ -26,10 +28,20 @@ async def _run_sync_and_slow_the_clock(*arguments, **options):
         return await _run_sync(*arguments, **options)
     own_threshold = _own_thresholds.setdefault(clock, clock.autojump_threshold)
     _threads_by_clock[clock] += 1
-    clock.autojump_threshold = max(own_threshold, JUMP_DELAY_S)
+    clock.autojump_threshold = max(own_threshold, FIRST_JUMP_DELAY_S)
+    working = trio.CancelScope()
+
+    async def shorten_the_delay():
+        with working:
+            await trio.sleep(1e-6)  # the first jump
+            if not working.cancel_called:
+                clock.autojump_threshold = max(own_threshold, JUMP_DELAY_S)
+
+    trio.lowlevel.spawn_system_task(shorten_the_delay)
     try:
         return await _run_sync(*arguments, **options)
     finally:
+        working.cancel()
         _threads_by_clock[clock] -= 1
         if not _threads_by_clock[clock]:
             del _threads_by_clock[clock]

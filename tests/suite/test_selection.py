@@ -25,7 +25,8 @@ class Repository:
 
     def changed(self, limit, since=None):
         """Return the changed files, as if each had one test."""
-        return selection.changed_tests(set, limit, since, self.root)
+        _, changes = selection.find_changes(since, self.root)
+        return selection.changed_tests(changes, set, limit)
 
 
 @pytest.fixture
@@ -45,12 +46,17 @@ def test_fresh_clone_takes_the_last_commit_and_earlier_ones_up_to_the_limit(clon
     assert clone.changed(limit) == set(names)
 
 
-def test_branch_takes_everything_since_its_upstream_without_a_limit(clone):
-    clone.commit("h", "i")
+@pytest.mark.parametrize("branch", ["main", "new", "pushed", "detached"])
+def test_branch_takes_everything_since_the_remote_main_without_a_limit(clone, branch):
+    if branch != "main":
+        clone.git("switch", *(["--detach"] if branch == "detached" else ["--create", branch]))
+    clone.commit("h", "ï")
+    if branch == "pushed":
+        clone.git("push", "--set-upstream", "origin", branch)
     clone.commit("j")
     (clone.root / "a").write_text("edited")
     (clone.root / "untracked").touch()
-    assert clone.changed(limit=1) == {"h", "i", "j", "a", "untracked"}
+    assert clone.changed(limit=1) == {"h", "ï", "j", "a", "untracked"}
 
 
 def test_named_revision_has_no_limit(clone):

@@ -32,8 +32,7 @@ def test_nightly_runs_every_collected_test_once(collected):
     assert sorted(item.nodeid for item in run) == sorted(item.nodeid for item in collected)
 
 
-def test_ci_runs_all_but_the_nightly_tests_over_its_shares(collected, monkeypatch):
-    monkeypatch.setattr(selection, "changed_tests", lambda *_: set())
+def test_ci_runs_all_but_the_nightly_tests_over_its_shares(collected):
     script = (ROOT / ".ci" / "run").read_text()
     targets = re.findall(r"^step .* run_tests (\w+)$", script, re.MULTILINE)
     run = {

@@ -3,25 +3,21 @@
 import threading
 import time
 
+import pytest
 import trio
 from trio.testing import MockClock
 
 
 def test_virtual_timeout_does_not_expire_while_a_thread_works_briefly():
-    async def heartbeats():
-        for _ in range(10_000):
-            await trio.sleep(0.1)
-
     async def main():
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(heartbeats)
-            await trio.to_thread.run_sync(time.sleep, 0.2)
-            nursery.cancel_scope.cancel()
+        with trio.move_on_after(10):
+            await trio.to_thread.run_sync(time.sleep, 0.1)
         return trio.current_time()
 
-    assert trio.run(main, clock=MockClock(autojump_threshold=0)) < 100
+    assert trio.run(main, clock=MockClock(autojump_threshold=0)) == 0
 
 
+@pytest.mark.slow
 def test_virtual_timeout_expires_while_a_thread_is_blocked():
     released = threading.Event()
 
