@@ -35,7 +35,9 @@ def find_set_iterations(
         function: The function.
         set_fields: The names of the attributes that are known to be sets.
     """
-    if not linecache.getlines(function.__code__.co_filename, function.__globals__):
+    # The globals lead to the module's loader. Python 3.15 warns if the module was not imported.
+    module_globals = function.__globals__ if function.__globals__.get("__spec__") else None
+    if not linecache.getlines(function.__code__.co_filename, module_globals):
         return  # generated code, for which ``inspect`` would search every imported module
     try:
         lines, first_line = inspect.getsourcelines(function.__code__)
