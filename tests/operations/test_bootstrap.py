@@ -22,6 +22,7 @@ from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, boots
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import INITIAL_SETTINGS
 from paxos.storage.base import Loaded
+from statemachines import task_log
 from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
@@ -173,8 +174,8 @@ async def _use_all(file: ClusterFile) -> None:
 def test_state_machines_added_at_restore_start_empty_on_every_node(
     old: ClusterFile,
 ) -> None:
-    task_log = "statemachines.task_log:TaskLog"
-    like = replace(old, machines={"another": task_log, **MACHINES, "tasks": task_log})
+    tasks = "statemachines.task_log:TaskLog"
+    like = replace(old, machines={"another": tasks, **MACHINES, "tasks": tasks})
     made = bootstrap_from_snapshot(state(THROUGH), replace(make_plan(old, 3), template=like))
     assert [sections(made, node) for node in made.urls] == [
         ["", ".versions", "another", "config", "tasks"]
@@ -183,8 +184,9 @@ def test_state_machines_added_at_restore_start_empty_on_every_node(
 
 
 def test_restore_rejects_an_added_state_machine_without_version_1(old, monkeypatch):
-    for name in ("oldest_version", "machine_version"):
-        monkeypatch.setattr(f"statemachines.task_log.TaskLog.{name}", 2, raising=False)
+    # A subclass, because ``isinstance`` would remember that TaskLog itself was ``Versioned``.
+    later = type("Later", (task_log.TaskLog,), {"oldest_version": 2, "machine_version": 2})
+    monkeypatch.setattr(task_log, "TaskLog", later)
     like = replace(old, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
     plan = replace(make_plan(old, 1), template=like)
     with pytest.raises(ConfigurationInvalid, match="'tasks' is not in the backup"):

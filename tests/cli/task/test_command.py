@@ -100,9 +100,9 @@ def test_batch_tasks_run_in_dependency_order_and_receive_earlier_results(
 def test_batch_larger_than_one_request_is_submitted_fully_and_idempotently(
     task_cluster: Replicas, name: str
 ) -> None:
-    # No worker has this label. Otherwise, later tests' tasks would queue behind these.
-    unplaceable = {"kind": name, "payload": "true", "labels": {"gpu": "never"}}
-    tasks = [{"id": f"{name}-{number}", **unplaceable} for number in range(150)]
+    # These must not run, or the tasks of later tests would queue behind them.
+    postponed = {"kind": name, "payload": "true", "not_before": "2126-01-01T00:00:00Z"}
+    tasks = [{"id": f"{name}-{number}", **postponed} for number in range(150)]
     document = json.dumps(tasks).encode()
     for _ in range(2):
         done = task_cluster("task", "submit", "--batch", "-", stdin=document)
