@@ -9,7 +9,7 @@ from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).parents[1]
 
-SHARES = 10
+SHARES = 20
 COMMITS_MAX = 50
 
 TASKS = ("paxos/tasks", "statemachines/task_log", "statemachines/worker", "statemachines/placement")
