@@ -24,6 +24,7 @@ def name_of(check: Check) -> str:
     return check.__name__.removeprefix("check_")
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize("check", CHECKS, ids=name_of)
 def test_segment_storage_passes_the_conformance_suite(check: Check) -> None:

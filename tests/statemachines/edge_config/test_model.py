@@ -471,6 +471,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert found.item == self.model.present.get(key)
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_store_agrees_with_its_model() -> None:
     run_state_machine_as_test(StoreAgainstModel, settings=settings(stateful_step_count=60))
