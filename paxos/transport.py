@@ -105,6 +105,22 @@ class BufferingChannel(Protocol):
 
 
 @runtime_checkable
+class StandbyChannel(Protocol):
+    """An optional interface for channels that can send while the event loop is blocked.
+
+    A node uses it to tell its peers that it is busy with a slow command. Without it, such a command
+    can cause an election.
+    """
+
+    def send_from_standby(self, frames: Iterable[bytes]) -> None:
+        """Send the buffered data and then ``frames``, as far as possible without blocking.
+
+        Another thread calls this, and only while the poller's task is inside a call that does not
+        use the channel. The rest stays buffered. It never raises: the poller reports a failure.
+        """
+
+
+@runtime_checkable
 class Authenticated(Protocol):
     """An optional interface for channels that authenticate both sides before the first frame."""
 

@@ -117,6 +117,13 @@ class TcpChannel:
             self._unsent_bytes = len(data) - sent
             self._poller.want_writable(self._sock, True)
 
+    def send_from_standby(self, frames: Iterable[bytes]) -> None:
+        """See ``paxos.transport.StandbyChannel``."""
+        with contextlib.suppress(ChannelClosed):  # the poller returns the channel, which reports it
+            self.send_nowait(frames)
+            if self._unsent_bytes:
+                self._flush()
+
     def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
         return encode_frames(frames, frame_bytes_max)
 

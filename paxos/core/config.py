@@ -97,7 +97,9 @@ FEATURE_OBJECT_STATE = 9
 """The feature level at which a ``typed.State`` holds ordinary objects instead of proxies."""
 FEATURE_FOLLOWER_LEARNING = 9
 """The feature level at which followers learn decisions from votes, and send results to clients."""
-FEATURE = 9
+FEATURE_BUSY = 10
+"""The feature level of the first release whose nodes accept ``Busy``."""
+FEATURE = 10
 """The highest feature level that this release supports."""
 
 NODES_MAX = 99

@@ -10,7 +10,7 @@ Between replicas:
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
 - Supports -> Supports, if it wants an answer
-- TakeOver, GaveResults, Rehearsed and SubscribeVotes, which have no response
+- Busy, TakeOver, GaveResults, Rehearsed and SubscribeVotes, which have no response
 
 Between a client and a replica:
 
@@ -33,7 +33,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from paxos.core.config import Configuration
-from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.value import Value
 from paxos.core.ids import RequestNumber, SessionId, Slot
 
@@ -251,6 +251,21 @@ class HeartbeatAnswer:
             f"HeartbeatAnswer(#{self.number} promised={self.promised}{leader_text}"
             f"{'' if self.sound else ' unsound'} decided={self.decided_through})"
         )
+
+
+@dataclass(slots=True)
+class Busy:
+    """Says that the sender is alive, but is inside user code or still receives the peer's data.
+
+    It is no vote, and confirms no read. A leader in user code sends its ballot and its watermark,
+    so that the followers run a slow command at the same time. Otherwise both are zero.
+    """
+
+    ballot: Ballot = BALLOT_ZERO
+    decided_through: Slot = 0
+
+    def __str__(self) -> str:
+        return f"Busy({self.ballot} decided={self.decided_through})"
 
 
 @dataclass(slots=True)
@@ -481,6 +496,7 @@ PeerMessage = (
     | Supports
     | Rehearsed
     | SubscribeVotes
+    | Busy
 )
 
 # --- between a client and a replica -------------------------------------------------------------
@@ -667,7 +683,7 @@ class Watch:
 
 @dataclass(slots=True)
 class CancelWatch:
-    """Cancels Watch ``number``."""
+    """Cancels Watch or Read ``number``. A node before release 0.9.0 still runs such a read."""
 
     number: int
 
@@ -832,6 +848,14 @@ class ReadAnswer:
 
     def __str__(self) -> str:
         return f"ReadAnswer(#{self.number} {Status(self.status).name.lower()} slot={self.slot})"
+
+
+STILL_WORKING = ReadAnswer(KEEPALIVE.number, Status.DONE, 0, b"")
+"""An unsolicited response to ``KEEPALIVE``: the client's requests are slow, but in progress.
+
+It restarts the response timeout in clients of every release, so they do not repeat the requests at
+another replica.
+"""
 
 
 @dataclass(slots=True)
