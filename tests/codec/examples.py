@@ -30,6 +30,7 @@ from paxos.core.messages import (
     AdminAnswer,
     BarrierAnswer,
     BarrierRequest,
+    Busy,
     CancelWatch,
     CatchUp,
     Compacted,
@@ -205,6 +206,9 @@ MESSAGES_9: tuple[Message, ...] = (
     BarrierAnswer(300, _BALLOT, 41, 43),
 )
 """The messages and fields of feature level 9."""
+
+MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41))
+"""The messages of feature level 10."""
 
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
@@ -383,6 +387,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(BarrierAnswer, numbers, ballots, numbers, numbers),
     st.builds(SubscribeResults, numbers),
     st.builds(SubscribeVotes),
+    st.builds(Busy, ballots, numbers),
     st.builds(Reconfigure, numbers, configurations()),
     st.builds(TransferLeader, numbers, numbers),
     st.builds(TakeSnapshot, numbers),

@@ -19,6 +19,7 @@ from tests.codec.examples import (
     MESSAGES_6,
     MESSAGES_8,
     MESSAGES_9,
+    MESSAGES_10,
     MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
@@ -48,6 +49,7 @@ def test_golden_bytes_cover_every_message_and_record_type() -> None:
         *MESSAGES_6,
         *MESSAGES_8,
         *MESSAGES_9,
+        *MESSAGES_10,
     )
     assert {type(message) for message in messages} == set(MESSAGE_TYPES)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3)

@@ -39,6 +39,7 @@ from tests.codec.examples import (
     MESSAGES_6,
     MESSAGES_8,
     MESSAGES_9,
+    MESSAGES_10,
     MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
@@ -129,6 +130,7 @@ def test_dispatch_tables_cover_every_type_once() -> None:
             *MESSAGES_6,
             *MESSAGES_8,
             *MESSAGES_9,
+            *MESSAGES_10,
         )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)

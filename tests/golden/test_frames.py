@@ -23,6 +23,7 @@ from paxos.core.messages import (
     Accept,
     BarrierAnswer,
     BarrierRequest,
+    Busy,
     Decided,
     FindRequest,
     FreshAnswer,
@@ -68,6 +69,7 @@ LATER = (
     Rehearsed,
     SubscribeResults,
     SubscribeVotes,
+    Busy,
 )
 """Messages of later feature levels. They are never sent at a lower level, or to an older peer."""
 

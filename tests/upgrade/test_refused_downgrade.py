@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -97,6 +99,47 @@ def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
             await rolling.end_load()
 
     trio.run(downgrade)
+
+
+def test_release_0_8_can_rejoin_until_the_level_is_raised_and_is_then_rejected_by_peers(
+    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+) -> None:
+    """Level 10 changes no stored format, so 0.8.0 can still open the log."""
+    rolling = bootstrap_with_old_release(
+        tmp_path, unpacked(release.V0_8), "segments", feature=release.V0_8.features[-1]
+    )
+    rolling.new.update(NODES)
+
+    async def downgrade() -> None:
+        async with running(rolling, NODES):
+            await rolling.step(60)
+            await rolling.wait_statuses(compacted, "all nodes have compacted")
+            for change_release in (rolling.go_back, rolling.upgrade):
+                for node in NODES:
+                    await change_release(node)
+                await rolling.step()
+            await rolling.leader()
+            await raise_feature(rolling)
+            await rolling.step(60)
+            await rolling.wait_raised()
+            assert await rolling.processes.stop(2) == 0
+            await assert_old_release_is_rejected(rolling, 2)
+            await rolling.step()
+            await rolling.end_load()
+
+    trio.run(downgrade)
+
+
+def test_release_0_8_refuses_a_cluster_that_was_created_at_a_later_level(
+    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+) -> None:
+    subprocess.run(release.command("init", str(tmp_path / "new"), "--replicas", "1"), check=True)
+    before = fingerprint(tmp_path / "new" / "node-1")
+    arguments = ["serve", "--config", str(tmp_path / "new" / "cluster.toml"), "--node", "1"]
+    refused = release.run(unpacked(release.V0_8), arguments)
+    assert refused.returncode != 0
+    assert b"supports feature levels up to 9; upgrade to a later release" in refused.stderr
+    assert fingerprint(tmp_path / "new" / "node-1") == before
 
 
 def test_old_release_with_a_pre_upgrade_log_is_rejected_by_peers(
