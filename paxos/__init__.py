@@ -63,8 +63,10 @@ if TYPE_CHECKING:
         NoQuorum,
         NoReplicaReachable,
         OutcomeUnknown,
+        PayloadTooLarge,
         RequestFailed,
         RequestForbidden,
+        RequestInvalid,
         RequestRefused,
         ResultTooLarge,
     )
@@ -74,7 +76,6 @@ if TYPE_CHECKING:
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
     from statemachines.common.errors import LeaseLost
-    from statemachines.common.requests import RequestInvalid
     from statemachines.edge_config.client import RevisionCompacted
     from statemachines.edge_config.machine import EdgeConfig
     from statemachines.task_log.machine import TaskLog
@@ -117,8 +118,9 @@ _MODULE_BY_EXPORT = {
     "Refused": "paxos.core.client.events",
     "RequestFailed": "paxos.errors",
     "RequestForbidden": "paxos.errors",
-    "RequestInvalid": "statemachines.common.requests",
+    "RequestInvalid": "paxos.errors",
     "RequestRefused": "paxos.errors",
+    "PayloadTooLarge": "paxos.errors",
     "RequiredPermission": "paxos.core.state_machine",
     "ResultTooLarge": "paxos.errors",
     "RevisionCompacted": "statemachines.edge_config.client",
@@ -181,6 +183,7 @@ __all__ = [
     "OutcomeUnknown",
     "Ownership",
     "PaxosError",
+    "PayloadTooLarge",
     "Refused",
     "RequestFailed",
     "RequestForbidden",

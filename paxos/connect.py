@@ -308,14 +308,12 @@ def _resolve_target(
     """Return the URLs, the cluster ID (empty if unknown) and the client options."""
     if not isinstance(target, ClusterFile):
         return tuple(target), "", trio_client.DEFAULT_OPTIONS
-    limits = target.limits
+    limits = target.limits  # the handshake does not carry the size limits
     defaults = trio_client.DEFAULT_OPTIONS
     options = replace(
         defaults,
         command_bytes_max=limits.command_bytes_max,
         submission_bytes_max=min(defaults.submission_bytes_max, limits.submission_bytes_max // 2),
-        # Stay below the replicas' limit, so that they never have to refuse a request.
-        window_max=min(defaults.window_max, max(1, limits.session_requests_max * 4 // 5)),
     )
     return tuple(target.urls.values()), target.cluster, options
 

@@ -6,7 +6,7 @@ applied and never will be. A command with an *unknown* outcome may or may not be
 
 from __future__ import annotations
 
-from paxos.core.errors import PaxosError
+from paxos.core.errors import CopyableError, PaxosError
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CRASH_PREFIX, UNKNOWN_MACHINE_PREFIX, CommandFailed
 
@@ -107,6 +107,18 @@ class RequestRefused(PaxosError):
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = reason
+
+
+class RequestInvalid(CopyableError, ValueError):
+    """The request is invalid regardless of the cluster's state. It had no effect."""
+
+
+class PayloadTooLarge(RequestRefused, RequestInvalid):
+    """The command or query exceeds a size limit: **a retry will fail too**. It had no effect.
+
+    Split the request, or raise ``command_bytes_max``. A loop that retries on ``RequestRefused``
+    must catch ``RequestInvalid`` first.
+    """
 
 
 class NoReplicaReachable(RequestRefused):

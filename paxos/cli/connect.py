@@ -25,6 +25,7 @@ from paxos.errors import (
     NoQuorum,
     NoReplicaReachable,
     OutcomeUnknown,
+    PayloadTooLarge,
     RequestForbidden,
     RequestRefused,
 )
@@ -88,6 +89,12 @@ def translate_request_errors() -> Iterator[None]:
         message, _, advice = error.reason.partition("; an administrator can ")
         raise CommandError(
             Exit.REFUSED, message, f"An administrator can {advice}" if advice else ""
+        ) from error
+    except PayloadTooLarge as error:
+        raise CommandError(
+            Exit.REFUSED,
+            f"refused, nothing was changed: {error.reason}",
+            "Retrying will not help. Split the request into smaller ones.",
         ) from error
     except RequestRefused as error:
         raise CommandError(

@@ -58,9 +58,11 @@ from paxos.core.client.events import (
     FollowerAnswered,
     Outcome,
     ReadsAnswered,
+    Receiving,
     Refused,
     Transmit,
     Unknown,
+    is_too_large,
 )
 from paxos.core.client.protocol import ClientOptions
 from paxos.core.config import FEATURE
@@ -68,6 +70,7 @@ from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import (
     KEEPALIVE,
+    STILL_WORKING,
     ClientAnswer,
     Level,
     Overloaded,
@@ -81,6 +84,7 @@ from paxos.core.messages import (
 from paxos.errors import (
     NodeFailed,
     OutcomeUnknown,
+    PayloadTooLarge,
     RequestFailed,
     RequestForbidden,
     RequestRefused,
@@ -90,7 +94,7 @@ from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.net.shared_settings import DISTANT_PEERS_FLAG
+from paxos.net.shared_settings import DISTANT_PEERS_FLAG, parse_session_requests_max
 from paxos.net.status import MEMBERSHIP_UPDATE_ID, parse_members
 from paxos.net.urls import deduplicate_urls, normalize_url, redact_url
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
@@ -295,7 +299,8 @@ class Client(RecipesMixin, AdminMixin):
             CommandFailed: The state machine rejected the command (``RequestFailed``) or raised
                 another exception (``CommandCrashed``), or the cluster's ACL denies the command
                 (``RequestForbidden``).
-            RequestRefused: The command was not applied and never will be. It is safe to retry.
+            RequestRefused: The command was not applied and never will be. It is safe to retry,
+                but pointless after ``PayloadTooLarge``.
             OutcomeUnknown: The command may have been applied, or may be applied later.
         """
         call = self._queue_call(machine, command, timeout, None)
@@ -789,6 +794,8 @@ class Client(RecipesMixin, AdminMixin):
             return RequestForbidden(fix_grant_hint(outcome.reason), slot)
         if isinstance(outcome, Failed):
             return decode_request_error(outcome.reason, outcome.slot)
+        if isinstance(outcome, Refused) and is_too_large(outcome.reason):
+            return PayloadTooLarge(outcome.reason)
         if self._closed and self._node_failure is not None:
             return self._closed_error(in_flight=isinstance(outcome, Unknown))
         if isinstance(outcome, Unknown):
@@ -1010,6 +1017,7 @@ class Client(RecipesMixin, AdminMixin):
                     return
                 connection.channel = channel
                 if isinstance(channel, EmbeddedNodeChannel):
+                    connection.is_embedded = True
                     self._wake = channel.host(self._run_once_embedded)
                 hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
                 connection.hello_sent_at = self._now()
@@ -1049,6 +1057,9 @@ class Client(RecipesMixin, AdminMixin):
             frames = connection.channel.receive_nowait()
             if frames and not connection.is_established:
                 self._finish_handshake(connection, frames.pop(0))
+            elif not (frames or connection.is_embedded) and connection.is_established:
+                # The channel was ready, so part of a frame or of a TLS record has arrived.
+                self._handle(Receiving())
             for _, messages in groupby(map(codec.decode_answer, frames), _is_read_response):
                 self._on_responses(connection, list(messages))
         except (
@@ -1083,7 +1094,8 @@ class Client(RecipesMixin, AdminMixin):
             self._proxy_urls[hello_response.node] = connection.endpoint
         self._update_members(connection, hello_response.members)
         self._reachability.record_connected(connection.endpoint)
-        self._handle(Connected(connection.endpoint, hello_response.feature))
+        requests_max = parse_session_requests_max(hello_response.settings)
+        self._handle(Connected(connection.endpoint, hello_response.feature, requests_max))
 
     def _update_members(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
         """Update the replica URLs from the member list that the connected replica reported.
@@ -1119,7 +1131,8 @@ class Client(RecipesMixin, AdminMixin):
             self._record_response(connection.endpoint, messages[-1])
         if _is_read_response(messages[0]) and connection is self._connection:
             responses = cast("Sequence[ReadAnswer]", messages)
-            if responses[0].number == KEEPALIVE.number and responses[0].status == Status.REFUSED:
+            first = responses[0]
+            if first.number == KEEPALIVE.number and any(map(_is_refused_keepalive, responses)):
                 assert self._nursery is not None
                 self._nursery.start_soon(self._fail_over_watches, connection)
             self._handle(ReadsAnswered(responses))
@@ -1157,7 +1170,11 @@ class Client(RecipesMixin, AdminMixin):
             isinstance(message, ReadAnswer) and message.status == Status.REFUSED
         ):
             self._reachability.record_rejection(url)
-        elif self._reachability.has_errors and not isinstance(message, StatusAnswer | Overloaded):
+        elif (
+            self._reachability.has_errors
+            and not isinstance(message, StatusAnswer | Overloaded)
+            and message != STILL_WORKING
+        ):
             self._reachability.record_success()
 
     def _transmit(self) -> None:
@@ -1180,6 +1197,7 @@ class _Connection:
         "endpoint",
         "follower_urls",
         "hello_sent_at",
+        "is_embedded",
         "is_established",
         "is_probing",
         "is_wide_area",
@@ -1191,6 +1209,7 @@ class _Connection:
         self.endpoint = endpoint
         self.dial_scope = trio.CancelScope()
         self.channel: Channel | None = None
+        self.is_embedded = False  # such a channel is also read when nothing has arrived
         self.is_established = False
         self.is_probing = False  # whether the client is looking for a replica with a leader
         self.members: Mapping[NodeId, str] = {}
@@ -1201,6 +1220,10 @@ class _Connection:
         """Whether a follower could answer writes sooner than this replica, if it leads."""
         self.follower_urls: Sequence[str] = ()
         """Where to subscribe to results if this replica leads, in order of preference."""
+
+
+def _is_refused_keepalive(response: ReadAnswer) -> bool:
+    return response.number == KEEPALIVE.number and response.status == Status.REFUSED
 
 
 def _is_read_response(message: ClientAnswer) -> bool:

@@ -11,6 +11,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import (
     CommandCrashed,
     OutcomeUnknown,
+    PayloadTooLarge,
     RequestForbidden,
     RequestRefused,
     ResultTooLarge,
@@ -60,6 +61,7 @@ _STATUS_BY_ERROR: dict[type[Exception], tuple[StatusCode, str | None]] = {
     ),
     types.ResponseTooLarge: (StatusCode.RESOURCE_EXHAUSTED, None),
     RequestForbidden: (StatusCode.PERMISSION_DENIED, PERMISSION_DENIED),
+    PayloadTooLarge: (StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large"),
     RequestRefused: (StatusCode.UNAVAILABLE, NO_LEADER),
     OutcomeUnknown: (StatusCode.UNAVAILABLE, TIMED_OUT),
     # A command that fails in these two ways was applied, so the code must not invite a retry.

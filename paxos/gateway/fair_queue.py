@@ -1,7 +1,7 @@
 """Fair queuing of the writes of a gateway's connections, which share a client of the cluster.
 
-The client sends commands in order of arrival. The gateway therefore hands it only as much as it
-sends at once, and decides here which write is next. Each flow gets an equal share of the bytes, so
+The client sends commands in order of arrival. The gateway therefore hands it only a small window,
+and decides here which write is next. Each flow gets an equal share of the bytes, so
 a small write waits for no more than one large one (self-clocked fair queuing).
 """
 
@@ -14,10 +14,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from paxos.core.client.protocol import WINDOW_BYTES
 from paxos.gateway.wire.exchange import overload_error
 from paxos.gateway.wire.limits import BULK_THRESHOLD_BYTES
 from paxos.gateway.wire.rpc import Call, Message
+
+WINDOW_BYTES: Final = 2 * 1024 * 1024
+"""No further write is handed to the client while this many bytes are in flight: two batches."""
 
 WRITE_OVERHEAD_BYTES: Final = 1024
 """What a write counts besides its data. This limits the number of small writes in flight."""

@@ -54,5 +54,13 @@ def find_fatal_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     return [each for each in find_mismatches(remote, local) if each[0] in MUST_MATCH_KEYS]
 
 
+def parse_session_requests_max(settings: str) -> int | None:
+    """Return the limit in a replica's settings, or None if it is missing or malformed."""
+    try:
+        return int(_parse(settings).get("session_requests_max", ""))
+    except ValueError:
+        return None
+
+
 def _parse(text: str) -> dict[str, str]:
     return {key: value for key, _, value in (item.partition("=") for item in text.split())}

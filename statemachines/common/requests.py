@@ -14,8 +14,8 @@ from typing import Any, cast
 from msgpack import UnpackException, unpackb
 
 from paxos.codec.packer import packer
-from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
+from paxos.errors import RequestInvalid as RequestInvalid
 from statemachines.common.client import (
     BoundedStalenessClient,
     Level,
@@ -24,10 +24,6 @@ from statemachines.common.client import (
     Undo,
     UndoCapableClient,
 )
-
-
-class RequestInvalid(CopyableError, ValueError):
-    """The request is invalid regardless of the cluster's state. It was not sent."""
 
 
 class AnswerInvalid(ValueError):

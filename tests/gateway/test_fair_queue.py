@@ -8,8 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from paxos.core.client.protocol import WINDOW_BYTES
-from paxos.gateway.fair_queue import FairQueue
+from paxos.gateway.fair_queue import WINDOW_BYTES, FairQueue
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Connection, RpcError
 from tests.gateway.virtual_time import with_virtual_time

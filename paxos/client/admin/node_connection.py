@@ -16,7 +16,7 @@ from paxos import codec
 from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
-from paxos.core.messages import ClientAnswer, ClientMessage, StatusAnswer
+from paxos.core.messages import STILL_WORKING, ClientAnswer, ClientMessage, StatusAnswer
 from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
@@ -97,7 +97,7 @@ class NodeConnection:
         self._send(codec.encode(message))
 
     async def receive(self) -> ClientAnswer:
-        """Wait for the next response, skipping unsolicited status updates.
+        """Wait for the next response, skipping unsolicited status updates and ``STILL_WORKING``.
 
         Raises:
             NodeConnectionFailed: The connection is closed, or the response is malformed.
@@ -108,6 +108,8 @@ class NodeConnection:
                 response = codec.decode_answer(frame)
             except codec.ProtocolError as error:
                 raise NodeConnectionFailed(str(error)) from error
+            if response == STILL_WORKING:
+                continue
             if not isinstance(response, StatusAnswer) or response.number != MEMBERSHIP_UPDATE_ID:
                 return response
 

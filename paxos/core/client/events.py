@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from paxos.core.config import FEATURE
 from paxos.core.ids import RequestName, Slot
 from paxos.core.messages import ClientAnswer, ClientMessage, ReadAnswer, Results
-
-if TYPE_CHECKING:
-    pass
-
 
 # --- events ---
 
@@ -21,11 +17,13 @@ if TYPE_CHECKING:
 class Connected:
     """The connection requested by ``Connect`` is established, and its handshake is complete.
 
-    ``feature`` is the highest feature level that the replica supports.
+    ``feature`` is the highest feature level that the replica supports. ``session_requests_max`` is
+    its limit of that name, if the handshake reported it.
     """
 
     endpoint: str
     feature: int = FEATURE
+    session_requests_max: int | None = None
 
     def __str__(self) -> str:
         return f"connected {self.endpoint}"
@@ -74,6 +72,14 @@ class FollowerAnswered:
 
 
 @dataclass(slots=True)
+class Receiving:
+    """Part of a response arrived on the established connection, so the replica is alive."""
+
+    def __str__(self) -> str:
+        return "receiving"
+
+
+@dataclass(slots=True)
 class DeadlinePassed:
     """The time returned by ``Client.next_deadline()`` has passed."""
 
@@ -82,7 +88,13 @@ class DeadlinePassed:
 
 
 ClientEvent = (
-    Connected | Disconnected | Answered | ReadsAnswered | FollowerAnswered | DeadlinePassed
+    Connected
+    | Disconnected
+    | Answered
+    | ReadsAnswered
+    | FollowerAnswered
+    | Receiving
+    | DeadlinePassed
 )
 
 
@@ -125,7 +137,10 @@ class Failed:
 
 @dataclass(slots=True)
 class Refused:
-    """The request was not applied and never will be. It is safe to retry."""
+    """The request was not applied and never will be. It is safe to retry.
+
+    A retry is pointless if the request is too large; ``Client.error`` tells by its exception.
+    """
 
     reason: str
 
@@ -157,6 +172,16 @@ class Unknown:
 
 
 Outcome = Done | Failed | Refused | Unknown
+
+_TOO_LARGE_PATTERN = re.compile(r"a (command|query|submission) may have \d+ bytes, not \d+")
+
+
+def is_too_large(reason: str) -> bool:
+    """Whether a client, an edge or a leader refused a request because of its size.
+
+    Only the text says so: ``Overloaded`` has no retry delay for some transient refusals too.
+    """
+    return _TOO_LARGE_PATTERN.match(reason) is not None
 
 
 # --- effects ---

@@ -10,8 +10,8 @@ and executes the returned effects. These rules are the client's half of exactly-
 - The outcome is Refused only if no attempt is in doubt. An attempt is in doubt from when it is sent
   until a response rejects it. If the connection closes first, it stays in doubt permanently.
 
-Only ``WINDOW_BYTES`` of commands are in flight. The rest wait here, where reads, watches and urgent
-commands (see ``urgency``) can overtake them, and not in a socket buffer or at the leader.
+Only a window of commands is in flight (see ``send_window``). The rest wait here, where reads,
+watches and urgent commands (see ``urgency``) can overtake them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from heapq import heapify, heappop, heappush
-from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, assert_never
 
@@ -39,10 +38,14 @@ from paxos.core.client.events import (
     FollowerAnswered,
     Outcome,
     ReadsAnswered,
+    Receiving,
     Refused,
     Transmit,
     Unknown,
+    is_too_large,
 )
+from paxos.core.client.send_window import SendWindow
+from paxos.core.client.stall_grace import StallGrace
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
 from paxos.core.config import (
     FEATURE,
@@ -84,8 +87,7 @@ MACHINE_NAME_LENGTH_MAX = 255
 """The maximum length of a state machine name, in characters."""
 
 
-WINDOW_BYTES = 2 * 1024 * 1024
-"""No further command is sent while this many bytes are in flight. That fills two batches."""
+_QUEUED_REASON = "too many requests were queued ahead of it"
 
 
 _URGENT_RESERVE_DIVISOR = 8
@@ -120,11 +122,10 @@ class ClientOptions:
         command_bytes_max: A longer command is refused without being sent.
         requests_max: The maximum number of unfinished commands, reads and watches. Further ones are
             refused without being sent.
-        window_max: The maximum number of request numbers assigned above ``acked_through``. Keep it
-            well below the replicas' ``session_requests_max``, so that they never have to refuse.
-        submission_commands_max: The maximum number of commands in one Submit. The leader never
-            splits a Submit across slots, so a small value reduces latency for other clients. A
-            larger one saves little.
+        window_max: The maximum number of request numbers assigned above ``acked_through``. The
+            client lowers it to stay below the ``session_requests_max`` that a replica reports.
+        submission_commands_max: The maximum number of commands in one Submit. A small value lets
+            the leader interleave other clients' commands. A larger one saves little.
         submission_bytes_max: The maximum size of the commands in one Submit. A single command may
             exceed it.
         backoff_min_s: The initial delay before trying another endpoint. Jitter reduces it by up to
@@ -163,14 +164,14 @@ class ClientOptions:
 class _Session:
     """A session and its outstanding requests."""
 
-    __slots__ = ("has_unknown_outcome", "id", "next_number", "offset", "sent")
+    __slots__ = ("has_unknown_outcome", "id", "next_number", "sent", "window_bytes")
 
     def __init__(self, session: SessionId) -> None:
         self.id = session
         self.next_number: RequestNumber = 1
         """The next request number to assign."""
-        self.offset = 0
-        """The bytes of all commands that were assigned a number."""
+        self.window_bytes = 0
+        """The sum of ``window_bytes`` over ``sent``."""
         self.sent: dict[RequestNumber, _Request] = {}
         """The unfinished requests, by ascending number. Each was sent at least once."""
         self.has_unknown_outcome = False
@@ -187,25 +188,29 @@ class _Request:
 
     __slots__ = (
         "command",
+        "deadline",
         "frame",
         "kind",
         "machine",
         "maybe_applied",
         "number",
-        "offset",
         "session",
         "size",
         "token",
+        "window_bytes",
     )
 
-    def __init__(self, token: int, machine: str, command: bytes, size: int) -> None:
+    def __init__(
+        self, token: int, machine: str, command: bytes, size: int, deadline: float
+    ) -> None:
         self.token = token
         self.machine = machine
         self.command = command
         self.size = size
         self.kind = Submit
-        self.offset = 0
-        """The session's ``offset`` before this command."""
+        self.deadline = deadline
+        self.window_bytes = 0
+        """What it occupies of the send window. Positive, unless it is unsent or bypassed it."""
         self.session: _Session | None = None
         self.number: RequestNumber = 0
         self.frame: RequestNumber = 0
@@ -278,7 +283,8 @@ class Client:
         self._outstanding_requests: dict[int, _Request | _Query] = {}
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._refusals: dict[int, Refused] = {}  # by token, for the next flush() or handle()
-        # Each request is either in _unsent_requests, by token, or in its session's `sent`.
+        # Each request is either in _unsent_requests, by token, or in its session's `sent`. It is in
+        # neither if it waited too long to be sent, and now only waits for its deadline.
         self._unsent_requests: dict[int, _Request] = {}
         # Unsent urgent tokens, and whether holds apply to them.
         self._urgent_tokens: dict[int, bool] = {}
@@ -290,11 +296,15 @@ class Client:
         # Whether a numbered request may need to be sent on this connection.
         self._needs_resend = False
         self._submit_paused_until = -math.inf  # after Overloaded, submit nothing before this time
+        self._window = SendWindow()
+        # These two start as configured, and follow the replicas' limits.
+        self._window_max = options.window_max
+        self._submission_bytes_max = options.submission_bytes_max
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
         self._unsent_queries: dict[int, _Query] = {}
         self._in_flight_reads: dict[int, _Query] = {}  # sent on this connection
         self._watches: dict[int, _Query] = {}  # sent on this connection
-        self._canceled_watches: list[int] = []  # canceled watches whose CancelWatch is not yet sent
+        self._canceled_queries: list[int] = []  # reads and watches that still need a CancelWatch
         self._query_paused_until = -math.inf  # after a refused read, send no read before this time
         self._throttled_since = math.inf  # since when excess reads were retried without success
         # The connection.
@@ -304,6 +314,7 @@ class Client:
         self._dial_at = -math.inf
         self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
+        self._stall_grace = StallGrace(options.silence_timeout_s / 2)
         self._replica_feature_level = FEATURE  # the connected replica's highest feature level
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
         # Whether the replica is presumed to lead; cleared by a refused read.
@@ -414,7 +425,7 @@ class Client:
                 self._refusals[token] = Refused(text)
             else:
                 outstanding_requests[token] = unsent[token] = _Request(
-                    token, machine, command, size
+                    token, machine, command, size, deadline
                 )
                 if not is_awaited:
                     self._last_nowait_token = token
@@ -587,10 +598,11 @@ class Client:
                 # A rejection concerns one attempt, and only the leader's connection tells which.
                 if (session := self._sessions.get(results.session)) is not None:
                     applied = [r for r in results.results if r.status in _OUTCOMES_BY_STATUS]
-                    self._end_requests(session, applied, out)
-            case Connected(endpoint=endpoint, feature=feature):
-                self._replica_feature_level = feature
-                self._handle_connected(endpoint, now)
+                    self._end_requests(session, applied, now, out)
+            case Receiving():
+                self._idle_since, self._probed_at = now, math.inf
+            case Connected():
+                self._handle_connected(event, now)
             case Disconnected(endpoint=endpoint, why=reason):
                 if endpoint == self._endpoint and self._state is not _ConnectionState.DISCONNECTED:
                     self._fail_over(now, reason)
@@ -611,9 +623,10 @@ class Client:
                 if pause != -math.inf:
                     due = min(due, pause)
         response_deadline = self._response_deadline()
-        return min(
-            due, self._idle_deadline(response_deadline), self._next_probe_time(response_deadline)
-        )
+        idle_deadline = self._idle_deadline(response_deadline)
+        if idle_deadline < self._stall_grace.until:
+            idle_deadline = self._stall_grace.until
+        return min(due, idle_deadline, self._next_probe_time(response_deadline))
 
     # --- responses ---
 
@@ -632,13 +645,14 @@ class Client:
         session = self._sessions.get(message.session)
         if session is not None:
             self._reset_retry_state()
-            self._end_requests(session, message.results, out)
+            self._end_requests(session, message.results, now, out)
 
     def _end_requests(
-        self, session: _Session, results: Sequence[Result], out: list[ClientEffect]
+        self, session: _Session, results: Sequence[Result], now: float, out: list[ClientEffect]
     ) -> None:
         sent, outstanding_requests = session.sent, self._outstanding_requests
         expired: dict[int, _Request] = {}
+        completed = completed_bytes = 0
         for number, status, slot, data in results:
             request = sent.get(number)
             if request is None:
@@ -646,9 +660,13 @@ class Client:
             if status in _OUTCOMES_BY_STATUS:
                 token = request.token
                 del sent[number], outstanding_requests[token]
+                completed += 1
+                completed_bytes += request.window_bytes
                 out.append(Ended(token, _OUTCOMES_BY_STATUS[status](slot, data)))
             elif request.frame or request.maybe_applied:
                 self._handle_rejected(request, status, _decode_text(data), expired, out)
+        session.window_bytes -= completed_bytes
+        self._window.on_results(now, completed, completed_bytes, outstanding_requests)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in results]])
         if expired:
             self._unsent_requests = expired | self._unsent_requests
@@ -672,7 +690,9 @@ class Client:
             self._finish_request(request, Unknown(detail, request.name), out)
         elif status == Status.EXPIRED:
             del session.sent[request.number]
+            session.window_bytes -= request.window_bytes
             request.session, request.number, request.frame = None, 0, 0
+            request.window_bytes = 0
             expired[request.token] = request
         else:
             self._finish_request(request, Refused(reason), out)
@@ -683,20 +703,37 @@ class Client:
             if not self._is_opening_session or message.session != self._nonce:
                 return
             self._is_opening_session = False
-        elif not self._mark_for_resend(message.session, first):
-            return
+        else:
+            rejected = self._mark_for_resend(message.session, first)
+            if not rejected:
+                return
+            self._window.discard_round()
+            if is_too_large(message.reason):
+                self._handle_too_large(rejected, message.reason, out)
+                return
         self._delay_reason = message.reason
         hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
         self._submit_paused_until = max(
             self._submit_paused_until, now + max(hint, self._backoff_delay_s(0))
         )
 
-    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> bool:
-        """Mark the Submit that starts at ``first`` for resending. Return whether it was found."""
+    def _handle_too_large(
+        self, requests: list[_Request], reason: str, out: list[ClientEffect]
+    ) -> None:
+        """Split a Submit that exceeds the leader's limit, or end its only command."""
+        size = sum(request.size for request in requests)
+        # Other commands of the Submit may have ended since. A command above the limit had none.
+        if len(requests) == 1 and size > self._submission_bytes_max:
+            self._handle_rejected(requests[0], Status.REFUSED, reason, {}, out)
+        else:
+            self._submission_bytes_max = min(self._submission_bytes_max, (size - 1) // 2)
+
+    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> list[_Request]:
+        """Mark the Submit that starts at ``first`` for resending, and return its requests."""
         session = self._sessions.get(session_id)
         if session is None:
-            return False
-        found = False
+            return []
+        found: list[_Request] = []
         for number in range(max(first, session.acked_through + 1), session.next_number):
             request = session.sent.get(number)
             if request is None:
@@ -704,7 +741,8 @@ class Client:
             if request.frame != first:
                 break
             request.frame = 0
-            found = self._needs_resend = True
+            self._needs_resend = True
+            found.append(request)
         return found
 
     def _handle_read_response(
@@ -804,9 +842,16 @@ class Client:
 
     # --- connection management ---
 
-    def _handle_connected(self, endpoint: str, now: float) -> None:
-        if endpoint == self._endpoint and self._state is _ConnectionState.CONNECTING:
+    def _handle_connected(self, event: Connected, now: float) -> None:
+        self._replica_feature_level = event.feature
+        if event.endpoint == self._endpoint and self._state is _ConnectionState.CONNECTING:
             self._state = _ConnectionState.UP
+            # A new window, because the pause of a failover is no sign of overload.
+            self._window = SendWindow(now - self._idle_since)
+            self._submission_bytes_max = self._options.submission_bytes_max
+            if (limit := event.session_requests_max) is not None:
+                # The margin leaves room for the reserve of urgent commands.
+                self._window_max = min(self._options.window_max, max(1, limit * 4 // 5))
             self._is_connected_to_leader = True
             self._idle_since, self._probed_at = now, math.inf
 
@@ -815,7 +860,7 @@ class Client:
         self._is_connected_to_leader = True
         self._consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
-        self._delay_reason = "too many requests were queued ahead of it"
+        self._delay_reason = _QUEUED_REASON
 
     def _response_deadline(self) -> float:
         """Return when the response timeout expires, or infinity if no response is due."""
@@ -892,7 +937,7 @@ class Client:
         self._is_opening_session = False
         self._unsent_queries = self._in_flight_reads | self._watches | self._unsent_queries
         self._in_flight_reads, self._watches = {}, {}
-        self._canceled_watches.clear()
+        self._canceled_queries.clear()
         self._submit_paused_until = self._query_paused_until = -math.inf
         self._throttled_since = math.inf
         self._is_connected_to_leader = False
@@ -912,7 +957,8 @@ class Client:
         """Perform all work that is due. This runs after every event."""
         self._expire_requests(now, out)
         response_deadline = self._response_deadline()
-        if now >= self._idle_deadline(response_deadline):
+        idle_deadline = self._idle_deadline(response_deadline)
+        if now >= idle_deadline and not self._stall_grace.extend(idle_deadline, now):
             if self._state is _ConnectionState.UP and now >= response_deadline:
                 self._back_off_timeout()
             self._fail_over(now)
@@ -957,7 +1003,10 @@ class Client:
             return Refused(entry.reason or f"no answer before the deadline: {self._delay_reason}")
         if entry.frame or entry.maybe_applied:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
-        return Refused(f"it was not accepted before the deadline: {self._delay_reason}")
+        reason = self._delay_reason
+        if reason == _QUEUED_REASON:
+            reason = f"the cluster is overloaded, and {reason}"
+        return Refused(f"it was not accepted before the deadline: {reason}")
 
     def _finish_request(
         self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]
@@ -970,15 +1019,15 @@ class Client:
         del self._outstanding_requests[token]
         if isinstance(entry, _Query):
             self._unsent_queries.pop(token, None)
-            self._in_flight_reads.pop(token, None)
-            if self._watches.pop(token, None) is not None:
-                self._canceled_watches.append(token)
+            if self._in_flight_reads.pop(token, None) or self._watches.pop(token, None):
+                self._canceled_queries.append(token)
             return
         if entry.session is None:
-            del self._unsent_requests[token]
+            self._unsent_requests.pop(token, None)
             self._urgent_tokens.pop(token, None)
         else:
             del entry.session.sent[entry.number]
+            entry.session.window_bytes -= entry.window_bytes
             entry.session.has_unknown_outcome |= bool(entry.frame or entry.maybe_applied)
             self._drop_expired_session(entry.session)
 
@@ -1028,16 +1077,16 @@ class Client:
     # --- sending ---
 
     def _send(self, now: float, out: list[ClientEffect]) -> None:
-        if self._canceled_watches:
-            out.extend([Transmit(CancelWatch(token)) for token in self._canceled_watches])
-            self._canceled_watches.clear()
+        if self._canceled_queries:
+            out.extend([Transmit(CancelWatch(token)) for token in self._canceled_queries])
+            self._canceled_queries.clear()
         if now >= self._query_paused_until:
             self._query_paused_until = -math.inf
             if self._unsent_queries:
                 self._send_queries(now, out)
         if now >= self._submit_paused_until:
             self._submit_paused_until = -math.inf
-            self._send_requests(out)
+            self._send_requests(now, out)
         if self._urgent_tokens and self._session is not None:
             self._send_urgent(self._session, out)
 
@@ -1058,7 +1107,7 @@ class Client:
             out.append(Transmit(message))
         self._unsent_queries = remaining
 
-    def _send_requests(self, out: list[ClientEffect]) -> None:
+    def _send_requests(self, now: float, out: list[ClientEffect]) -> None:
         if self._needs_resend:
             self._needs_resend = False
             for session in self._sessions.values():
@@ -1072,9 +1121,8 @@ class Client:
         if next(iter(self._unsent_requests), token_limit) >= token_limit:
             return
         if self._session is not None:
-            self._transmit(
-                self._session, self._assign_request_numbers(self._session, token_limit), out
-            )
+            batch = self._assign_request_numbers(self._session, token_limit, now)
+            self._transmit(self._session, batch, out)
         elif not self._is_opening_session:
             self._is_opening_session = True
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
@@ -1082,7 +1130,7 @@ class Client:
 
     def _send_urgent(self, session: _Session, out: list[ClientEffect]) -> None:
         """Send the urgent commands that the window, a hold or backpressure has left unsent."""
-        window = self._options.window_max
+        window = self._window_max
         last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
         token_limit = min([self._first_unflushed_token, *self._command_hold_tokens[:1]])
         batch: list[_Request] = []
@@ -1096,33 +1144,52 @@ class Client:
                 del self._urgent_tokens[token]
                 request = session.sent[session.next_number] = self._unsent_requests.pop(token)
                 request.session, request.number = session, session.next_number
-                request.offset = session.offset
                 session.next_number += 1
                 batch.append(request)
         self._transmit(session, batch, out)
 
-    def _assign_request_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
+    def _assign_request_numbers(
+        self, session: _Session, token_limit: int, now: float
+    ) -> list[_Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
-        unsent, sent = self._unsent_requests, session.sent
-        number, offset, acked_through = session.next_number, session.offset, session.acked_through
-        capacity = self._options.window_max - (number - 1 - acked_through)
-        window_end = (sent[acked_through + 1].offset if sent else offset) + WINDOW_BYTES
+        unsent, sent, window = self._unsent_requests, session.sent, self._window
+        number, used_bytes = session.next_number, session.window_bytes
+        is_empty = not used_bytes
+        window.refresh(now, is_empty)
+        # One command always fits an empty window, so that urgent ones cannot starve the others.
+        last_number = min(
+            session.acked_through + self._window_max,
+            number - 1 + max(window.commands_max - len(sent), is_empty),
+        )
+        bytes_max = window.bytes_max
+        deadline_min = window.earliest_useful_deadline(now) if window.is_backlogged else -math.inf
+        window.is_backlogged = False
         batch: list[_Request] = []
-        for token, request in islice(unsent.items(), max(capacity, 0)):
-            if token >= token_limit or offset >= window_end:
+        too_late: list[_Request] = []
+        for token, request in unsent.items():
+            if token >= token_limit:
+                break
+            if request.deadline < deadline_min and token not in self._urgent_tokens:
+                too_late.append(request)  # never sent, so that it cannot follow a later command
+                continue
+            size = request.size + 1  # an empty command counts too
+            if number > last_number or (used_bytes + size > bytes_max and used_bytes):
+                window.is_backlogged = True
                 break
             request.session = session
             request.number = number
-            request.offset = offset
+            request.window_bytes = size
             sent[number] = request
             number += 1
-            offset += request.size
+            used_bytes += size
             batch.append(request)
-        session.next_number, session.offset = number, offset
+        session.next_number, session.window_bytes = number, used_bytes
+        if batch:
+            window.on_sent(now, batch[-1].token, is_empty)
         if len(batch) == len(unsent):
             unsent.clear()
         else:
-            for request in batch:
+            for request in batch + too_late:
                 del unsent[request.token]
         return batch
 
@@ -1152,7 +1219,7 @@ class Client:
                     submit = kind(session.id, first, acked_through, machine, tuple(commands))
                     out.append(Transmit(submit))
                 commands, first, machine, kind = [], number, request.machine, request.kind
-                bytes_left = options.submission_bytes_max
+                bytes_left = self._submission_bytes_max
             commands.append(request.command)
             request.frame = first
             bytes_left -= size

@@ -983,10 +983,20 @@ def test_sent_read_has_refused_outcome_at_its_deadline() -> None:
     s = client_with_session()
     token = s.client.read(Level.LINEARIZABLE, "m", b"", 101.0)
     s.flush()
-    [ended] = s.wake()
+    [ended, cancel] = s.wake()
     assert isinstance(ended, Ended)
     assert ended.token == token
     assert isinstance(ended.outcome, Refused)
+    assert cancel == Transmit(CancelWatch(token))
+
+
+def test_canceled_read_is_canceled_on_the_replica_only_if_it_was_sent() -> None:
+    s = client_with_session()
+    sent = s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE)
+    s.flush()
+    s.client.cancel(s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE))
+    s.client.cancel(sent)
+    assert s.flush() == [Transmit(CancelWatch(sent))]
 
 
 def test_expired_or_canceled_watch_is_canceled_on_the_replica() -> None:

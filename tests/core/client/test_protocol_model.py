@@ -54,9 +54,11 @@ class ForgetsLostAttempts(Client):
 class ReusesRequestNumbers(Client):
     """Numbers of ended requests are given out again."""
 
-    def _assign_request_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
+    def _assign_request_numbers(
+        self, session: _Session, token_limit: int, now: float
+    ) -> list[_Request]:
         session.next_number = max(session.sent, default=0) + 1
-        return super()._assign_request_numbers(session, token_limit)
+        return super()._assign_request_numbers(session, token_limit, now)
 
 
 class AcknowledgesTooMuch(Client):
@@ -73,11 +75,11 @@ class AcknowledgesTooMuch(Client):
 class IgnoresTheWindow(Client):
     """More requests are in flight than the replicas keep results for."""
 
-    def _assign_request_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
-        options, self._options = self._options, type(self._options)()
-        taken = super()._assign_request_numbers(session, token_limit)
-        self._options = options
-        return taken
+    def _assign_request_numbers(
+        self, session: _Session, token_limit: int, now: float
+    ) -> list[_Request]:
+        self._window_max = type(self._options)().window_max
+        return super()._assign_request_numbers(session, token_limit, now)
 
 
 class NeverResends(Client):

@@ -6,7 +6,7 @@ import pytest
 
 from paxos import codec
 from paxos.core.client.events import Connected, Disconnected, Ended, Transmit
-from paxos.core.client.protocol import WINDOW_BYTES
+from paxos.core.client.send_window import INITIAL_BYTES
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
 from paxos.core.config import FEATURE_URGENT_SUBMIT
 from paxos.core.consensus.proposal_queue import ProposalQueue
@@ -15,7 +15,7 @@ from paxos.core.serving.backpressure import RESUME_BATCH_MAX, Backpressure
 from tests.core.client.driver import FAR_DEADLINE, A, B, client_with_session, done
 from tests.core.consensus.pipeline_model import PipelineModel
 
-BULK = b"b" * (WINDOW_BYTES // 2)
+BULK = b"b" * (INITIAL_BYTES // 2 - 1)
 
 
 def sent(effects):
