@@ -264,8 +264,6 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             outbox=True,
             clients=1,
             outstanding=plan.clients * plan.outstanding,
-            # One session has all requests, so a tiny limit would refuse every one of them.
-            limits=replace(plan.limits, session_requests_max=Limits().session_requests_max),
             feature=FEATURE_SCHEDULER if seed % 10 == 0 else FEATURE,
             beyond=False,
             edge_config=False,
