@@ -111,6 +111,7 @@ class SimNode(SimHost):
         super().__init__(world, invariants, voter, witness)
         self.lost = False  # its promises are permanently lost, so it can never vote again
         self.retired = False  # the machine and its data are gone
+        self._heartbeat_interval_s = world.plan.timing.heartbeat_interval_s
         self._inline_sync = world.plan.inline_sync
         self._network = network
         self._setup = setup
@@ -440,7 +441,7 @@ class SimNode(SimHost):
             self._invariants.coverage.hit("batch waited for a busy connection")
 
     def _process_input(self) -> None:
-        self._now = self._read_clocks()
+        self._update_clock()
         if self._inbox:
             inbox, self._inbox = self._inbox, []
             for event in inbox:

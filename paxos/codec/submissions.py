@@ -1,8 +1,9 @@
-"""The byte format of client submissions, which a leader puts into batches without decoding."""
+"""The byte format of client submissions, which a leader puts into batches as they are."""
 
 from __future__ import annotations
 
 import struct
+from dataclasses import replace
 
 from msgpack import Unpacker
 
@@ -25,13 +26,15 @@ from paxos.codec.fields import (
 )
 from paxos.codec.packer import packer
 from paxos.core.acl import ACCESS
+from paxos.core.consensus.work_window import Work
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import Malformed, OpenSession, Proved, Submit, UrgentSubmit, VersionEntry
 from paxos.core.serving import versions
+from paxos.core.state_machine import request_name
 
 SUBMIT = 0x01
-"""The tag byte of a Submit. The leader batches Submit and OpenSession without decoding them."""
+"""The tag byte of a Submit."""
 
 
 OPEN_SESSION = 0x02
@@ -155,7 +158,27 @@ def read_submission(client: ClientId, frame: bytes) -> Submission:
         return Submission(client, session, first, payload, is_urgent=True)
     if tag not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
         raise ProtocolError(f"a frame with tag {tag} is neither a Submit nor an OpenSession")
-    return Submission(client, session, first, packer.pack(frame), tag == SUBMIT_NAMED)
+    work = None if tag == OPEN_SESSION else _find_work(frame)
+    return Submission(client, session, first, packer.pack(frame), tag == SUBMIT_NAMED, False, work)
+
+
+def _find_work(frame: bytes) -> Work:
+    try:
+        submit = decode_submit(frame)
+    except DECODE_ERRORS:  # every replica refuses it, but it takes bandwidth too
+        return Work(("", b""), 1, split_submission)
+    kind = (submit.machine, request_name(submit.commands[0]))
+    return Work(kind, len(submit.commands), split_submission)
+
+
+def split_submission(payload: bytes, count: int) -> tuple[bytes, bytes]:
+    """Divide a valid, wrapped Submit after ``count`` commands. Both parts keep a sender's name."""
+    *sender, whole = unpack_batch(payload)
+    assert isinstance(whole, Submit)
+    mark = b"".join(encode_sender(each.name) for each in sender if isinstance(each, Proved))
+    first = replace(whole, commands=whole.commands[:count])
+    rest = replace(whole, first=whole.first + count, commands=whole.commands[count:])
+    return mark + wrap_submission(encode_submit(first)), mark + wrap_submission(encode_submit(rest))
 
 
 def encode_sender(name: str) -> bytes:

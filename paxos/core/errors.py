@@ -45,10 +45,20 @@ class StatesDiffer(InvariantBroken):
 
 
 class Abort(BaseException):
-    """The base class of exceptions with which a test tool ends a run from inside a state machine.
+    """The base class of exceptions with which a host or a test tool ends a call of user code.
 
     The executor turns any other exception into the result of a command.
     """
+
+
+class Interrupted(Abort):
+    """Ends a query that overruns in the event loop, or background work that is no longer needed.
+
+    Attributes:
+        was_late: Whether the query kept the event loop long after it was told to stop.
+    """
+
+    was_late = False
 
 
 class CommandUnreadable(MachineIncompatible):

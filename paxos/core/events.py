@@ -19,7 +19,9 @@ from paxos.core.messages import (
 from paxos.core.snapshot import Snapshot
 
 if TYPE_CHECKING:
+    from paxos.core.consensus.work_window import Work
     from paxos.core.serving.executor import Executor
+    from paxos.core.serving.host import BackgroundJob
 
 
 @dataclass(slots=True)
@@ -57,6 +59,8 @@ class Submission:
     """Whether the submission changes the ACL, and so needs the sender's name in the log."""
     is_urgent: bool
     """Whether the frame was an ``UrgentSubmit``."""
+    work: Work | None
+    """The commands, for flow control. None exempts the submission."""
 
     def __init__(
         self,
@@ -66,6 +70,7 @@ class Submission:
         payload: bytes,
         needs_name: bool = False,
         is_urgent: bool = False,
+        work: Work | None = None,
     ) -> None:
         if payload[:1] not in _MSGPACK_BIN_TAGS:
             raise ValueError(
@@ -78,6 +83,7 @@ class Submission:
         self.payload = payload
         self.needs_name = needs_name
         self.is_urgent = is_urgent
+        self.work = work
 
 
 @dataclass(slots=True)
@@ -124,7 +130,7 @@ class WatchRequested:
 
 @dataclass(slots=True)
 class WatchCancelled:
-    """A client canceled a watch."""
+    """A client canceled a watch or a read."""
 
     client: ClientId
     number: int
@@ -206,6 +212,36 @@ class DeadlinePassed:
 
 
 @dataclass(slots=True)
+class Stalled:
+    """This node has read no input for ``seconds``, so the silence of its peers means nothing."""
+
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"stalled for {self.seconds:.3f} s"
+
+
+@dataclass(slots=True)
+class Receiving:
+    """A part of a frame has arrived from ``peer``, whose heartbeats may be queued behind it."""
+
+    peer: Voter
+
+    def __str__(self) -> str:
+        return f"receiving from {self.peer}"
+
+
+@dataclass(slots=True)
+class JobFinished:
+    """A job that was passed to ``CodeHost.start`` has ended."""
+
+    job: BackgroundJob
+
+    def __str__(self) -> str:
+        return "job finished"
+
+
+@dataclass(slots=True)
 class DiskFull:
     """The log ran out of reserved space, or regained it. While ``full``, the node cannot vote."""
 
@@ -282,6 +318,9 @@ Event = (
     | PeerDisconnected
     | PeerWentBack
     | DeadlinePassed
+    | Stalled
+    | Receiving
+    | JobFinished
     | DiskFull
     | AdminRequested
     | SnapshotSaved

@@ -8,8 +8,8 @@ is dropped and counted.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Any
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
 from paxos.core.config import (
     FEATURE_ACL,
+    FEATURE_BUSY,
     FEATURE_ROLLBACK_DETECTION,
     Configuration,
     Configurations,
@@ -29,6 +30,7 @@ from paxos.core.consensus.elector import ElectionAction, Elector
 from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import Recovered
+from paxos.core.consensus.retransmission import RetransmissionFilter
 from paxos.core.consensus.value import Value
 from paxos.core.consensus.vote_subscriptions import VoteSubscriptions
 from paxos.core.effects import Effect, Persist, Reply, Send
@@ -39,16 +41,19 @@ from paxos.core.events import (
     DeadlinePassed,
     DiskFull,
     Event,
+    JobFinished,
     PeerConnected,
     PeerDisconnected,
     PeerWentBack,
     ReadsRequested,
     Received,
+    Receiving,
     ResultsSubscribed,
     SnapshotFetched,
     SnapshotNotSaved,
     SnapshotSaved,
     SnapshotSpoilt,
+    Stalled,
     Submitted,
     WatchCancelled,
     WatchRequested,
@@ -62,6 +67,7 @@ from paxos.core.messages import (
     AdminAnswer,
     BarrierAnswer,
     BarrierRequest,
+    Busy,
     CatchUp,
     Compacted,
     Decided,
@@ -91,9 +97,11 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.core.serving.administration import AdminHandler
+from paxos.core.serving.backlog import Backlog
 from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
+from paxos.core.serving.host import CodeHost
 from paxos.core.serving.reads.handler import ReadHandler
 from paxos.core.serving.reads.staleness import StalenessTracker
 from paxos.core.serving.results import Applied
@@ -202,6 +210,10 @@ class Replica:
         on_results: Receives the results of each batch, also during the replay at startup.
         on_replayed: Called after each slot of that replay.
 
+    Attributes:
+        role_changes: The latest campaigns (True) and step-downs (False), each with its ballot and
+            reason. The host removes and logs them.
+
     Raises:
         MachineIncompatible: The code cannot run a state machine as the log requires.
     """
@@ -272,8 +284,17 @@ class Replica:
             send_heartbeats=self._send_heartbeats,
             redirect=self._redirect,
         )
-        self.backpressure = self.reads.backpressure
-        self._unapplied_slots: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
+        self.queries = self.reads.queries
+        self.backpressure = self.queries.backpressure
+        self._backlog = Backlog(self._apply_slot)
+        self._unapplied_slots = self._backlog.slots
+        self._unmeasured_s = 0.0  # the time of the applied slots that the window does not know yet
+        self.proposer.window.fast_machines = [
+            name for name, each in machines.items() if getattr(each, "_has_fast_commands", False)
+        ]
+        self._retransmissions = RetransmissionFilter(me.node, self.agreement, self.elector, timing)
+        self._peers_accepting_busy: dict[NodeId, None] = {}
+        self.role_changes: deque[tuple[bool, Ballot, str]] = deque(maxlen=16)
         self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
         self._event_dispatch = self._build_event_handlers()
@@ -298,6 +319,8 @@ class Replica:
             PeerDisconnected: self._on_peer_disconnected,
             PeerWentBack: self.snapshots.on_rollback,
             DeadlinePassed: self._on_deadline,
+            Receiving: self._on_receiving,
+            JobFinished: self._on_job_finished,
             DiskFull: self._on_disk_full,
             AdminRequested: self._on_admin_request,
             SnapshotSaved: self.snapshots.on_saved,
@@ -316,6 +339,7 @@ class Replica:
             Compacted: self._on_compacted,
             Heartbeat: self._on_heartbeat,
             HeartbeatAnswer: self._on_heartbeat_response,
+            Busy: self._on_busy,
             CatchUp: self._on_catch_up,
             Decided: self._on_decided,
             SnapshotOffer: self.snapshots.on_offer,
@@ -333,6 +357,26 @@ class Replica:
         }
 
     # --- public interface ---
+
+    def set_host(self, host: CodeHost) -> None:
+        """Let ``host`` measure user code. It must then not sleep while ``has_backlog`` is true."""
+        self._backlog.host = self.queries.host = host
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether ``execute`` has left slots or queries for the next event loop iteration."""
+        return bool(self._unapplied_slots) or self.queries.has_backlog
+
+    @property
+    def unapplied_count(self) -> int:
+        """The number of slots at the end of the decided prefix that are not yet applied."""
+        return len(self._unapplied_slots)
+
+    def busy_messages(self) -> list[Send]:
+        """Return what the host should send while a call of user code overruns."""
+        through = self.learner.decided_through
+        busy = Busy(self.proposer.ballot, through) if self.proposer.leading else Busy()
+        return [Send(node, busy) for node in self._peers_accepting_busy]
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Handle one event, apply the slots that it decides, and return the effects in order.
@@ -368,12 +412,15 @@ class Replica:
             elif type(message) is Accept:
                 self._on_accept(sender, message, now, out)
             else:
-                self._apply_all(now, out)
+                self._apply_ready(now, out)
                 self._receive(sender, message, now, out)
         elif type(event) is Submitted:
             self._on_submitted(event, now, out)
+        elif type(event) is Stalled:
+            self.elector.handle_stalled(event.seconds)
+            return out
         else:
-            self._apply_all(now, out)
+            self._apply_ready(now, out)
             self._event_dispatch[type(event)](event, now, out)
         # The event may have unblocked other work. The order of these steps matters. Request
         # promises from new members first, because proposals for their slots need them.
@@ -382,14 +429,14 @@ class Replica:
         # Start leading before proposing, so that the values from phase 1 are proposed at once.
         phase = self.proposer.phase
         if phase is Phase.PREPARING:
-            self._apply_all(now, out)  # replicated time continues from the latest timestamp
+            self._apply_ready(now, out)  # replicated time continues from the latest timestamp
             self._try_to_lead(now, out)
             phase = self.proposer.phase
         if phase is Phase.LEADING:
             if self.administration.is_idle:
                 self.agreement.propose(self.executor.moment.time, now, out)
             else:
-                self._apply_all(now, out)  # the permission check needs the current ACL
+                self._apply_ready(now, out)  # the permission check needs the current ACL
                 self._propose_during_reconfig(now, out)
             if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
@@ -416,17 +463,20 @@ class Replica:
         Args:
             now: As for ``handle``.
             early: If true, apply the slots only on a leader, whose clients wait for the results.
+                Otherwise the call ends the event loop iteration, and with it the current slices.
         """
         out: list[Effect] = []
         if self._unapplied_slots and (not early or self.proposer.phase is Phase.LEADING):
-            self._apply_all(now, out)
+            self._apply_ready(now, out)
             self.snapshots.flush(out)
+        if not early:
+            self._backlog.end_slice()
+            self.queries.end_slice(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
-    def _apply_all(self, now: Instant, out: list[Effect]) -> None:
-        if self._unapplied_slots:
-            ready, self._unapplied_slots = self._unapplied_slots, []
-            self._apply(ready)
+    def _apply_ready(self, now: Instant, out: list[Effect], *, completely: bool = False) -> None:
+        """Apply the ready slots. A follower may leave some for later slices."""
+        if self._unapplied_slots and self._apply(now, completely):
             self._on_slots_decided(now, out)
 
     def _write_peer_logs(self, out: list[Effect]) -> None:
@@ -464,6 +514,19 @@ class Replica:
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
         return self._clients.has_pending_queries(client)
+
+    def waiting_clients(self) -> set[ClientId]:
+        """Return the clients whose requests are in progress here, and should not be repeated.
+
+        A leader that makes no progress steps down, and redirects its clients.
+        """
+        clients = self.queries.waiting_clients()
+        if self.proposer.leading:
+            clients += self.proposer.pending.waiting_clients()
+            clients += self.reads.barrier.waiting_clients()
+        if self.proposer.in_flight or self._unapplied_slots:
+            clients += [client for _, _, client, _ in self._clients.waiting]
+        return set(clients) - {_CLOSED_CLIENTS}
 
     def status(self, now: Instant) -> ReplicaStatus:
         """Return this replica's current status."""
@@ -553,6 +616,11 @@ class Replica:
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_accept(self, sender: Voter, m: Accept, now: Instant, out: list[Effect]) -> None:
+        if self._backlog.size > self._limits.pending_bytes_max:
+            self._count_dropped_message("too far behind to accept more")
+            return
+        if self.elector.is_heartbeat_late(m.ballot, now):
+            self._on_receiving(Receiving(sender), now, out)
         if not self.agreement.on_accept(sender, m, self._leader_ballot(now), out):
             return
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
@@ -580,7 +648,8 @@ class Replica:
         if m.connected:
             self._check_preempted(m.ballot, m.ballot, now, out)
         self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
-        through = self.learner.decided_through
+        # The leader takes this as proof that this node's code can apply those slots.
+        through = self.learner.decided_through - len(self._unapplied_slots)
         response = HeartbeatAnswer(
             m.number,
             self.acceptor.promised,
@@ -596,6 +665,26 @@ class Replica:
             self.peer_logs.update(sender, m.log_end)
         self._compare_digests(sender, m, now, out)
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
+
+    def _on_busy(self, sender: Voter, m: Busy, now: Instant, out: list[Effect]) -> None:
+        if m.ballot == BALLOT_ZERO:
+            self.elector.handle_busy(sender, m.ballot, now)
+        elif m.ballot.node == sender.node:
+            self.elector.handle_busy(sender, m.ballot, now)
+            decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
+            if decisions is not None:
+                self._queue_decisions(decisions, now, out)
+        else:
+            self._count_dropped_message("a ballot of another node")
+
+    def _on_receiving(self, event: Receiving, now: Instant, out: list[Effect]) -> None:
+        """Tell a peer that its data is arriving, because its heartbeats get no response."""
+        self.elector.handle_receiving(event.peer, now)
+        self.snapshots.fetcher.handle_receiving(event.peer, now)
+        if self.proposer.phase is Phase.PREPARING:
+            self.elector.on_catch_up(True, now)  # the data may be a promise
+        if event.peer.node in self._peers_accepting_busy:
+            out.append(Send(event.peer.node, Busy()))
 
     @property
     def _tracks_peer_logs(self) -> bool:
@@ -627,11 +716,16 @@ class Replica:
         if values and not self.snapshots.should_send_snapshot(
             m.after, self.activation.may_be_incompatible(sender)
         ):
-            out.append(Send(sender.node, Decided(m.after + 1, values, through)))
+            response = Decided(m.after + 1, values, through)
+            if self._retransmissions.may_send_values(sender.node, response, now):
+                out.append(Send(sender.node, response))
         else:
             self.snapshots.offer(sender, m.after, out)
 
     def _on_decided(self, sender: Voter, m: Decided, now: Instant, out: list[Effect]) -> None:
+        if self._backlog.size > self._limits.pending_bytes_max:
+            self._count_dropped_message("too far behind to accept more")
+            return
         decisions = self.agreement.on_decided(m)
         if decisions is None:
             return  # the disk is full; the values will be requested again
@@ -650,6 +744,7 @@ class Replica:
 
     def _on_snapshot_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> None:
         """Install a fetched snapshot, unless this node has already caught up with it."""
+        self._apply_ready(now, out, completely=True)  # compaction must not overtake the state
         source = self.snapshots.fetcher.source
         decisions = self.snapshots.on_fetched(event, now, out)
         self._handle_decisions(decisions, now, out)
@@ -665,33 +760,42 @@ class Replica:
         """Handle newly learned decisions, if any, and apply the ready slots."""
         if decisions is not None:
             self._queue_decisions(decisions, now, out)
-            ready, self._unapplied_slots = self._unapplied_slots, []
-            self._apply(ready)
+            if self._unapplied_slots:
+                self._apply(now)
 
     def _queue_decisions(self, decisions: Decisions, now: Instant, out: list[Effect]) -> None:
         """Handle newly learned decisions, but leave the ready slots to ``execute``."""
         if decisions.was_preempted:
-            self._stop_proposing(now, out)
+            self._stop_proposing("another ballot has decided one of its slots", now, out)
             self.elector.on_preempted(self.proposer.ballot, BALLOT_ZERO, now)
         out.extend(decisions.writes)
-        self._unapplied_slots += decisions.ready
+        if self._is_executor:
+            self._backlog.extend(decisions.ready)
 
-    def _apply(self, ready: Iterable[tuple[Slot, Value]]) -> None:
-        if not self._is_executor:
-            return
-        for slot, value in ready:
-            applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
-            self.snapshots.on_applied(slot)
-            self._route_results(applied, self._clients.sessions)
-            # On a fast network, a second copy of the results costs more than it saves.
-            if self.elector.distant_peers and self._answers_subscribers:
-                # With an ACL, anonymous submissions own no session, and so have no subscriber.
-                has_acl = bool(self.executor.acl.grants)
-                self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
-            for nonce, session in applied.opened:
-                client = self._clients.pending_sessions.owner(nonce)
-                if client is not None:
-                    self._opened_sessions.append((client, SessionOpened(nonce, session)))
+    def _apply(self, now: Instant, completely: bool = False) -> bool:
+        """Apply the backlog, or a follower's slice of it. Return whether anything was applied."""
+        count, is_follower = len(self._unapplied_slots), self.proposer.phase is Phase.IDLE
+        seconds = self._backlog.apply(may_lag=is_follower and not completely)
+        if is_follower:
+            if seconds:
+                self.elector.liveness.on_applied(now.monotonic, seconds)
+        else:
+            self._unmeasured_s += seconds
+        return len(self._unapplied_slots) < count
+
+    def _apply_slot(self, slot: Slot, value: Value) -> None:
+        applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
+        self.snapshots.on_applied(slot)
+        self._route_results(applied, self._clients.sessions)
+        # On a fast network, a second copy of the results costs more than it saves.
+        if self.elector.distant_peers and self._answers_subscribers:
+            # With an ACL, anonymous submissions own no session, and so have no subscriber.
+            has_acl = bool(self.executor.acl.grants)
+            self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
+        for nonce, session in applied.opened:
+            client = self._clients.pending_sessions.owner(nonce)
+            if client is not None:
+                self._opened_sessions.append((client, SessionOpened(nonce, session)))
 
     @property
     def _answers_subscribers(self) -> bool:
@@ -724,6 +828,8 @@ class Replica:
             self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
             self.elector.on_progress(now)
+            self.proposer.pending.on_applied(self._unmeasured_s, now.monotonic)
+            self._unmeasured_s = 0.0
             self.proposer.schedule_watermark(through, now)
             if self.activation.is_needed and self._batches.is_activating:
                 self._plan_activation(now)
@@ -738,7 +844,7 @@ class Replica:
         if self._clients.waiting:
             self.reads.serve_ready_reads(out)
         if self._clients.watches_by_client:
-            self.reads.poll_watches(out)
+            self.queries.poll_watches(out)
 
     # --- proposing and leading ---
 
@@ -759,14 +865,16 @@ class Replica:
         was_leader, old_ballot = self.proposer.leading, self.proposer.ballot
         is_transfer, responses = self.administration.on_preempted(ballot)
         out.extend(responses)
-        self._stop_proposing(now, out)
+        action = "has taken over as asked" if is_transfer else "has a higher ballot"
+        self._stop_proposing(f"n{ballot.node} {action}, {ballot}", now, out)
         if was_leader and is_transfer:
             self.elector.on_step_down(now)
         elif was_leader:
             self.elector.on_preempted(old_ballot, leader, now)
 
-    def _stop_proposing(self, now: Instant, out: list[Effect]) -> None:
+    def _stop_proposing(self, reason: str, now: Instant, out: list[Effect]) -> None:
         """Abandon the current ballot, and redirect the waiting clients."""
+        self.role_changes.append((False, self.proposer.ballot, reason))
         self.agreement.stop()
         waiting = [
             *self._clients.routed_clients(),
@@ -776,7 +884,7 @@ class Replica:
         self._redirect(waiting, now, out)
 
     def _maybe_campaign(self, now: Instant, out: list[Effect]) -> None:
-        if self.proposer.can_confirm_reads:
+        if self.proposer.can_confirm_reads or self._is_lagging:
             return
         through = self.learner.decided_through
         verdict = self.elector.next_follower_action(through, now)
@@ -785,13 +893,19 @@ class Replica:
             if has_timed_out and self.proposer.phase is Phase.PREPARING:
                 # The campaign timed out. Continuing it could depose a newly elected leader when a
                 # partition heals.
-                self._stop_proposing(now, out)
+                self._stop_proposing("no quorum has promised in time", now, out)
             return
-        self._campaign(now, out)
+        self._campaign(self.elector.reason, now, out)
 
-    def _campaign(self, now: Instant, out: list[Effect]) -> None:
+    @property
+    def _is_lagging(self) -> bool:
+        """Whether this is a follower with a backlog, which it would have to apply all at once."""
+        return bool(self._unapplied_slots) and self.proposer.phase is Phase.IDLE
+
+    def _campaign(self, reason: str, now: Instant, out: list[Effect]) -> None:
         self.elector.on_campaign(now)
         out.extend(self.agreement.campaign(self.elector.highest_promised, now))
+        self.role_changes.append((True, self.proposer.ballot, reason))
 
     def _try_to_lead(self, now: Instant, out: list[Effect]) -> None:
         if self.agreement.start_leading(self.executor.moment, now):
@@ -882,7 +996,7 @@ class Replica:
         if m.ballot.node != sender.node or stale or cannot_campaign or not is_eligible:
             self._count_dropped_message("not to take over now")
         else:
-            self._campaign(now, out)
+            self._campaign(f"leader n{sender.node} has asked this node to take over", now, out)
 
     def _on_admin_request(self, event: AdminRequested, now: Instant, out: list[Effect]) -> None:
         client, request = event.client, event.request
@@ -938,7 +1052,7 @@ class Replica:
                     payload, key = identity.mark + payload, (session, identity.name)
             if first == CLOSE_REQUEST:
                 self.proposer.submit(_CLOSED_CLIENTS, payload)  # if it is full, the results expire
-            elif self.proposer.submit(client, payload, submission.is_urgent):
+            elif self.proposer.submit(client, payload, submission.is_urgent, submission.work):
                 if first:
                     self._clients.sessions.add(client, key)
                 else:
@@ -975,6 +1089,9 @@ class Replica:
         self.administration.on_client_closed(event.client)
         self.snapshots.on_client_closed(event.client)
 
+    def _on_job_finished(self, event: JobFinished, now: Instant, out: list[Effect]) -> None:
+        event.job.on_finished(event.job, now, out)
+
     def _redirect(self, clients: list[ClientId], now: Instant, out: list[Effect]) -> None:
         """Redirect each client once to the presumed leader."""
         hint = Redirect(self._leader_ballot(now).node)
@@ -984,6 +1101,11 @@ class Replica:
 
     def _on_peer_connected(self, event: PeerConnected, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_connected(now)
+        self._retransmissions.on_connected(event.peer.node)
+        if event.feature >= FEATURE_BUSY:
+            self._peers_accepting_busy[event.peer.node] = None
+        else:
+            self._peers_accepting_busy.pop(event.peer.node, None)
         self.peer_logs.on_connected(event.peer)
         self.elector.set_python_version(event.peer, event.python)
         self.administration.on_connected(event.peer, event.feature)
@@ -994,6 +1116,7 @@ class Replica:
         self, event: PeerDisconnected, now: Instant, out: list[Effect]
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
+        self._peers_accepting_busy.pop(event.peer.node, None)
         self.administration.on_disconnected(event.peer)
         self.activation.on_disconnected(event.peer)
         self._plan_activation(now)
@@ -1026,7 +1149,7 @@ class Replica:
                     self.activation.request_reports(now, out)
         elif self.proposer.is_watermark_due(now):
             self._send_heartbeats(now, out, event.log_end)
-        out.extend(self.agreement.resend(now))
+        out.extend(self._retransmissions.resend(now))
         self.snapshots.on_deadline(sorted(self.elector.reachable(now)), now, out)
         self._maybe_campaign(now, out)
 
@@ -1042,9 +1165,11 @@ class Replica:
         )
         is_disk_recovered = verdict is ElectionAction.WAIT and not self.proposer.leading
         if verdict is ElectionAction.STEP_DOWN or is_disk_recovered:
-            self._stop_proposing(now, out)
+            reason = "the disks have space again" if is_disk_recovered else self.elector.reason
+            self._stop_proposing(reason, now, out)
             self.elector.on_step_down(now)
         elif verdict is ElectionAction.READ_ONLY and self.proposer.leading:
+            self.role_changes.append((False, self.proposer.ballot, self.elector.reason))
             self.proposer.enter_read_only()
             self._redirect([*self._clients.routed_clients(), *self.administration.stop()], now, out)
             self._send_heartbeats(now, out)  # prompt a node that can lead to campaign
@@ -1054,7 +1179,7 @@ class Replica:
         if self.proposer.can_confirm_reads:
             self._maybe_step_down(now, out)
         elif event.full and self.proposer.phase is not Phase.IDLE:
-            self._stop_proposing(now, out)
+            self._stop_proposing("this node's disk is full", now, out)
             self.elector.on_step_down(now)
 
     # --- helpers ---

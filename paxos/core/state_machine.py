@@ -8,7 +8,7 @@ random numbers. A command may recurse about 900 frames deep, the same on every r
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
@@ -200,6 +200,34 @@ class Watchable(Protocol):
         is no event. The result must let the client request the next events. Raise CommandFailed if
         the watch can never succeed, for example because its revision was compacted.
         """
+
+
+@runtime_checkable
+class CopiesForQueries(Protocol):
+    """Optional interface that lets a slow query or watch run in the background.
+
+    The node interrupts such a call with an exception that may arise at any line, like Ctrl-C. So
+    ``query`` and ``watch`` must not even update a cache in several steps.
+    """
+
+    def copy_for_queries(self) -> Callable[[], StateMachine]:
+        """Capture the state, and return a function that builds a copy from it in another thread.
+
+        This call blocks the node, so keep it short. Later commands must not affect the copy.
+        """
+
+
+def request_name(request: bytes) -> bytes:
+    """Return the wire name of a typed command, query or watch, and ``b""`` for most other bytes.
+
+    A typed request is a msgpack pair that starts with its name. Requests of one name are expected
+    to take similar time, and nothing but scheduling depends on it.
+    """
+    if len(request) < 3 or request[0] != 0x92:
+        return b""
+    if request[1] == 0xD9:
+        return request[3 : 3 + request[2]]
+    return request[2 : 2 + request[1] - 0xA0] if 0xA0 <= request[1] <= 0xBF else b""
 
 
 @runtime_checkable

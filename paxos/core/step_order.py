@@ -12,12 +12,13 @@ the write is durable (invariant 7). Subclasses supply the clock, disk and networ
    take longer than the local write.
 5. Start one write for all staged records (group commit).
 6. Send the messages whose write is now durable, and deliver the node's own votes.
-7. Apply the remaining decided slots. A follower does this last because the leader is waiting for
-   its vote.
+7. Apply the remaining decided slots, and run postponed queries. A follower does this last because
+   the leader is waiting for its vote.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
@@ -33,7 +34,7 @@ from paxos.core.effects import (
     ServeSnapshot,
     StoreChunk,
 )
-from paxos.core.events import Event, Received
+from paxos.core.events import Event, Received, Stalled
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import ClientAnswer, PeerMessage
 
@@ -50,7 +51,7 @@ class StepOrder:
     _read_clocks: Callable[[], Instant]
     """Reads the clocks."""
     _process_input: Callable[[], None]
-    """Collects all available input, then reads the clocks and passes each event to ``_handle``."""
+    """Collects the input, calls ``_update_clock``, and passes each event to ``_handle``."""
     _process_deadline: Callable[[], None]
     """Passes ``DeadlinePassed`` to ``_handle`` if the replica's deadline has passed."""
     _step_replica: Callable[[Event, Instant], list[Effect]]
@@ -79,6 +80,15 @@ class StepOrder:
         self._loopback: deque[PeerMessage] = deque()
         # Set by a subclass that wakes at its deadline.
         self._thrifty_router: ThriftyRouter | None = None
+        self._heartbeat_interval_s = math.inf
+
+    def _update_clock(self) -> None:
+        """Read the clocks. If the replica has missed a heartbeat, tell it that it has stalled."""
+        before, self._now = self._now, self._read_clocks()
+        gap_s = self._now.monotonic - before.monotonic
+        if gap_s > 1.5 * self._heartbeat_interval_s:
+            # One interval still counts, so that even a node that always stalls detects failures.
+            self._step_replica(Stalled(gap_s - self._heartbeat_interval_s), self._now)
 
     def _run_iteration(self) -> bool:
         """Run one event loop iteration.
@@ -105,7 +115,7 @@ class StepOrder:
             for send in sends_after_fsync:
                 self._buffer_message(send)
             if self._loopback:
-                self._now = self._read_clocks()  # the write may have been slow
+                self._update_clock()  # the write may have been slow
                 self._deliver_to_self()
             self._flush()
         if effects := self._execute(self._now, False):

@@ -14,6 +14,7 @@ only open and close connections, and wake the poller.
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -39,6 +40,7 @@ from paxos.transport import (
     Channel,
     ChannelClosed,
     FrameInvalid,
+    StandbyChannel,
     Transport,
     TransportError,
 )
@@ -191,6 +193,7 @@ class Connection:
         "is_operator",
         "opened_at",
         "origin",
+        "partial_at",
         "received_at",
         "replied_at",
     )
@@ -209,6 +212,8 @@ class Connection:
         self.opened_at = now
         self.received_at = now
         """When the last frame was received."""
+        self.partial_at = -math.inf
+        """When a read last ended inside a frame."""
         self.replied_at = now
         """When the last response was sent, for a client."""
         self.is_operator = False
@@ -302,6 +307,8 @@ class ConnectionManager:
         """The connection to each connected peer; a subset of ``_connections``."""
         self._clients: dict[ClientId, Connection] = {}
         """The connection of each client; a subset of ``_connections``."""
+        self._receiving: dict[Channel, Connection] = {}
+        """The connections on which a read has ended inside a frame, for ``take_receiving``."""
         self._last_client_id = 0
         self._now = 0.0
         """When the current event loop iteration started."""
@@ -446,7 +453,8 @@ class ConnectionManager:
                         self._fail(connection, f"no handshake within {HANDSHAKE_TIMEOUT_S:g} s")
                 elif (
                     isinstance(connection.origin, Voter)
-                    and now - connection.received_at > self._idle_timeout_s
+                    and now - max(connection.received_at, connection.partial_at)
+                    > self._idle_timeout_s
                 ):
                     self._drop_connection(
                         connection, f"silent for {now - connection.received_at:.1f} s"
@@ -546,6 +554,9 @@ class ConnectionManager:
             self._limits.track_partial_frame(
                 connection, connection.buffered_channel, bool(frames), self._now
             )
+        if (not frames or getattr(channel, "is_amid_frame", False)) and connection.origin:
+            self._receiving[channel] = connection
+            connection.partial_at = self._now
         if frames:
             connection.received_at = self._now
             if connection.origin is None:
@@ -583,6 +594,29 @@ class ConnectionManager:
         events = self.events
         self.events = []
         return events
+
+    def take_receiving(self) -> list[Voter | ClientId]:
+        """Return the senders of the frames that have arrived in part since the last call."""
+        receiving, self._receiving = self._receiving, {}
+        return [
+            connection.origin
+            for channel, connection in receiving.items()
+            if channel in self._connections and connection.origin is not None
+        ]
+
+    def standby_channel(self, node: NodeId) -> StandbyChannel | None:
+        """Return a peer's channel, if the standby thread can send on it now."""
+        connection = self._peers.get(node)
+        if connection is None or not isinstance(channel := connection.channel, StandbyChannel):
+            return None
+        is_full = connection.channel.unsent_bytes > self._options.peer_unsent_bytes_max
+        return None if is_full else channel
+
+    def reply_from_standby(self, client: ClientId, frames: Sequence[bytes]) -> None:
+        """Like ``reply``, in the standby thread. Does nothing if the channel cannot do that."""
+        connection = self._clients.get(client)
+        if connection is not None and isinstance(connection.channel, StandbyChannel):
+            connection.channel.send_from_standby(frames)
 
     def send(self, to: NodeId, frames: Sequence[bytes]) -> bool:
         """Send frames to a peer: all of them, or none if its send buffer is over the limit.

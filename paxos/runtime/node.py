@@ -38,11 +38,13 @@ from paxos.core.events import (
     DeadlinePassed,
     DiskFull,
     Event,
+    JobFinished,
     PeerConnected,
     PeerDisconnected,
     PeerWentBack,
     ReadsRequested,
     Received,
+    Receiving,
     ResultsSubscribed,
     Submission,
     Submitted,
@@ -52,6 +54,7 @@ from paxos.core.events import (
 from paxos.core.ids import ClientId, Instant, NodeId, RequestName, Slot, Voter, new_instant
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
+    STILL_WORKING,
     CancelWatch,
     ClientAnswer,
     FindRequest,
@@ -73,6 +76,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
+from paxos.core.serving.keepalives import Keepalives
 from paxos.core.serving.reads.staleness import StalenessTracker
 from paxos.core.serving.recursion import locate_recursion_counter
 from paxos.core.serving.roster import ROSTER_NAME
@@ -122,6 +126,8 @@ from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
 from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
+from paxos.runtime.stalls import SlowCall, StallMonitor
+from paxos.runtime.standby import Standby
 from paxos.runtime.startup_progress import StartupProgress
 from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.runtime.supervisor import Supervisor
@@ -295,9 +301,8 @@ class Node(StepOrder):
         self._local_clients = LocalClientManager(poller, self._connections.accept)
         # The deadline that the current iteration waited for.
         self._wait_deadline = self._now.monotonic
-        self._iteration_started_at = self._wait_deadline  # when the last iteration started
-        # A longer stall risks an election.
-        self._stall_threshold_s = setup.timing.election_timeout_s / 2
+        self._stalls = StallMonitor(self._log, setup.timing)
+        self._standby: Standby | None = None
         self._membership = MembershipTracker(self._me, setup.configurations, setup.members)
         self._corruption_reports = recovery.diagnostics
         # False once an iteration has failed, perhaps inside a command.
@@ -309,6 +314,7 @@ class Node(StepOrder):
         self._replica.activation.maintain_roster()
         self._step_replica, self._execute = self._replica.take, self._replica.execute
         self._thrifty_router: ThriftyRouter = ThriftyRouter(self._replica.agreement, setup.timing)
+        self._keepalives = Keepalives(self._replica.waiting_clients)
         self._is_serving = False
         self._authenticated_until = -math.inf  # for ``read_nowait``
         self.lifecycle = Lifecycle()
@@ -582,11 +588,11 @@ class Node(StepOrder):
         age_s = replica.staleness.age(now.elapsed, slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
-        status, data = replica.executor.query(machine, query, self._acl_name)
-        if status is not Status.DONE:
+        outcome = replica.queries.query_directly(machine, query, self._acl_name)
+        if outcome is None or outcome[0] is not Status.DONE:
             return None
-        self._request_stats.totals.reads[status] += 1
-        return Done(slot, data, age_s)
+        self._request_stats.totals.reads[Status.DONE] += 1
+        return Done(slot, outcome[1], age_s)
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node has applied ``slot``."""
@@ -709,11 +715,17 @@ class Node(StepOrder):
     async def _serve(self) -> None:
         self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
         self._is_serving = True
+        self._now = self._read_clocks()  # the startup is no stall
+        self._heartbeat_interval_s = self._setup.timing.heartbeat_interval_s
+        # On virtual time, user code takes no time, and threads would make a run irreproducible.
+        if not hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):
+            self._start_standby()
         try:
             while True:
-                if self._writer.has_work and self._writer.can_write():
-                    # Staged records are ready to be written, so poll without blocking.
-                    self._poller.wake()
+                if self._replica.has_backlog or (
+                    self._writer.has_work and self._writer.can_write()
+                ):
+                    self._poller.wake()  # there is work, so poll without blocking
                 self._wait_deadline = self._replica.next_deadline()
                 wake = min(self._wait_deadline, self._thrifty_router.deadline)
                 if self._large_responses.queues or self._replica.backpressure.deferred_requests:
@@ -724,6 +736,27 @@ class Node(StepOrder):
             raise StatesDiffer(f"{error}{self._describe_first_divergence()}") from error
         finally:
             self._is_serving = False  # a failed iteration may have left a command half applied
+            if self._standby is not None:
+                self._standby.close()
+
+    def _start_standby(self) -> None:
+        self._standby = Standby(
+            self._announce_busy,
+            self._heartbeat_interval_s,
+            lambda job: self._queue_event(JobFinished(job)),
+            self._stalls.on_hung,
+        )
+        self._replica.set_host(self._standby)
+        self._replica.queries.on_slow_query = self._log_background_query
+
+    def _announce_busy(self, client: ClientId) -> None:
+        """Send ``Busy`` after the buffered messages. This runs in the standby thread."""
+        for busy in self._replica.busy_messages():
+            if (channel := self._connections.standby_channel(busy.to)) is not None:
+                sends = (*self._thrifty_router.release(busy.to), busy)
+                frames = self._peer_outbox.pop(busy.to, [])
+                channel.send_from_standby(frames + [codec.encode(each.message) for each in sends])
+        self._connections.reply_from_standby(client, [codec.encode(STILL_WORKING)])
 
     def _read_clocks(self) -> Instant:
         return new_instant((self._monotonic(), self._wall_clock_us(), read_suspended_us()))
@@ -748,6 +781,8 @@ class Node(StepOrder):
             self._sync_members()
         if self._replica.proposer.leading is not self.lifecycle.is_leader:
             self.lifecycle.set_leader(self._replica.proposer.leading)
+        if self._replica.role_changes:
+            self._log_role_changes()
         if self._waiters:
             status = self._status()
             for condition, changed in self._waiters:
@@ -756,21 +791,8 @@ class Node(StepOrder):
         self._is_state_consistent = True
 
     def _process_input(self) -> None:
-        before = self._now.monotonic
         # Read the clock after the frames, so that no timeout ignores a frame that came in time.
-        self._now = self._read_clocks()
-        now = self._now.monotonic
-        # Detect a stall: a slow write in the last iteration, or a late start of this one.
-        iteration_duration_s = before - self._iteration_started_at
-        wakeup_delay_s = now - (before if before > self._wait_deadline else self._wait_deadline)
-        self._iteration_started_at = now
-        if (
-            wakeup_delay_s > self._stall_threshold_s
-            or iteration_duration_s > self._stall_threshold_s
-        ):
-            self._log.warning(
-                "stood still", for_s=round(max(wakeup_delay_s, iteration_duration_s), 3)
-            )
+        self._update_clock()
         if self._connections.events:
             self._handle_connection_events(self._connections.take_events())
         if (
@@ -805,6 +827,8 @@ class Node(StepOrder):
         # Events may have postponed the deadline. If they advanced it, the next iteration fires it.
         now = self._now.monotonic
         if now >= self._wait_deadline and now >= self._replica.next_deadline():
+            if self._replica.elector.is_heartbeat_due(self._now):
+                self._before_heartbeat()
             self._handle(DeadlinePassed(self._writer.log_end))
             self._disk_space.check()
             self._log_leader_change()
@@ -814,6 +838,22 @@ class Node(StepOrder):
             if credentials is not None:
                 credentials.tokens = self._replica.executor.acl.tokens
             self._check_divergence()
+
+    def _before_heartbeat(self) -> None:
+        """Report what has delayed this node, and which frames and requests are in progress."""
+        self._update_clock()  # this iteration may have run user code already
+        now, calls = self._now.monotonic, []
+        while self._standby is not None and self._standby.slow_calls:
+            calls.append(self._standby.slow_calls.popleft())
+        sync_s = self._writer.total_sync_time_s if self._setup.options.sync == "inline" else 0.0
+        self._stalls.on_heartbeat(now - self._wait_deadline, calls, sync_s, now)
+        for origin in self._connections.take_receiving():
+            if isinstance(origin, Voter):
+                self._handle(Receiving(origin))
+            else:
+                self._buffer_response(origin, STILL_WORKING)
+        for client in self._keepalives.take_due(now):
+            self._buffer_response(client, STILL_WORKING)
 
     def _check_divergence(self) -> None:
         snapshots = self._replica.snapshots
@@ -850,7 +890,10 @@ class Node(StepOrder):
     def _buffer_response(self, client: ClientId, message: Message) -> None:
         if client not in self._clients:
             return
-        if self._replica.proposer.leading or type(message) is not Results:  # count a command once
+        # Count a command once, and a keepalive not at all.
+        if message is not STILL_WORKING and (
+            self._replica.proposer.leading or type(message) is not Results
+        ):
             self._request_stats.on_response(client, message, self._now.monotonic)
         if client in self._large_responses.queues or payload_bytes(message) > LARGE_RESPONSE_BYTES:
             self._large_responses.add(client, message)
@@ -975,6 +1018,9 @@ class Node(StepOrder):
             elif isinstance(message, Watch):
                 self._handle(WatchRequested(client, message))
             elif isinstance(message, CancelWatch):
+                if reads:  # it may cancel one of them, so keep the order
+                    self._handle(ReadsRequested(reads.copy()))
+                    reads.clear()
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, SubscribeResults):
                 self._handle(ResultsSubscribed(client, message.session))
@@ -1060,6 +1106,19 @@ class Node(StepOrder):
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
 
+    def _log_role_changes(self) -> None:
+        while self._replica.role_changes:
+            is_campaign, ballot, reason = self._replica.role_changes.popleft()
+            if is_campaign:
+                self._log.info("campaign started", ballot=str(ballot), why=reason)
+            else:
+                self._log.info("stepped down", ballot=str(ballot), why=reason)
+
+    def _log_background_query(self, kind: tuple[str, bytes], seconds: float) -> None:
+        name = kind[1].decode(errors="replace") or f"a query of {kind[0]!r}"
+        call = SlowCall("query", name, seconds)
+        self._stalls.on_slow_call(call, self._now.monotonic, in_background=True)
+
     def _log_version_changes(self) -> None:
         for name, (entry, slot) in self._replica.executor.versions.active.items():
             if name != ROSTER_NAME and self._logged_versions.get(name) != entry.version:
@@ -1118,6 +1177,7 @@ class Node(StepOrder):
             formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
             enqueued=self._enqueued_tasks(),
+            stalls=self._stalls.status(self._now.monotonic),
             archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
         )
 

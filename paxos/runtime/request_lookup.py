@@ -38,7 +38,7 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
         failed = result.status == Status.FAILED
         return base | {"stage": "applied", "slot": result.slot, "failed": failed}
     slot = _find_request_slot(replica, request)
-    if slot is not None and slot <= replica.learner.decided_through:
+    if slot is not None and slot <= replica.learner.decided_through - replica.unapplied_count:
         return base | {"stage": "applied", "slot": slot}
     if slot is not None:
         return base | {

@@ -64,6 +64,7 @@ class RuntimeStatus:
         enqueued: The tasks in each typed machine's outbox, by kind.
         formation: For a node with a peer list, what it waits for and its conflicts.
         archive: For a node with an archive, its location, lag and error.
+        stalls: The stalls of the event loop, by cause; see ``StallMonitor.status``.
     """
 
     cluster: str
@@ -96,6 +97,7 @@ class RuntimeStatus:
     formation: Mapping[str, Any] | None = None
     enqueued: Mapping[str, Any] = field(default_factory=dict)
     archive: Mapping[str, Any] | None = None
+    stalls: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -133,6 +135,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "timer_errors": dict(runtime.timer_errors),
         "enqueued": dict(runtime.enqueued),
         "writes": runtime.writes,
+        "stalls": dict(runtime.stalls),
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,
         "formation": runtime.formation,

@@ -92,6 +92,8 @@ class EdgeConfig:
         limits: The store's limits, which must be identical on every node of a cluster.
     """
 
+    _has_fast_commands = True  # see ``WorkWindow.fast_machines``
+
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         self._limits = limits
         any_key_limits = fmt.any_key_limits(limits)

@@ -66,6 +66,7 @@ class TaskLog:
 
     has_calendar_timers = True  # see ``paxos.core.serving.timers``
     is_task_log = True
+    _has_fast_commands = True  # see ``WorkWindow.fast_machines``
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:

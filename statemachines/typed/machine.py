@@ -211,6 +211,28 @@ class Machine(Generic[S]):
             return None  # a subclass has watches that the index does not know
         return self._watch_index.take_dirty_queries(1)
 
+    @property
+    def copy_for_queries(self) -> Callable[[], Callable[[], Machine[S]]] | None:
+        """See ``paxos.CopiesForQueries``. None for a plain state or a subclass.
+
+        Either may hold objects that a copy would share, or that an interruption would corrupt.
+        """
+        can_copy = type(self) is Machine and type(self._store) is ObjectStore
+        return self._capture if can_copy else None
+
+    def _capture(self) -> Callable[[], Machine[S]]:
+        """Capture the state and the outbox, and return a function that builds a machine of them."""
+        assert isinstance(self._store, ObjectStore)
+        clone, build_store = copy.copy(self), self._store.capture()
+        outbox = self._tables.outbox.capture()
+
+        def build() -> Machine[S]:
+            clone._store = build_store()
+            clone._set_tables(SideTables(outbox))
+            return clone
+
+        return build
+
     def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
         name, fields, is_format_2 = parse(data)
         if name == OUTBOX_WATCH and classes is self._watches:

@@ -13,6 +13,7 @@ from decimal import setcontext
 from operator import is_not
 from typing import Any, Literal, TypeVar
 
+from paxos.core.errors import Interrupted
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.cells import Cell, Change, DictCell, make_cell
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
@@ -91,9 +92,18 @@ class ObjectStore:
 
     def copy(self) -> ObjectStore:
         """Return a copy that shares only immutable values with this store."""
-        store = ObjectStore(self.layout, self.layout.factory())
-        store._install(self._stored_values(in_place=False))
-        return store
+        return self.capture()()
+
+    def capture(self) -> Callable[[], ObjectStore]:
+        """Capture the state, and return a function that any thread may call once for a ``copy``."""
+        layout, values = self.layout, self._stored_values(in_place=False)
+
+        def build() -> ObjectStore:
+            store = ObjectStore(layout, layout.factory())
+            store._install(values)
+            return store
+
+        return build
 
     def with_layout(self, layout: StateLayout) -> ObjectStore:
         """Return this state as an instance of a compatible class. Do not change both stores.
@@ -131,7 +141,16 @@ class ObjectStore:
 
     def read(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state, and raise StateError if it changes anything."""
-        return self._new_context().run(self._call, "read", function, *arguments)
+        try:
+            return self._new_context().run(self._call, "read", function, *arguments)
+        except Interrupted:
+            # It may have been raised in the middle of the cleanup. A read commits nothing, so
+            # closing every cell again leaves exactly the stored state.
+            self._access.failure = None
+            for cell in self._cells.values():
+                cell.close()
+            self._reset_attributes()
+            raise
 
     def read_cached(self, function: Callable[[Any], R]) -> R:
         """Like ``read``, but return the previous result if the state has not changed since."""

@@ -54,7 +54,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import Replica, Role
-from paxos.core.serving.reads.handler import FULL_POLL_WATCHES_MAX
+from paxos.core.serving.reads.queries import FULL_POLL_WATCHES_MAX
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.replica_helpers import Register, answers, machines, others, put, read, started
 

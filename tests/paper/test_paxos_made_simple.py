@@ -549,6 +549,7 @@ def test_every_replica_executes_commands_in_the_same_order() -> None:
     session = cluster.open_session(leader, 7)
     for number in range(1, 8):
         cluster.submit(leader, 7, Submit(session, number, 0, "none", (b"x",)))
+        cluster.run(0.01)
     cluster.run(0.5)
     assert {r.executor.applied_through for r in cluster.replicas.values()} == {8}
     assert len({r.digest() for r in cluster.replicas.values()}) == 1

@@ -18,6 +18,7 @@ from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import QuorumSystem
 from paxos.core.consensus.records import IssuedRecord
+from paxos.core.events import Receiving, Stalled
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import Heartbeat, HeartbeatAnswer
@@ -32,10 +33,12 @@ class HeartbeatLog:
     """A node's heartbeats since it started. Times are on its monotonic clock.
 
     Attributes:
-        sent_at: The send time of each heartbeat.
+        first_number: The number of its first heartbeat.
+        last_number: That of its last.
+        sent_at: The send time of each recent heartbeat.
         watermarks: The node's decided watermark in each heartbeat.
         responses: For each voter, its response to the latest heartbeat that it answered.
-        last_acked_at: The send time of the latest heartbeat that each voter responded to.
+        alive_at: When each voter last sent a new response, ``Busy`` or a part of a large frame.
         leader_ballot: The ballot at which the node claims leadership.
         leader_since: The time at which the node first claimed leadership at that ballot.
         was_leader: Whether the node has been leader.
@@ -43,10 +46,12 @@ class HeartbeatLog:
             since.
     """
 
+    first_number: int = 0
+    last_number: int = -1
     sent_at: dict[int, float] = field(default_factory=dict)
     watermarks: dict[int, Slot] = field(default_factory=dict)
     responses: dict[Voter, HeartbeatAnswer] = field(default_factory=dict)
-    last_acked_at: dict[Voter, float] = field(default_factory=dict)
+    alive_at: dict[Voter, float] = field(default_factory=dict)
     leader_ballot: Ballot = BALLOT_ZERO
     leader_since: float = 0.0
     was_leader: bool = False
@@ -77,6 +82,8 @@ class ElectionChecker:
         heartbeats, now = self._heartbeats[facts.voter.node], facts.now
         if heartbeat.number in heartbeats.sent_at:
             return  # the same heartbeat is sent to all voters
+        heartbeats.first_number = heartbeats.first_number or heartbeat.number
+        heartbeats.last_number = heartbeat.number
         heartbeats.sent_at[heartbeat.number] = now
         heartbeats.watermarks[heartbeat.number] = heartbeat.decided_through
         if len(heartbeats.sent_at) > HEARTBEAT_HISTORY_MAX:
@@ -96,13 +103,27 @@ class ElectionChecker:
     ) -> None:
         """Record the arrival of a heartbeat response."""
         heartbeats = self._heartbeats[facts.voter.node]
-        sent = heartbeats.sent_at.get(response.number)
-        if sent is None:
+        if not heartbeats.first_number <= response.number <= heartbeats.last_number:
             return  # the heartbeat was sent before a restart
-        heartbeats.last_acked_at[sender] = max(sent, heartbeats.last_acked_at.get(sender, sent))
         known = heartbeats.responses.get(sender)
+        if known is None or known.number < response.number:
+            heartbeats.alive_at[sender] = facts.now
         if known is None or known.number <= response.number:
             heartbeats.responses[sender] = response
+
+    def on_busy(self, facts: ObservedNodeState, sender: Voter, *_: object) -> None:
+        """Record that a peer has said that it is busy."""
+        self._heartbeats[facts.voter.node].alive_at[sender] = facts.now
+
+    def on_receiving(self, facts: ObservedNodeState, event: Receiving, _: Replica) -> None:
+        """Record that a peer's data is arriving."""
+        self.on_busy(facts, event.peer)
+
+    def on_stalled(self, facts: ObservedNodeState, event: Stalled, _: Replica) -> None:
+        """Exclude a node's own stall from the silence of its peers."""
+        heartbeats = self._heartbeats[facts.voter.node]
+        heartbeats.leader_since += event.seconds
+        heartbeats.alive_at = {v: at + event.seconds for v, at in heartbeats.alive_at.items()}
 
     def on_campaign(self, facts: ObservedNodeState, record: IssuedRecord) -> None:
         """Check the pre-votes for a new ballot. Former leaders and transfer targets are exempt."""
@@ -150,7 +171,7 @@ class ElectionChecker:
             return
         reachable_voters = [
             me,
-            *(voter for voter, sent in heartbeats.last_acked_at.items() if sent >= since),
+            *(voter for voter, at in heartbeats.alive_at.items() if at >= since),
         ]
         text = "{} remains leader at ballot {}, but only {} responded within {:.2f} s"
         voters, names = frozenset(reachable_voters), [str(voter) for voter in reachable_voters]

@@ -11,6 +11,8 @@ Terms:
 - A peer is *sound* if it can vote, which means that its disk is not full.
 - A peer is *connected* for a ballot if it is reached, sound, and has promised no higher ballot.
 - A heartbeat response that names no connected leader is a *pre-vote*.
+- A peer is *alive* if it is reached, or only slow; see ``paxos.core.consensus.liveness``. That is
+  enough to keep a leader, but not to elect one.
 
 Only a full voter of a live configuration, or a proposer that is not an acceptor, campaigns.
 Learners, witnesses and removed nodes never do. A node waits a limited time for a node of higher
@@ -35,6 +37,7 @@ from typing import TYPE_CHECKING
 
 from paxos.core.config import Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.liveness import Liveness
 from paxos.core.effects import Send
 from paxos.core.ids import Instant, NodeId, Slot, Voter
 from paxos.core.limits import Timing
@@ -52,6 +55,9 @@ if TYPE_CHECKING:
 
 STALL_TIMEOUT_FACTOR = 3
 """A leader steps down if its pending work makes no progress for this many election timeouts."""
+
+BUSY_STALL_TIMEOUT_FACTOR = 60
+"""Replaces ``STALL_TIMEOUT_FACTOR`` while every quorum includes a peer that is busy."""
 
 PRIORITY_DELAY_FACTOR = 4
 """The number of election timeouts before a leader transfers to a higher-priority voter.
@@ -108,6 +114,10 @@ class Elector:
         may_campaign: Whether this node has the proposer role.
         now: The node's clocks.
         is_acceptor: Whether this node is an acceptor. An acceptor may lead only as a full voter.
+
+    Attributes:
+        liveness: The peers that are slow, but alive.
+        reason: Why the last verdict to campaign or to stop leading was given, for the log.
     """
 
     def __init__(
@@ -126,6 +136,9 @@ class Elector:
         self._rng = rng
         self._may_campaign = may_campaign
         self._is_acceptor = is_acceptor
+        self.liveness = Liveness(timing.election_timeout_s)
+        self.reason = ""
+        self._campaign_reason = "no leader is known since this node started"
         # The number of the last heartbeat. It starts at a random value, so that a response to a
         # heartbeat from before a restart is not mistaken for a current one.
         self._heartbeat_number = self._initial_heartbeat_number = rng.getrandbits(48)
@@ -187,13 +200,21 @@ class Elector:
         responded_at = self._responded_at.get(voter)
         return None if responded_at is None else now.monotonic - responded_at
 
+    def has_responded_since(self, node: NodeId, since: float) -> bool:
+        """Whether a node has responded to a recent heartbeat sent after ``since``."""
+        return any(v.node == node and each.sent_at > since for v, each in self._responses.items())
+
     def connected(self, ballot: Ballot, promised: Ballot, now: Instant) -> set[Voter]:
         """Return the voters that could accept at ``ballot``.
 
         ``promised`` is this node's promise.
         """
-        reachable = self.reachable(now).items()
-        voters = {v for v, response in reachable if response.sound and response.promised <= ballot}
+        return self._voters_among(self.reachable(now), ballot, promised)
+
+    def _voters_among(
+        self, responses: dict[Voter, HeartbeatAnswer], ballot: Ballot, promised: Ballot
+    ) -> set[Voter]:
+        voters = {v for v, m in responses.items() if m.sound and m.promised <= ballot}
         if promised <= ballot:
             voters.add(self._me)
         return voters
@@ -333,12 +354,13 @@ class Elector:
         """Update the presumed leader from the sender's leadership claim."""
         if heartbeat.ballot == BALLOT_ZERO or heartbeat.ballot.node != sender.node:
             if self._leader.node == sender.node:
-                self._on_leader_lost(now)
+                self._on_leader_lost("has stepped down", now)
         elif not heartbeat.connected:
             if self._leader == heartbeat.ballot:
-                self._on_leader_lost(now)
+                self._on_leader_lost("cannot decide slots", now)
         elif heartbeat.ballot >= self.leader(now):
-            self._follow_leader(heartbeat.ballot, now)
+            self.liveness.on_leader_active(now.monotonic)
+            self._follow_leader(heartbeat.ballot, "has been silent", now)
 
     def handle_heartbeat_response(
         self, sender: Voter, response: HeartbeatAnswer, now: Instant
@@ -351,6 +373,8 @@ class Elector:
                 or a suspend.
         """
         self.observe_promise(response.promised)
+        if self.has_sent_heartbeat(response.number):
+            self.liveness.on_response(sender, response, now.monotonic)
         sent = self._heartbeat_send_times.get(response.number)
         previous = self._responses.get(sender)
         if sent is None or (previous is not None and previous.message.number > response.number):
@@ -388,8 +412,37 @@ class Elector:
         if previous is not None:
             previous.rank = _NO_RANK
         if peer.node == self._leader.node:
-            self._on_leader_lost(now)
+            self._on_leader_lost("has disconnected", now)
             self._next_heartbeat_at = now.monotonic
+
+    # --- slow nodes and links ---
+
+    def handle_stalled(self, seconds: float) -> None:
+        """Postpone every timeout that waits for a peer by this node's own stall."""
+        self.liveness.on_stalled(seconds)
+        self._leader_seen_at += seconds
+        self._election_deadline += seconds
+        self._decided_at += seconds
+        self._reads_confirmed_at += seconds
+
+    def handle_busy(self, sender: Voter, ballot: Ballot, now: Instant) -> None:
+        """Keep a busy follower in the quorum, and a busy leader in office while it is excused."""
+        if ballot == BALLOT_ZERO:
+            self.liveness.on_busy(sender, now.monotonic)
+        elif ballot == self._leader and self.liveness.excuses_leader(now.monotonic):
+            self._follow_leader(ballot, "is stuck in user code that this node has finished", now)
+
+    def handle_receiving(self, sender: Voter, now: Instant) -> None:
+        """Count data that is still arriving like the heartbeats that are queued behind it."""
+        self.liveness.on_busy(sender, now.monotonic)
+        if sender.node == self._leader.node:
+            self.liveness.on_leader_active(now.monotonic)
+            self._follow_leader(self._leader, "has been silent", now)
+
+    def is_heartbeat_late(self, ballot: Ballot, now: Instant) -> bool:
+        """Whether ``ballot`` is the leader's, and its heartbeat is overdue."""
+        late_at = self._leader_seen_at + 1.5 * self._timing.heartbeat_interval_s
+        return now.monotonic > late_at and ballot == self._leader
 
     # --- state transitions ---
 
@@ -418,12 +471,14 @@ class Elector:
         campaigns again, because the higher ballot may belong to a node that can never lead.
         """
         self._preempted_ballot = ballot
+        self._campaign_reason = "the ballot that preempted this node has no leader"
         self._reported_leader = leader
         self._election_deadline = now.monotonic + self._random_timeout(0.0)
         self.is_campaign_due = False
 
     def on_step_down(self, now: Instant) -> None:
         """Delay this node's next campaign after it steps down, so that others campaign first."""
+        self._campaign_reason = "no other node has taken over from this one"
         delay_s = self._random_timeout(1.0 + 2.0 * self._rng.random())
         has_other_voters = self._configurations.latest.voters != (self._me,)
         self._election_deadline = now.monotonic + delay_s * has_other_voters
@@ -431,6 +486,7 @@ class Elector:
 
     def on_campaign(self, now: Instant) -> None:
         """Record a new campaign, and schedule the next one after a random timeout."""
+        self._campaign_reason = "the previous campaign has elected no leader"
         if self._preempted_ballot != BALLOT_ZERO:
             self._campaign_retried_at = now.monotonic
             self._preempted_ballot = BALLOT_ZERO
@@ -565,22 +621,27 @@ class Elector:
         if not has_pending_reads:
             self._reads_confirmed_at = now.monotonic
         if self._is_python_version_outlier(self._me):
-            return ElectionAction.STEP_DOWN
+            return self._step_down("most full voters run another Python version")
         live = self._configurations.live(decided_through)
-        supporters = {
-            v for v, response in self.reachable(now).items() if response.promised <= ballot
-        }
+        alive = self.liveness.alive(now.monotonic)
+        supporters = {v for v, response in alive.items() if response.promised <= ballot}
         if not all(c.quorums.is_phase2(supporters | {self._me}) for c in live):
-            return ElectionAction.STEP_DOWN
-        last_progress_at = min(self._decided_at, self._reads_confirmed_at)
-        if (
-            now.monotonic - last_progress_at
-            > STALL_TIMEOUT_FACTOR * self._timing.election_timeout_s
-        ):
-            return ElectionAction.STEP_DOWN
-        connected = self.connected(ballot, promised, now)
-        can_decide = not disk_full and all(c.quorums.is_phase2(connected) for c in live)
-        return ElectionAction.WAIT if can_decide else ElectionAction.READ_ONLY
+            return self._step_down("no quorum has responded within the election timeout")
+        prompt = {self._me} | {v for v in supporters if not self.liveness.is_busy(v, now.monotonic)}
+        has_prompt_quorum = all(c.quorums.is_phase2(prompt) for c in live)
+        factor = STALL_TIMEOUT_FACTOR if has_prompt_quorum else BUSY_STALL_TIMEOUT_FACTOR
+        stalled_s = now.monotonic - min(self._decided_at, self._reads_confirmed_at)
+        if stalled_s > factor * self._timing.election_timeout_s:
+            return self._step_down(f"a write or read has made no progress for {stalled_s:.1f} s")
+        voters = self._voters_among(alive, ballot, promised)
+        if not disk_full and all(c.quorums.is_phase2(voters) for c in live):
+            return ElectionAction.WAIT
+        self.reason = "this node's disk is full" if disk_full else "too many disks are full"
+        return ElectionAction.READ_ONLY
+
+    def _step_down(self, reason: str) -> ElectionAction:
+        self.reason = reason
+        return ElectionAction.STEP_DOWN
 
     def next_follower_action(self, decided_through: Slot, now: Instant) -> ElectionAction:
         """Decide whether a non-leader should campaign. Called at deadlines and on responses."""
@@ -594,7 +655,7 @@ class Elector:
             self.is_campaign_due = False
             self._election_deadline = now.monotonic + self._random_timeout(1.0)
             return ElectionAction.WAIT
-        self.is_campaign_due = True
+        self.is_campaign_due, self.reason = True, self._campaign_reason
         has_support = self._has_campaign_support(decided_through, now)
         if not has_support or self._is_lagging(decided_through, now):
             return ElectionAction.WAIT
@@ -655,7 +716,9 @@ class Elector:
             for c in self._configurations.live(decided_through)
         )
 
-    def _follow_leader(self, leader: Ballot, now: Instant) -> None:
+    def _follow_leader(self, leader: Ballot, failure: str, now: Instant) -> None:
+        """Restart the election timeout. ``failure`` describes the leader if it then expires."""
+        self._campaign_reason = f"leader n{leader.node} {failure}"
         self._leader = leader
         self._leader_seen_at = now.monotonic
         self._preempted_ballot = BALLOT_ZERO
@@ -663,8 +726,9 @@ class Elector:
         self.is_campaign_due = False
         self._campaign_deferred_since = math.inf
 
-    def _on_leader_lost(self, now: Instant) -> None:
+    def _on_leader_lost(self, failure: str, now: Instant) -> None:
         """Start failover early, because the leader disconnected or reported that it cannot lead."""
+        self._campaign_reason = f"leader n{self._leader.node} {failure}"
         self._leader = BALLOT_ZERO
         self._leader_seen_at = -math.inf
         jitter = self._rng.random() * 2 * self._timing.heartbeat_interval_s

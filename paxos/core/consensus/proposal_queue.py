@@ -9,8 +9,12 @@ slot in flight. The size of this *shared slot* adapts, so that deciding it does 
 than deciding a small slot. Without light writers, heavy writers fill slots as fast as the slots can
 be written, which is most efficient.
 
-The urgent submissions of a heavy writer, such as lease renewals, are the exception to the order.
-They are queued as if they came from another connection, which is then a light writer.
+Urgent submissions, such as lease renewals, are the exception to the order. If their connection has
+a backlog, they are queued as if they came from another one, which is then a light writer.
+
+All other commands need room in the window; see ``paxos.core.consensus.work_window``. A submission
+that fits only in part is split. The rest waits until the first part is decided, so that a failover
+cannot reorder the two.
 
 A small batch may also wait briefly for more submissions; see ``paxos.core.consensus.group_commit``.
 
@@ -25,9 +29,9 @@ import math
 from collections import deque
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from itertools import chain
 
 from paxos.core.consensus.group_commit import GroupCommit
+from paxos.core.consensus.work_window import Charge, Work, WorkWindow
 from paxos.core.ids import ClientId
 
 FAIR_SHARE_BYTES = 8 * 1024
@@ -51,12 +55,14 @@ class Batch:
         submissions: The submissions, in order.
         sizes: Their total bytes, by connection.
         built_at: When the batch was built, in monotonic seconds.
+        charge: What it has taken from the window.
         is_shared: Whether its size was limited for the benefit of light writers.
     """
 
     submissions: list[bytes]
     sizes: dict[ClientId, int]
     built_at: float
+    charge: Charge
     is_shared: bool = False
 
 
@@ -65,16 +71,26 @@ class ProposalQueue:
 
     Args:
         batch_bytes_max: The maximum size of a batch. A single submission may exceed it.
+        window: Limits the work in flight. The queue resets it.
     """
 
-    def __init__(self, batch_bytes_max: int) -> None:
+    def __init__(self, batch_bytes_max: int, window: WorkWindow | None = None) -> None:
         self._batch_bytes_max = batch_bytes_max
+        self._window = window or WorkWindow()
         self.clear()
 
     def clear(self) -> None:
         """Reset the queue, for example after losing leadership."""
         self.waiting_bytes = 0
-        self._client_queues: dict[ClientId, deque[bytes]] = {}  # in round-robin order
+        self._window.reset()
+        # In round-robin order.
+        self._client_queues: dict[ClientId, deque[tuple[bytes, Work | None]]] = {}
+        self._undecided_batches: dict[Batch, None] = {}
+        self._last_batches: dict[ClientId, Batch] = {}  # of each connection, until it is decided
+        self._split_clients: set[ClientId] = set()  # whose last batch has a part of a submission
+        # A connection whose command needs the whole window. Others leave it the window meanwhile.
+        self._starved_client: ClientId | None = None
+        self._is_blocked = False  # whether the window is known to admit nothing
         self._outstanding_bytes: dict[ClientId, int] = {}  # bytes queued or in undecided slots
         # Heavy writers, and when that status expires.
         self._heavy_writers: dict[ClientId, float] = {}
@@ -93,37 +109,45 @@ class ProposalQueue:
     def __bool__(self) -> bool:
         return bool(self._client_queues)
 
-    def add(self, client: ClientId, submission: bytes) -> None:
-        """Queue a submission behind the others of its connection."""
+    def add(self, client: ClientId, submission: bytes, work: Work | None = None) -> None:
+        """Queue a submission behind the others of its connection; see ``Submission.work``."""
         waiting = self._client_queues.get(client)
         if waiting is None:
             waiting = self._client_queues[client] = deque()
             self._group_commit.on_submitted(client)
-        waiting.append(submission)
+            self._is_blocked = False
+        waiting.append((submission, work))
         size = len(submission)
         self.waiting_bytes += size
         self._outstanding_bytes[client] = self._outstanding_bytes.get(client, 0) + size
 
     def urgent_queue_id(self, client: ClientId) -> ClientId:
         """Return the ID under which to queue a connection's urgent submission."""
-        is_heavy_writer = (
-            client in self._heavy_writers
+        has_backlog = (
+            client in self._client_queues
+            or client in self._heavy_writers
             or self._outstanding_bytes.get(client, 0) > FAIR_SHARE_BYTES
         )
-        return ~client if is_heavy_writer else client
+        return ~client if has_backlog else client
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all queued submissions."""
-        return chain.from_iterable(self._client_queues.values())
+        return (each for queue in self._client_queues.values() for each, _ in queue)
+
+    def waiting_clients(self) -> list[ClientId]:
+        """Return the connections whose submissions are queued or undecided."""
+        return [max(client, ~client) for client in self._outstanding_bytes]
 
     def forget(self, client: ClientId) -> None:
         """Drop the queued submissions of a closed connection."""
         for queue_id in (client, ~client):
-            size = sum(map(len, self._client_queues.pop(queue_id, ())))
+            size = sum(len(each) for each, _ in self._client_queues.pop(queue_id, ()))
             self.waiting_bytes -= size
             self._release_bytes(queue_id, size)
             self._heavy_writers.pop(queue_id, None)
             self._group_commit.forget(queue_id)
+        if client == self._starved_client:
+            self._starved_client, self._is_blocked = None, False
 
     @property
     def deadline(self) -> float:
@@ -135,11 +159,19 @@ class ProposalQueue:
         if self._decided_batches:
             for batch in self._decided_batches:
                 self._group_commit.on_decided(batch.sizes, batch.built_at, now)
+                size = sum(batch.sizes.values())
+                self._window.measure_links(batch.charge, size, now - batch.built_at, now)
             self._decided_batches.clear()
         if now >= self._group_commit.deadline:
             self._group_commit.expire(now)
         if now >= self._pacing_deadline:
             self._pacing_deadline = math.inf
+
+    def on_applied(self, seconds: float, now: float) -> None:
+        """Record how long applying the decided batches took, which may make room in the window."""
+        self._window.measure_commands(seconds, now)
+        if self._is_blocked:
+            self._is_blocked, self._pacing_deadline = False, now
 
     def is_batch_due(self, now: float, in_flight: int = 0, alpha: int = 1) -> bool:
         """Whether the next batch may be built now, with ``in_flight`` of ``alpha`` slots in use."""
@@ -153,12 +185,36 @@ class ProposalQueue:
                 return False
         if self.waiting_bytes < FAIR_SHARE_BYTES and self._group_commit.should_wait(now):
             return False
-        if self._heavy_batch is None or now >= self._light_writer_expiry:
+        if self._is_blocked:
+            return False
+        if self._window.is_empty and self._starved_client is None:
             return True
-        return any(not self._is_heavy_writer(client, now) for client in self._client_queues)
+        clients: Collection[ClientId] = self._client_queues
+        if self._heavy_batch is not None and now < self._light_writer_expiry:
+            clients = [client for client in clients if not self._is_heavy_writer(client, now)]
+        if any(self._admit(client, now) for client in clients):
+            return True
+        self._is_blocked = len(clients) == len(self._client_queues)
+        return False
+
+    def _admit(self, client: ClientId, now: float, charge: Charge | None = None) -> int:
+        """Return how many commands of a connection's next submission the window admits."""
+        submission, work = self._client_queues[client][0]
+        if work is None:
+            return 1
+        if client in self._split_clients:
+            return 0
+        count = 0
+        if self._starved_client in (None, client):
+            count = self._window.admit(work, len(submission), now, False, charge)
+        if not count and client not in self._last_batches:
+            count = self._window.admit(work, len(submission), now, True, charge)
+            if not count and self._starved_client is None:
+                self._starved_client = client
+        return count
 
     def take(self, now: float) -> Batch:
-        """Build the next batch. The queue must not be empty."""
+        """Build the next batch, once ``is_batch_due`` allows it."""
         self._last_built_at, self._pacing_deadline = now, math.inf
         heavy_writers: list[ClientId] = []
         light_writers: list[ClientId] = []
@@ -167,7 +223,8 @@ class ProposalQueue:
         if light_writers:
             self._light_writer_expiry = now + WRITER_CLASS_TTL_S
             self._last_light_writer = light_writers[-1]
-        batch = Batch([], {}, now, is_shared=now < self._light_writer_expiry)
+        batch = Batch([], {}, now, self._window.open_batch(now), now < self._light_writer_expiry)
+        self._undecided_batches[batch] = None
         if heavy_writers and (
             self._heavy_batch is None or not batch.is_shared or not light_writers
         ):
@@ -182,8 +239,16 @@ class ProposalQueue:
 
     def on_decided(self, batch: Batch) -> None:
         """Record that a batch's slot was decided."""
+        if batch not in self._undecided_batches:
+            return  # the queue was cleared meanwhile
+        del self._undecided_batches[batch]
+        self._window.release(batch.charge)
+        self._is_blocked = False
         for client, size in batch.sizes.items():
             self._release_bytes(client, size)
+            if self._last_batches.get(client) is batch:
+                del self._last_batches[client]
+                self._split_clients.discard(client)
         self._decided_batches.append(batch)
         if batch is self._heavy_batch:
             self._heavy_batch = None
@@ -215,11 +280,23 @@ class ProposalQueue:
         while round_robin:
             client = round_robin[0]
             waiting = queues[client]
-            size = len(waiting[0])
-            bytes_left -= size
-            if submissions and bytes_left < 0:
+            submission, work = waiting[0]
+            if submissions and len(submission) > bytes_left:
                 break
-            submissions.append(waiting.popleft())
+            count = self._admit(client, batch.built_at, batch.charge)
+            if not count:
+                round_robin.popleft()
+                continue
+            if work is not None and count < work.commands:
+                submission = self._split(client, work, count)
+            else:
+                waiting.popleft()
+            if client == self._starved_client:
+                self._starved_client = None
+            self._last_batches[client] = batch
+            submissions.append(submission)
+            size = len(submission)
+            bytes_left -= size
             sizes[client] = sizes.get(client, 0) + size
             if waiting:
                 round_robin.rotate(-1)
@@ -227,9 +304,21 @@ class ProposalQueue:
                 round_robin.popleft()
                 del queues[client]
         self.waiting_bytes -= sum(sizes.values()) - initial_bytes
-        for client in round_robin:
-            if client in sizes:  # it was served, so move it to the back
+        for client in clients if queues else ():
+            if client in sizes and client in queues:  # it was served, so move it to the back
                 queues[client] = queues.pop(client)
+
+    def _split(self, client: ClientId, work: Work, count: int) -> bytes:
+        """Remove the first ``count`` commands of a connection's next submission."""
+        waiting = self._client_queues[client]
+        whole = waiting[0][0]
+        first, rest = work.split(whole, count)
+        waiting[0] = (rest, work._replace(commands=work.commands - count))
+        added_bytes = len(first) + len(rest) - len(whole)  # each part has a header
+        self.waiting_bytes += added_bytes
+        self._outstanding_bytes[client] += added_bytes
+        self._split_clients.add(client)
+        return first
 
     def _release_bytes(self, client: ClientId, size: int) -> None:
         remaining = self._outstanding_bytes.get(client, 0) - size

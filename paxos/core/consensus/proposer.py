@@ -18,7 +18,7 @@ See Paxos Made Simple, sections 2.2 and 3, and docs/protocol.md.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from operator import attrgetter
@@ -30,6 +30,7 @@ from paxos.core.consensus.batch_builder import BatchBuilder
 from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
 from paxos.core.consensus.records import IssuedRecord
 from paxos.core.consensus.value import NOOP, Value
+from paxos.core.consensus.work_window import Work, WorkWindow
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
@@ -130,6 +131,7 @@ class Proposer:
         ballot: The current ballot, or the previous one while idle.
         issuing: Whether the last issued ballot is not yet durable. If so, no new one is issued.
         batches: Builds the values for slots in which any value is safe.
+        window: Limits the work in undecided slots.
     """
 
     def __init__(
@@ -147,12 +149,13 @@ class Proposer:
         self._timing = timing
         self._set_phase(Phase.IDLE)
         self.ballot = BALLOT_ZERO
+        self.window = WorkWindow(timing)
         self._ballot_state = self._new_ballot_state()
         self.issuing = False
         self.batches = BatchBuilder(me, configurations)
 
     def _new_ballot_state(self) -> BallotState:
-        return BallotState(ProposalQueue(self._limits.batch_bytes_max))
+        return BallotState(ProposalQueue(self._limits.batch_bytes_max, self.window))
 
     @property
     def issued(self) -> Ballot:
@@ -180,7 +183,7 @@ class Proposer:
         return self._ballot_state.pending.waiting_bytes
 
     @property
-    def pending(self) -> Iterable[bytes]:
+    def pending(self) -> ProposalQueue:
         """Submissions that have no slot yet."""
         return self._ballot_state.pending
 
@@ -366,7 +369,9 @@ class Proposer:
 
     # --- phase 2 ---
 
-    def submit(self, client: ClientId, submission: bytes, is_urgent: bool = False) -> bool:
+    def submit(
+        self, client: ClientId, submission: bytes, is_urgent: bool = False, work: Work | None = None
+    ) -> bool:
         """Queue a client's submission for the next batch.
 
         Returns:
@@ -377,7 +382,7 @@ class Proposer:
         if state.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve
         state.pending.add(
-            state.pending.urgent_queue_id(client) if is_urgent else client, submission
+            state.pending.urgent_queue_id(client) if is_urgent else client, submission, work
         )
         return True
 

@@ -95,6 +95,10 @@ class ThriftyRouter:
             for send in self._pop_deferred_accepts(node)
         ]
 
+    def release(self, node: NodeId) -> list[Send]:
+        """Remove and return a node's deferred Accepts, if any, for a message that is not routed."""
+        return self._pop_deferred_accepts(node) if node in self._deferred_accepts else []
+
     def _choose_recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
         """Return the nodes that suffice for ``accept``, or None to send it to all voters."""
         if accept.ballot != self._ballot:

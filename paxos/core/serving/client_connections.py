@@ -84,6 +84,8 @@ class ClientRouting:
         self.subscriptions = ResultRouteTable(limits.routes_max)  # the same keys, on a follower
         self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
         self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
+        # The numbers of canceled reads, which are skipped when their turn comes.
+        self._canceled_reads: dict[ClientId, set[int]] = {}
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
         self._read_sequence_number = 0
         self.watches_by_client: dict[ClientId, dict[int, Watch]] = {}
@@ -120,6 +122,16 @@ class ClientRouting:
         count = self._read_counts.pop(client, 0)
         if count > 1:
             self._read_counts[client] = count - 1
+        elif self._canceled_reads:
+            self._canceled_reads.pop(client, None)
+
+    def cancel_read(self, client: ClientId, number: int) -> None:
+        """Skip a read that still waits for a barrier or a slot. Its query may be slow."""
+        if client in self._read_counts:
+            numbers = self._canceled_reads.setdefault(client, set())
+            if len(numbers) >= self._limits.reads_max:
+                numbers.clear()  # most of them had been answered already
+            numbers.add(number)
 
     def await_slot(self, slot: Slot, client: ClientId, read: Read) -> None:
         """Queue an admitted read until ``slot`` is applied."""
@@ -132,8 +144,9 @@ class ClientRouting:
         ready: list[tuple[ClientId, Read]] = []
         while self.waiting and self.waiting[0][0] <= applied_through:
             _, _, client, read = heapq.heappop(self.waiting)
+            if read.number not in self._canceled_reads.get(client, ()):
+                ready.append((client, read))
             self.release_read(client)
-            ready.append((client, read))
         return ready
 
     def take_waiting_reads(self, kind: type[_ReadT]) -> list[tuple[ClientId, _ReadT]]:
@@ -157,6 +170,10 @@ class ClientRouting:
         queries.setdefault(watch.query, {})[client, watch.number] = watch
         self.max_watch_slot = max(self.max_watch_slot, watch.at_least)
         return True
+
+    def has_watch(self, client: ClientId, watch: Watch) -> bool:
+        """Whether this very watch is still registered."""
+        return self.watches_by_client.get(client, {}).get(watch.number) is watch
 
     def drop_watch(self, client: ClientId, number: int) -> None:
         """Remove a watch that has completed or was canceled."""
@@ -198,6 +215,7 @@ class ClientRouting:
     def remove_client(self, client: ClientId) -> None:
         """Forget a client."""
         self.identities.pop(client, None)
+        self._canceled_reads.pop(client, None)
         self.sessions.remove_client(client)
         self.subscriptions.remove_client(client)
         self.pending_sessions.remove_client(client)

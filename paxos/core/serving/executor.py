@@ -63,6 +63,7 @@ from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, Snapsh
 from paxos.core.state_machine import (
     CRASH_PREFIX,
     CommandFailed,
+    CopiesForQueries,
     ReportsChangedQueries,
     ReportsChanges,
     Stamp,
@@ -297,8 +298,9 @@ class Executor:
             pieces = result_digest_inputs(slot, applied, feature < FEATURE_VERSIONS)
             joined = b"\0".join(pieces)
             self._recent_results.add(pieces, joined)
-            hash_input = b"%b\0%b" % (self._results_digest, joined)
-            self._results_digest = blake2b(hash_input, digest_size=16).digest()
+            results_hash = blake2b(self._results_digest + b"\0", digest_size=16)
+            results_hash.update(joined)  # it may have many megabytes, so it is not copied again
+            self._results_digest = results_hash.digest()
             if self.on_results is not None:
                 self.on_results(slot, pieces)
         elif value.commands:
@@ -370,6 +372,23 @@ class Executor:
             return Status.DONE, hooks.validate_result(machines[machine].query(query))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure_result(machine, error)
+
+    def can_copy(self, machine: str) -> bool:
+        """Whether a state machine's queries can be interrupted, and run on a copy."""
+        return getattr(self.versions.machines.get(machine), "copy_for_queries", None) is not None
+
+    def capture(self, machine: str, query: bytes, name: str) -> Callable[[], StateMachine]:
+        """Check that ``name`` may run a query or watch, and capture the state for it.
+
+        Pass any exception to ``failed_query``; see ``CopiesForQueries``.
+        """
+        if self.acl.grants:
+            self._authorizer.check_query(name, machine, query)
+        return cast("CopiesForQueries", self.versions.machines[machine]).copy_for_queries()
+
+    def failed_query(self, machine: str, error: BaseException) -> tuple[Status, bytes]:
+        """Return the result of a query or watch that has raised an exception on a copy."""
+        return Status.FAILED, self._failure_result(machine, error)
 
     def changed_watches(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
         """Return the watch queries that may have had events since the previous call, by machine.

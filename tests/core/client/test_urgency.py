@@ -106,13 +106,16 @@ def test_leader_proposes_a_renewal_ahead_of_all_heavy_writers():
     assert b"again" not in list(queue)
 
 
-def test_urgent_submission_bypasses_only_the_queue_of_a_heavy_writer():
+def test_urgent_submission_overtakes_the_backlog_of_its_connection():
     proposer = PipelineModel({}, 0.001).proposer
     for client, submission in ((1, BULK), (2, b"light"), (3, b"other")):
         proposer.submit(client, submission)
     proposer.submit(1, b"renew 1", True)
     proposer.submit(2, b"renew 2", True)
-    assert list(proposer.pending) == [BULK, b"light", b"renew 2", b"other", b"renew 1"]
+    proposer.submit(4, b"renew 4", True)
+    proposer.submit(4, b"later")
+    ordinary = [BULK, b"light", b"other"]
+    assert list(proposer.pending) == [*ordinary, b"renew 1", b"renew 2", b"renew 4", b"later"]
 
 
 def test_deferred_watch_is_resumed_ahead_of_a_backlog_of_reads():

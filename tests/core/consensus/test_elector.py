@@ -493,7 +493,7 @@ def test_stalled_leader_steps_down_but_idle_leader_does_not() -> None:
         elector = make_elector()
         elector.on_elected(at(0.0))
         now = TIMEOUT * 4
-        elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+        elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(now))
         assert elector.next_leader_action(B1, B1, 0, has_work, False, at(now)) is expected
         elector.on_progress(at(now))
         assert elector.next_leader_action(B1, B1, 0, True, False, at(now)) is ElectionAction.WAIT

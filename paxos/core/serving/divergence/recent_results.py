@@ -35,16 +35,14 @@ class RecentResults:
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
         """Store one slot's ``result_digest_inputs``, of which the first identifies the slot."""
-        try:
-            self._lengths += array("I", [*map(len, pieces), _END_OF_SLOT_MARKER])
-        except OverflowError:
-            return  # a result of 4 GiB or more is too large to keep anyway
+        if len(self._buffer) + len(joined) > BUFFER_BYTES_MAX:
+            self._previous_generation = bytearray(), array("I")
+            self._buffer, self._lengths = bytearray(), array("I")
+            return
+        self._lengths += array("I", [*map(len, pieces), _END_OF_SLOT_MARKER])
         self._buffer += joined
         if len(self._buffer) > BUFFER_BYTES_MAX // 2:
-            fits_in_buffer = len(self._buffer) <= BUFFER_BYTES_MAX
-            self._previous_generation = (
-                (self._buffer, self._lengths) if fits_in_buffer else (bytearray(), array("I"))
-            )
+            self._previous_generation = self._buffer, self._lengths
             self._buffer, self._lengths = bytearray(), array("I")
 
     def find_by_prefix(self, prefix: bytes) -> list[bytes]:

@@ -114,6 +114,12 @@ class ReadBarrier:
             confirmed_reads += [*oldest.reads, *oldest.requests.values()]
         return required_slot, confirmed_reads
 
+    def waiting_clients(self) -> list[ClientId]:
+        """Return the clients whose reads wait for a round."""
+        return [client for each in self._rounds for client, _ in each.reads] + [
+            client for client, _ in self._queued_reads
+        ]
+
     def forget(self, client: ClientId) -> None:
         """Drop the reads of a disconnected client."""
         self._queued_reads = [reader for reader in self._queued_reads if reader[0] != client]

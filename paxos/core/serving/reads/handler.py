@@ -7,19 +7,18 @@
 - A bounded-staleness or follower read waits until the state is known to be fresh enough. See
   ``staleness``.
 
-Watches are polled after slots are applied. Responses to both are subject to backpressure.
+Watches are polled after slots are applied. ``queries`` runs both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from paxos.core.acl import ACCESS
 from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.elector import Elector
-from paxos.core.effects import Effect, Reply, Send
+from paxos.core.effects import Effect, Send
 from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.limits import Timing
@@ -27,26 +26,16 @@ from paxos.core.messages import (
     KEEPALIVE,
     BarrierAnswer,
     BarrierRequest,
-    FreshAnswer,
     FreshRead,
     Level,
     Read,
-    ReadAnswer,
-    Status,
-    Watch,
 )
-from paxos.core.serving.backpressure import SMALL_RESPONSE_BYTES_MAX, Backpressure
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest
+from paxos.core.serving.reads.queries import QueryRunner
 from paxos.core.serving.reads.staleness import StalenessTracker, TimedRead, with_arrival_time
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
-
-FULL_POLL_WATCHES_MAX = 32
-"""Up to this many pending watches are all polled when one of them may have an event.
-
-That is cheap, and gives idle watches their progress notifications as early as possible.
-"""
 
 
 class ReadHandler:
@@ -67,7 +56,7 @@ class ReadHandler:
     Attributes:
         barrier: The reads that wait for a quorum to confirm this node's leadership.
         staleness: The known staleness of the state, and the reads that wait for a fresher state.
-        backpressure: The requests that are deferred until their client reads its responses.
+        queries: Runs the reads and watches whose state is ready.
     """
 
     def __init__(
@@ -99,9 +88,9 @@ class ReadHandler:
         self._redirect = redirect
         self.barrier = ReadBarrier()
         self.staleness = StalenessTracker(elector.number, timing)
-        self.backpressure = Backpressure()
+        self.queries = QueryRunner(executor, clients, lambda: self.staleness)
+        self._serve_read, self._refuse = self.queries.serve, self.queries.refuse
         self._barrier_ballot = BALLOT_ZERO  # of the last barrier response that released reads
-        self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
 
     # --- client requests ---
 
@@ -152,7 +141,8 @@ class ReadHandler:
 
     def on_client_closed(self, client: ClientId) -> None:
         """Drop the deferred requests of a disconnected client, and its reads at a barrier."""
-        self.backpressure.forget(client)
+        self.queries.backpressure.forget(client)
+        self.queries.cancel(client)
         self.barrier.forget(client)
         self.staleness.forget(client)
 
@@ -273,58 +263,16 @@ class ReadHandler:
         if not self._is_executor:
             self._redirect_or_refuse(client, watch.number, now, out)
         elif self._clients.add_watch(client, watch):
-            self._poll_watch(client, watch, True, out)
+            self.queries.poll_watch(client, watch, True, out)
         else:
             self._refuse(client, watch.number, b"too many watches of this client wait", out)
 
     def on_watch_cancelled(self, event: WatchCancelled, now: Instant, out: list[Effect]) -> None:
-        """Drop a pending or deferred watch."""
+        """Drop a watch or a read."""
         self._clients.drop_watch(event.client, event.number)
-        self.backpressure.cancel(event.client, event.number)
-
-    def poll_watches(self, out: list[Effect]) -> None:
-        """Poll the watches that may have new events."""
-        (acl, through), clients = self._last_poll, self._clients
-        self._last_poll = (self._executor.acl.version, self._executor.applied_through)
-        acl_changed = acl != self._executor.acl.version
-        has_many_watches = clients.watch_counts.total() > FULL_POLL_WATCHES_MAX
-        changed = self._executor.changed_watches(by_query=has_many_watches)
-        needs_full_poll = acl_changed or clients.max_watch_slot > through
-        if not needs_full_poll and not any(
-            changed.get(machine, True) for machine in clients.watch_counts
-        ):
-            return  # fast path: this runs for every slot
-        pending = (
-            clients.matching_watches(changed)
-            if has_many_watches and not needs_full_poll
-            else clients.watches()
-        )
-        for client, watch in pending:
-            is_new_watch = acl_changed or watch.at_least > through
-            if (
-                is_new_watch
-                or watch.machine not in changed
-                or watch.query in changed[watch.machine]
-            ):
-                self._poll_watch(client, watch, is_new_watch, out)
-
-    def _poll_watch(
-        self, client: ClientId, watch: Watch, is_new_watch: bool, out: list[Effect]
-    ) -> None:
-        slot = self._executor.applied_through
-        if slot < watch.at_least:
-            return
-        if client in self.backpressure.congested_clients:
-            self._clients.drop_watch(client, watch.number)
-            self.backpressure.defer(client, watch)
-            return
-        name = self._clients.name(client) if self._executor.acl.grants else ""
-        response = self._executor.watch(watch.machine, watch.query, name, is_new=is_new_watch)
-        if response is not None:
-            self._clients.drop_watch(client, watch.number)
-            if len(response[1]) > SMALL_RESPONSE_BYTES_MAX:
-                self.backpressure.count(client, len(response[1]))
-            out.append(Reply(client, ReadAnswer(watch.number, response[0], slot, response[1])))
+        self.queries.backpressure.cancel(event.client, event.number)
+        self.queries.cancel(event.client, event.number)
+        self._clients.cancel_read(event.client, event.number)
 
     # --- responses ---
 
@@ -332,25 +280,6 @@ class ReadHandler:
         """Serve the waiting reads whose required slot is applied."""
         for client, read in self._clients.take_ready_reads(self._executor.applied_through):
             self._serve_read(client, read, out)
-
-    def _serve_read(self, client: ClientId, read: Read, out: list[Effect]) -> None:
-        # A read of no state machine is a health probe or a barrier, and has a small response.
-        if client in self.backpressure.congested_clients and read.machine:
-            self.backpressure.defer(client, read)
-            return
-        name = ""
-        if self._executor.acl.grants or read.machine == ACCESS:
-            name = self._clients.name(client)
-        status, data = self._executor.query(read.machine, read.query, name)
-        slot = self._executor.applied_through
-        if len(data) > SMALL_RESPONSE_BYTES_MAX:
-            self.backpressure.count(client, len(data))
-        response = ReadAnswer(read.number, status, slot, data)
-        if isinstance(read, TimedRead):
-            response = FreshAnswer(
-                read.number, status, slot, data, self.staleness.age(read.arrived_at, slot)
-            )
-        out.append(Reply(client, response))
 
     def _redirect_or_refuse(
         self, client: ClientId, number: int, now: Instant, out: list[Effect]
@@ -363,7 +292,3 @@ class ReadHandler:
             self._refuse(client, number, b"this node runs no state machine", out)
         else:
             self._redirect([client], now, out)
-
-    def _refuse(self, client: ClientId, number: int, reason: bytes, out: list[Effect]) -> None:
-        slot = self._executor.applied_through
-        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, reason)))

@@ -355,7 +355,8 @@ class SnapshotCoordinator:
             self._fetcher.drop()
         if (
             self._is_executor
-            and self._compaction.covered_slot < self._acceptor.compacted_through <= through
+            and self._compaction.covered_slot < self._acceptor.compacted_through
+            and self._acceptor.compacted_through <= self._executor.applied_through
         ):
             self._needs_snapshot = True
 

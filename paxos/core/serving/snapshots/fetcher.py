@@ -18,8 +18,11 @@ from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
 CHUNK_TIMEOUT_FACTOR = 10
 """A chunk is requested again after this many election timeouts, preferably from another peer.
 
-This is longer than a large chunk takes on a shared 1 Mbit/s link.
+The time does not count while a part of a frame is arriving from the helper.
 """
+
+SLOW_LINK_TIMEOUT_FACTOR = 10
+"""The bound on that extension, as a multiple of the timeout. The frames may be other ones."""
 
 STALL_TIMEOUT_FACTOR = 2
 """The total time that a download may stall, as a multiple of the timeout for one chunk.
@@ -48,7 +51,7 @@ class SnapshotFetcher:
         """The snapshot that is being downloaded or verified, or None."""
         self._offset = 0  # the number of bytes received
         self._source_peer: Voter | None = None  # the peer that was asked for the next chunk
-        self._requested_at = -math.inf
+        self._requested_at = self._receiving_at = -math.inf
         self._is_stalled = False  # whether a request has timed out since the last chunk
         # The seconds spent stalled and spent transferring. Both are reset once chunks have arrived
         # steadily for ``timeout_s``. ``_stall_ended_at`` is when the first chunk after the last
@@ -85,7 +88,13 @@ class SnapshotFetcher:
         """Return when ``retry`` is due, in monotonic seconds."""
         if self.name is None or self.is_complete or self._source_peer is None:
             return math.inf
-        return self._requested_at + self._timeout_s
+        limit = self._requested_at + SLOW_LINK_TIMEOUT_FACTOR * self._timeout_s
+        return min(max(self._requested_at, self._receiving_at) + self._timeout_s, limit)
+
+    def handle_receiving(self, peer: Voter, now: Instant) -> None:
+        """Keep waiting for a chunk that may be arriving over a slow link."""
+        if peer == self._source_peer:
+            self._receiving_at = now.monotonic
 
     def handle_offer(
         self, sender: Voter, name: SnapshotName, decided_through: Slot, now: Instant

@@ -1,0 +1,75 @@
+"""What the core needs from its host in order to keep slow user code from stopping the node.
+
+User code runs in the node's event loop. The core has no clock and no threads, so the host measures
+that code, speaks for the node while it overruns, and runs long work on a copy of the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from paxos.core.effects import Effect
+from paxos.core.ids import ClientId, Instant
+
+R = TypeVar("R")
+
+SLICE_S = 0.02
+"""The time per event loop iteration for queries and watches, and again for a follower's slots."""
+
+
+@dataclass(slots=True, eq=False)
+class BackgroundJob:
+    """Work on a copy of the state. The host reports its end with ``JobFinished``.
+
+    Attributes:
+        function: Runs in another thread, so it must share only immutable values with the node.
+        on_finished: Handles the outcome in the event loop. It is called for a canceled job too.
+        result: What the function returned.
+        error: What it raised. That is ``Interrupted`` if canceling it took effect.
+    """
+
+    function: Callable[[], Any]
+    on_finished: Callable[[BackgroundJob, Instant, list[Effect]], None]
+    result: Any = None
+    error: BaseException | None = None
+
+
+class CodeHost:
+    """A host on which user code takes no time. A host with a clock overrides the methods.
+
+    During a call, the core changes only the executor and its own queues of responses. Another
+    thread may therefore read the consensus state and send the buffered messages meanwhile.
+
+    Attributes:
+        has_threads: Whether ``start`` and ``cancel`` may be used.
+    """
+
+    has_threads = False
+
+    def seconds(self) -> float:
+        """Read a clock that advances while user code runs. Only differences matter."""
+        return 0.0
+
+    def begin_apply(self) -> None:
+        """Note that slots are about to be applied. A command is never interrupted."""
+
+    def end_apply(self) -> None:
+        """Note that the slots are applied, or that the node has failed."""
+
+    def run_query(self, query: Callable[[], R], client: ClientId, can_interrupt: bool) -> R:
+        """Run a client's query or watch, and return its result.
+
+        Raises:
+            Interrupted: It overran. This is raised even if the query has caught the interruption.
+        """
+        return query()
+
+    def start(self, job: BackgroundJob) -> None:
+        """Run a job in the background."""
+        raise NotImplementedError
+
+    def cancel(self, job: BackgroundJob) -> None:
+        """Interrupt a job whose result is no longer needed."""
+        raise NotImplementedError

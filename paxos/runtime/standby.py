@@ -1,0 +1,181 @@
+"""The standby thread, which acts for a node whose event loop is inside a long call of user code.
+
+It tells the peers that the node is busy, and interrupts a query that can run on a copy instead. It
+only sends, and casts no vote. The loop cannot leave the call while the standby is acting, so the
+two never use a connection at once.
+
+A call has overrun when two polls in a row find it. Unlike a clock, that does not blame the call for
+a pause of the whole process, such as a garbage collection.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from time import monotonic, sleep
+from typing import TypeVar
+
+from paxos.core.errors import Interrupted
+from paxos.core.ids import ClientId
+from paxos.core.serving.host import BackgroundJob, CodeHost
+from paxos.runtime.background import BackgroundThreads
+from paxos.runtime.stalls import SlowCall
+from paxos.runtime.thread_inspection import deliver_interruption, interrupt, name_user_code
+
+R = TypeVar("R")
+
+POLL_INTERVAL_S = 0.02
+
+IDLE_POLLS_MAX = 50
+"""After this many polls without a call, the thread sleeps until the next one begins."""
+
+LATE_POLLS = 10
+"""A query that is still running this many polls after it has overrun cannot be interrupted."""
+
+HUNG_POLLS = 250
+"""A call is reported while it is still running if it takes this many polls."""
+
+
+class Standby(CodeHost):
+    """Runs a node's user code in real time; see ``CodeHost``.
+
+    Args:
+        announce: Called in the standby thread while a call overruns, with the client whose query it
+            is, or 0.
+        announce_interval_s: How often to call it.
+        on_job_finished: Called in a job's thread.
+        on_hung: Called in the standby thread, once for a call that seems to hang.
+
+    Attributes:
+        slow_calls: The latest calls that have overrun. The node removes them.
+    """
+
+    has_threads = True
+    seconds = staticmethod(monotonic)
+
+    def __init__(
+        self,
+        announce: Callable[[ClientId], None],
+        announce_interval_s: float,
+        on_job_finished: Callable[[BackgroundJob], None],
+        on_hung: Callable[[SlowCall], None],
+    ) -> None:
+        self.slow_calls: deque[SlowCall] = deque(maxlen=16)
+        self._announce = announce
+        self._polls_per_announcement = max(1, int(announce_interval_s / POLL_INTERVAL_S))
+        self._on_hung = on_hung
+        self._background = BackgroundThreads(on_job_finished)
+        self._lock = threading.Lock()
+        self._wakeup = threading.Event()
+        self._is_asleep = self._is_stopped = False
+        self._calls = 0  # how many have begun
+        # The current call. Only the lock's holder ends it.
+        self._is_in_call = self._can_interrupt = self._was_interrupted = False
+        self._started_at = 0.0
+        self._thread_id = 0
+        self._client: ClientId | None = None  # None for commands
+        self._overrun_polls = 0
+        self._name = ""
+        threading.Thread(target=self._run, name="paxos standby", daemon=True).start()
+
+    def close(self) -> None:
+        """End the thread, and interrupt the background jobs."""
+        self._is_stopped = True
+        self._background.cancel_all()
+        self._wakeup.set()
+
+    # --- in the event loop ---
+
+    def begin_apply(self) -> None:
+        """See ``CodeHost``."""
+        self._calls += 1
+        self._started_at, self._thread_id = monotonic(), threading.get_ident()
+        self._is_in_call = True
+        if self._is_asleep:
+            self._wakeup.set()
+
+    def end_apply(self) -> None:
+        """See ``CodeHost``."""
+        with self._lock:
+            self._is_in_call = False
+        if self._overrun_polls:
+            self._record_overrun()
+
+    def run_query(self, query: Callable[[], R], client: ClientId, can_interrupt: bool) -> R:
+        """See ``CodeHost``."""
+        self._client, self._can_interrupt = client, can_interrupt
+        try:
+            try:
+                self.begin_apply()
+                result = query()
+            finally:
+                with self._lock:
+                    self._is_in_call = False
+                if self._was_interrupted:
+                    deliver_interruption()
+            if self._was_interrupted:
+                raise Interrupted  # the query has caught it, so its result may be wrong
+        except Interrupted as interruption:
+            with self._lock:  # it may have been raised in the ``finally`` above
+                self._is_in_call = False
+            interruption.was_late = self._overrun_polls > LATE_POLLS
+            raise
+        finally:
+            if self._overrun_polls:
+                self._record_overrun()
+            self._client, self._can_interrupt, self._was_interrupted = None, False, False
+        return result
+
+    def _record_overrun(self) -> None:
+        self.slow_calls.append(self._describe_call())
+        self._overrun_polls, self._name = 0, ""
+
+    def _describe_call(self) -> SlowCall:
+        kind = "command" if self._client is None else "query"
+        return SlowCall(kind, self._name, monotonic() - self._started_at)
+
+    def start(self, job: BackgroundJob) -> None:
+        """See ``CodeHost``."""
+        self._background.start(job)
+
+    def cancel(self, job: BackgroundJob) -> None:
+        """See ``CodeHost``."""
+        self._background.cancel(job)
+        self._wakeup.set()
+
+    # --- in the standby thread ---
+
+    def _run(self) -> None:
+        last_call = idle_polls = 0
+        while self._background.interrupt_canceled() or not self._is_stopped:
+            self._wait(may_sleep=idle_polls > IDLE_POLLS_MAX, last_call=last_call)
+            is_same_call, last_call = self._calls == last_call, self._calls
+            idle_polls = idle_polls + 1 if is_same_call and not self._is_in_call else 0
+            # The lock is taken only for an overrun, so that the event loop does not wait for polls.
+            if self._is_running(last_call) and is_same_call:
+                with self._lock:
+                    if self._is_running(last_call):
+                        self._on_overrun()
+
+    def _is_running(self, call: int) -> bool:
+        return self._is_in_call and self._calls == call
+
+    def _wait(self, *, may_sleep: bool, last_call: int) -> None:
+        self._wakeup.clear()
+        self._is_asleep = may_sleep  # set first: either this thread or the next call sees the other
+        has_work = self._is_stopped or self._background.has_canceled_jobs
+        if may_sleep and not has_work and self._calls == last_call:
+            self._wakeup.wait()
+        self._is_asleep = False
+        sleep(POLL_INTERVAL_S)
+
+    def _on_overrun(self) -> None:
+        self._name = self._name or name_user_code(self._thread_id)
+        if self._can_interrupt and not self._was_interrupted:
+            self._was_interrupted = interrupt(self._thread_id)
+        if self._overrun_polls % self._polls_per_announcement == 0:
+            self._announce(self._client or 0)
+        self._overrun_polls += 1
+        if self._overrun_polls == HUNG_POLLS:
+            self._on_hung(self._describe_call())
