@@ -360,7 +360,7 @@ class Replica:
 
     def set_host(self, host: CodeHost) -> None:
         """Let ``host`` measure user code. It must then not sleep while ``has_backlog`` is true."""
-        self._backlog.host = self.queries.host = host
+        self._backlog.host = self.queries.host = self.activation.rehearsals.host = host
 
     @property
     def has_backlog(self) -> bool:
@@ -1158,7 +1158,7 @@ class Replica:
             self.proposer.ballot,
             self.acceptor.promised,
             self.learner.decided_through,
-            self.proposer.has_work,
+            self.proposer.has_work and not self.activation.rehearsals.awaits_peers(now),
             len(self.reads.barrier) > 0,
             now,
             disk_full=self.agreement.disk_full,

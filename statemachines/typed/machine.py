@@ -218,17 +218,19 @@ class Machine(Generic[S]):
         Either may hold objects that a copy would share, or that an interruption would corrupt.
         """
         can_copy = type(self) is Machine and type(self._store) is ObjectStore
-        return self._capture if can_copy else None
+        return (lambda: self._capture(self._tables.outbox.capture())) if can_copy else None
 
-    def _capture(self) -> Callable[[], Machine[S]]:
-        """Capture the state and the outbox, and return a function that builds a machine of them."""
+    def _copy_for_rehearsal(self) -> Callable[[], Machine[S]]:
+        return self._capture(self._tables.capture())
+
+    def _capture(self, table_records: Iterable[tuple[Any, ...]]) -> Callable[[], Machine[S]]:
+        """Capture the state, and return a function that builds a machine from it."""
         assert isinstance(self._store, ObjectStore)
         clone, build_store = copy.copy(self), self._store.capture()
-        outbox = self._tables.outbox.capture()
 
         def build() -> Machine[S]:
             clone._store = build_store()
-            clone._set_tables(SideTables(outbox))
+            clone._set_tables(SideTables(table_records))
             return clone
 
         return build
@@ -469,6 +471,12 @@ class Machine(Generic[S]):
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
+        return self._rehearse_and_keep(version, at, None)
+
+    def _rehearse_and_keep(
+        self, version: int, at: Stamp, keep: Callable[[Callable[[], None]], None] | None
+    ) -> Iterable[bytes]:
+        """Like ``rehearse``; see ``paxos.core.serving.hooks.rehearse``."""
         steps = range(self._version + 1, version + 1)
         can_reuse_items = (
             type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
@@ -478,6 +486,9 @@ class Machine(Generic[S]):
         machine_copy = copy.copy(self) if can_reuse_items else self._fork()
         for each in steps:
             machine_copy.migrate(at.at_version(each))
+        # A plain state may share objects with its copy, so it is migrated again.
+        if keep is not None and isinstance(self._store, ObjectStore) and not can_reuse_items:
+            keep(partial(self._install_migrated, machine_copy._store, version))
         chunks = (
             machine_copy._snapshot_in_place() if type(self) is Machine else machine_copy.snapshot()
         )
@@ -487,6 +498,10 @@ class Machine(Generic[S]):
             if can_reuse_items
             else chunks
         )
+
+    def _install_migrated(self, store: Store, version: int) -> None:
+        self._store = store
+        self._switch_version(version)
 
     # --- the check of slots that precede the first activation ---
 

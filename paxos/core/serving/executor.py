@@ -21,7 +21,7 @@ from functools import partial
 from hashlib import blake2b
 from itertools import chain, groupby, repeat
 from operator import attrgetter
-from typing import cast
+from typing import Any, cast
 
 from paxos.core.acl import ACCESS, AuditEntry, NotAllowed, no_rights, plain
 from paxos.core.config import (
@@ -375,7 +375,9 @@ class Executor:
 
     def can_copy(self, machine: str) -> bool:
         """Whether a state machine's queries can be interrupted, and run on a copy."""
-        return getattr(self.versions.machines.get(machine), "copy_for_queries", None) is not None
+        source: Any = self.versions.machines.get(machine)
+        # The class must have it: a wrapper that forwards attributes would be missing from the copy.
+        return hasattr(type(source), "copy_for_queries") and source.copy_for_queries is not None
 
     def capture(self, machine: str, query: bytes, name: str) -> Callable[[], StateMachine]:
         """Check that ``name`` may run a query or watch, and capture the state for it.
@@ -385,6 +387,13 @@ class Executor:
         if self.acl.grants:
             self._authorizer.check_query(name, machine, query)
         return cast("CopiesForQueries", self.versions.machines[machine]).copy_for_queries()
+
+    def capture_for_rehearsal(self, machine: str) -> Callable[[], StateMachine]:
+        """Like ``capture``. A typed machine includes the tables that only commands use."""
+        source = cast("CopiesForQueries", self.versions.machines[machine])
+        capture: Callable[[], Callable[[], StateMachine]]
+        capture = getattr(source, "_copy_for_rehearsal", source.copy_for_queries)
+        return capture()
 
     def failed_query(self, machine: str, error: BaseException) -> tuple[Status, bytes]:
         """Return the result of a query or watch that has raised an exception on a copy."""

@@ -23,7 +23,7 @@ from the command; see ``RECURSION_BUDGET``.
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from math import ceil, inf
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
@@ -283,10 +283,17 @@ def skip_numbers(name: str, machine: Numbered, minimum: int) -> None:
 # --- migrations ---
 
 
-def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Iterator[bytes]:
+def rehearse(
+    name: str,
+    machine: StateMachine,
+    version: int,
+    at: Stamp,
+    keep: Callable[[Callable[[], None]], None] | None = None,
+) -> Iterator[bytes]:
     """Migrate a copy of the state from ``at.version`` to ``version``, and return its snapshot.
 
-    A failure is raised when the snapshot is read.
+    A failure is raised when the snapshot is read. A typed state machine may pass ``keep`` a
+    function that makes the result its state.
 
     Raises:
         InvariantBroken: The state itself has changed, and could not be restored.
@@ -294,6 +301,9 @@ def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Itera
     if not hasattr(machine, "rehearse") and not hasattr(machine, "migrate"):
         return take_snapshot(machine)
     try:
+        # It is not inherited, because a subclass may have overridden ``rehearse`` or ``migrate``.
+        if (rehearse_and_keep := vars(type(machine)).get("_rehearse_and_keep")) is not None:
+            return _validate_chunks(iter(rehearse_and_keep(machine, version, at, keep)))
         if hasattr(machine, "rehearse"):
             return _validate_chunks(iter(machine.rehearse(version, at)))
         return _migrate_copy(name, machine, version, at)

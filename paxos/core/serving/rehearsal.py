@@ -3,11 +3,13 @@
 A ``Rehearse`` entry makes every member migrate a copy at the same slot, hash the result, and report
 the digest to the leader. The entry changes no replicated state. A switch takes two rehearsals:
 
-1. The *full* rehearsal hashes the whole result, a few chunks at a time, while commands continue.
+1. The *full* rehearsal hashes the whole result while commands continue. It runs in the background
+   if the state machine can be copied for that, and otherwise hashes a few chunks at a time.
    Equal digests show that the members have the same migration, and can store its result.
 2. Those commands may have added data on which the migration fails. The leader therefore pauses new
    commands for the *final* rehearsal, which hashes only the start of the result, and writes the
-   activation in the very next slot.
+   activation in the very next slot. A typed state machine keeps that result as its new state, so
+   that commands wait for the migration only once.
 
 The log thus contains only migrations that have succeeded on every member, with exactly the state
 and stamp that they get. A failure leaves no trace that corrected code could replay differently.
@@ -16,15 +18,18 @@ and stamp that they get. A failure leaves no trace that corrected code could rep
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
+from paxos.core.effects import Effect
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Rehearse, Rehearsed
-from paxos.core.serving.executor import Executor
-from paxos.core.serving.hooks import raise_if_fatal, rehearse
-from paxos.core.serving.versions import ResultHash
-from paxos.core.state_machine import MIGRATION_CHECK_BYTES, Stamp
+from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor
+from paxos.core.serving.hooks import as_exception, rehearse
+from paxos.core.serving.host import BackgroundJob, CodeHost
+from paxos.core.serving.versions import PreparedMigration, ResultHash
+from paxos.core.state_machine import MIGRATION_CHECK_BYTES, Stamp, StateMachine
 
 HASH_STEP_BYTES = 16 * 1024
 """How much of a full rehearsal's result is encoded and hashed at a time. This blocks the node."""
@@ -45,9 +50,11 @@ class _Rehearsal:
 
     entry: Rehearse
     slot: Slot
-    chunks: Iterator[bytes]
     result: ResultHash
     started_at: float
+    chunks: Iterator[bytes] | None = None  # while they are hashed in the event loop
+    job: BackgroundJob | None = None
+    migration_s: float = 0.0  # how long it has blocked the event loop
     digest: bytes = PENDING_DIGEST
     error: str = ""
     pause_until: float = math.inf
@@ -63,10 +70,12 @@ class RehearsalCoordinator:
 
     Attributes:
         deadline: When ``advance`` is due, in monotonic seconds.
+        host: Measures a migration, and runs full rehearsals.
     """
 
     def __init__(self, me: Voter, executor: Executor, timeout_s: float) -> None:
         self.deadline = math.inf
+        self.host = CodeHost()
         self._me = me
         self._executor = executor
         self._versions = executor.versions
@@ -91,51 +100,94 @@ class RehearsalCoordinator:
         )
         at.feature, at.version = executor.acl.feature, self._versions.version_of(name)
         result = ResultHash(MIGRATION_CHECK_BYTES if entry.agreed else None)
-        chunks = rehearse(name, self._versions.machines[name], entry.version, at)
-        self._local_rehearsals[name] = _Rehearsal(
-            entry, executor.applied_through, chunks, result, self._now
-        )
+        rehearsal = _Rehearsal(entry, executor.applied_through, result, self._now)
+        self._drop(name)
+        self._local_rehearsals[name] = rehearsal
         self.deadline = self._now
         self._pause_count += bool(entry.agreed)
+        if not entry.agreed and self.host.has_threads and executor.can_copy(name):
+            self._start_job(rehearsal, at)
+            return
+        machine, started_at = self._versions.machines[name], self.host.seconds()
+
+        def keep(install: Callable[[], None]) -> None:
+            prepared = PreparedMigration(at.slot, at.feature, entry.version, install)
+            self._versions.prepared_migrations[name] = prepared
+
+        rehearsal.chunks = rehearse(
+            name, machine, entry.version, at, keep if entry.agreed else None
+        )
+        rehearsal.migration_s = self.host.seconds() - started_at
+
+    def _drop(self, name: str) -> None:
+        self._versions.prepared_migrations.pop(name, None)
+        rehearsal = self._local_rehearsals.pop(name, None)
+        if rehearsal is not None and rehearsal.job is not None:
+            self.host.cancel(rehearsal.job)
+
+    def _start_job(self, rehearsal: _Rehearsal, at: Stamp) -> None:
+        try:
+            build = self._executor.capture_for_rehearsal(rehearsal.entry.machine)
+        except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
+            self._fail(rehearsal, error)
+            return
+        work = partial(_hash_migrated_copy, build, rehearsal.entry, at)
+        rehearsal.job = BackgroundJob(work, partial(self._on_job_finished, rehearsal))
+        self.host.start(rehearsal.job)
+
+    def _on_job_finished(
+        self, rehearsal: _Rehearsal, job: BackgroundJob, now: Instant, out: list[Effect]
+    ) -> None:
+        if self._local_rehearsals.get(rehearsal.entry.machine) is not rehearsal:
+            return  # it was canceled
+        rehearsal.job, self.deadline = None, now.monotonic
+        if job.error is None:
+            rehearsal.digest = job.result
+        else:
+            self._fail(rehearsal, job.error)
+
+    def _fail(self, rehearsal: _Rehearsal, failure: BaseException) -> None:
+        error = as_exception(failure)
+        rehearsal.digest, rehearsal.error, rehearsal.chunks = FAILED_DIGEST, repr(error), None
+        self._executor.on_error(rehearsal.entry.machine, rehearsal.slot, error)
 
     def advance(self, now: Instant) -> bool:
         """Hash more of each result, and return whether there is a new outcome to report."""
         self._now = now.monotonic
         for name, rehearsal in list(self._local_rehearsals.items()):
             if rehearsal.entry.version <= self._versions.version_of(name):
-                del self._local_rehearsals[name]
+                self._drop(name)
                 self._pause_count = 0
+            elif rehearsal.slot < self._executor.applied_through:
+                self._versions.prepared_migrations.pop(name, None)  # it is of no use any more
         if now.monotonic < self.deadline:
             return False
         for rehearsal in self._local_rehearsals.values():
-            if rehearsal.digest == PENDING_DIGEST:
-                self._hash_next_chunks(rehearsal, now)
-        is_hashing = any(
-            rehearsal.digest == PENDING_DIGEST for rehearsal in self._local_rehearsals.values()
-        )
+            if rehearsal.chunks is not None:
+                self._hash_next_chunks(rehearsal, rehearsal.chunks, now)
+        is_hashing = any(each.chunks is not None for each in self._local_rehearsals.values())
         self.deadline = now.monotonic + STEP_INTERVAL_S if is_hashing else math.inf
         return not is_hashing
 
-    def _hash_next_chunks(self, rehearsal: _Rehearsal, now: Instant) -> None:
+    def _hash_next_chunks(
+        self, rehearsal: _Rehearsal, chunks: Iterator[bytes], now: Instant
+    ) -> None:
         entry = rehearsal.entry
+        size = MIGRATION_CHECK_BYTES if entry.agreed else HASH_STEP_BYTES
         try:
-            if not rehearsal.result.read(
-                rehearsal.chunks, MIGRATION_CHECK_BYTES if entry.agreed else HASH_STEP_BYTES
-            ):
+            if not rehearsal.result.read(chunks, size):
                 return
         except Exception as error:  # noqa: BLE001 - logged, and shown in the status
-            raise_if_fatal(error)
-            rehearsal.digest = FAILED_DIGEST
-            rehearsal.error = repr(error)
-            rehearsal.chunks = iter(())
-            self._executor.on_error(entry.machine, rehearsal.slot, error)
+            self._fail(rehearsal, error)
             return
-        rehearsal.digest, rehearsal.chunks = rehearsal.result.digest(), iter(())
+        rehearsal.digest, rehearsal.chunks = rehearsal.result.digest(), None
         if entry.agreed:
             self._versions.rehearsal_digests[entry.machine] = (rehearsal.slot + 1, rehearsal.digest)
-            # The peers learn of the entry only after this node has run it, and may be slower.
-            timeout_s = self._timeout_s + 2 * (now.monotonic - rehearsal.started_at)
-            rehearsal.pause_until = now.monotonic + self._pause_count * timeout_s
+            # ``now`` may have been read before the migration.
+            elapsed_s = max(now.monotonic - rehearsal.started_at, rehearsal.migration_s)
+            # The peers may learn of the entry only after this node has run it, and may be slower.
+            timeout_s = self._pause_count * (self._timeout_s + 2 * elapsed_s)
+            rehearsal.pause_until = rehearsal.started_at + elapsed_s + timeout_s
 
     def reports(self) -> Iterator[Rehearsed]:
         """Yield this node's report for each state machine that has a version waiting."""
@@ -193,7 +245,7 @@ class RehearsalCoordinator:
     def is_pausing(self, name: str, peers: Sequence[Voter], now: Instant) -> bool:
         """Whether the last slot is a final rehearsal, and the next is reserved for the switch.
 
-        This holds for a new leader too, because a slow migration causes a failover.
+        This holds for a new leader too, because a slow migration may cause a failover.
         """
         rehearsal = self._local_rehearsals.get(name)
         if (
@@ -204,6 +256,13 @@ class RehearsalCoordinator:
             return False
         return not _has_conflict(
             [r for r in self._all_reports(name, peers).values() if r.slot == rehearsal.slot]
+        )
+
+    def awaits_peers(self, now: Instant) -> bool:
+        """Whether commands wait for the peers' final rehearsals. That wait is bounded."""
+        return any(
+            self._is_final_and_current(each) and now.monotonic < each.pause_until < math.inf
+            for each in self._local_rehearsals.values()
         )
 
     def _is_final_and_current(self, rehearsal: _Rehearsal) -> bool:
@@ -261,6 +320,12 @@ class RehearsalCoordinator:
         if rehearsal is None or rehearsal.entry.version != version or rehearsal.slot < since:
             self.begin(Rehearse(name, version, b""))
         return self.rehearsed_version(name) == version
+
+
+def _hash_migrated_copy(build: Callable[[], StateMachine], entry: Rehearse, at: Stamp) -> bytes:
+    result = ResultHash(None)
+    result.read(rehearse(entry.machine, build(), entry.version, at), NO_SIZE_LIMIT)
+    return result.digest()
 
 
 def _full_digest(rehearsal: _Rehearsal) -> bytes:

@@ -61,6 +61,15 @@ class ActiveVersion(NamedTuple):
     slot: Slot
 
 
+class PreparedMigration(NamedTuple):
+    """A final rehearsal's result. It is the new state only if ``slot`` activates ``version``."""
+
+    slot: Slot
+    feature: int
+    version: int
+    install: Callable[[], None]
+
+
 class ResultHash:
     """The digest of a migrated state's snapshot, or of its first ``bytes_max`` bytes."""
 
@@ -101,6 +110,7 @@ class VersionRegistry:
         on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
         rehearsal_digests: The slot and digest of each migration that this process has finally
             rehearsed.
+        prepared_migrations: The results of those rehearsals, until the next slot.
         verify_migrations: Whether to check any other migration against the digest in its
             activation.
         changed_at: The last slot that changed a version or schema of a running cluster, or 0.
@@ -128,6 +138,7 @@ class VersionRegistry:
         self.active: dict[str, ActiveVersion] = {}
         self.on_rehearse: Callable[[Rehearse], None] | None = None
         self.rehearsal_digests: dict[str, tuple[Slot, bytes]] = {}
+        self.prepared_migrations: dict[str, PreparedMigration] = {}
         self.verify_migrations = True
         self.changed_at: Slot = 0
 
@@ -215,14 +226,15 @@ class VersionRegistry:
             self._start_machines(added, _initial_entries(batch), at)
             return
         self._check_version_range(name, at.slot)
-        if entry.version > before:
+        was_rehearsed = self.rehearsal_digests.get(name) == (at.slot, entry.digest)
+        prepared = self.prepared_migrations.pop(name, None)
+        # That rehearsal has ended the previous slot, so it had exactly this state and stamp.
+        if was_rehearsed and prepared and prepared[:3] == (at.slot, at.feature, entry.version):
+            prepared.install()
+        elif entry.version > before:
             self._migrate(name, before, at)
         self.adopt(name, at.slot)
-        if (
-            self.verify_migrations
-            and entry.digest
-            and self.rehearsal_digests.get(name) != (at.slot, entry.digest)
-        ):
+        if self.verify_migrations and entry.digest and not was_rehearsed:
             self._verify_migration(entry, at.slot)
 
     def apply_rehearsed_activation(self, submissions: Iterable[object], at: Stamp) -> None:
