@@ -92,7 +92,8 @@ class BufferingChannel(Protocol):
     """An optional interface for channels that buffer partially received frames.
 
     The node uses this interface to limit the total memory that its clients' partial frames occupy.
-    The poller also returns such a channel when only part of a frame has arrived.
+    The poller also returns such a channel when only part of a frame has arrived. That counts as
+    liveness, so that a large frame on a slow link does not look like a dead peer.
     """
 
     @property
@@ -115,8 +116,10 @@ class StandbyChannel(Protocol):
     def send_from_standby(self, frames: Iterable[bytes]) -> None:
         """Send the buffered data and then ``frames``, as far as possible without blocking.
 
-        Another thread calls this, and only while the poller's task is inside a call that does not
-        use the channel. The rest stays buffered. It never raises: the poller reports a failure.
+        Another thread calls this, and only while the event loop is blocked in a call that does not
+        use the channel. The frames are within the size limit. The rest stays buffered, and is sent
+        by the next call or once the event loop resumes. It never raises: the poller reports a
+        failure. It must not wake the poller otherwise, because that counts as the peer's liveness.
         """
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import socket
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
@@ -121,8 +122,10 @@ class TcpChannel:
         """See ``paxos.transport.StandbyChannel``."""
         with contextlib.suppress(ChannelClosed):  # the poller returns the channel, which reports it
             self.send_nowait(frames)
-            if self._unsent_bytes:
-                self._flush()
+        unsent_bytes = math.inf
+        while 0 < self._unsent_bytes < unsent_bytes:  # one flush sends a limited number of buffers
+            unsent_bytes = self._unsent_bytes
+            self._flush()
 
     def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
         return encode_frames(frames, frame_bytes_max)

@@ -10,17 +10,19 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
+import trio.testing
 import trio_websocket
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos.net.poller import Poller
+from paxos.testing.transport_suite import numbered
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from tests.waiting import HANG_GUARD_S, until
-from transports import websocket
 from transports.framing import encode_frames
 from transports.tls import accept_queue
-from transports.websocket import WebSocketTransport
+from transports.websocket import WebSocketTransport, handshake
+from transports.websocket import channel as channel_module
 
 UPGRADE = (
     b"GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -231,14 +233,14 @@ def test_browser_origins_are_rejected_by_default() -> None:
 def test_dialing_a_plain_http_server_fails_fast_with_its_status(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 2 * HANG_GUARD_S)
+    monkeypatch.setattr(handshake, "UPGRADE_TIMEOUT_S", 2 * HANG_GUARD_S)
     text = dial_error(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert "HTTP status 404" in text
 
 
 @pytest.mark.parametrize("answer", [b"\x00\x01\x02\r\n\r\n", b""])
 def test_dialing_a_non_http_server_fails(answer: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(handshake, "UPGRADE_TIMEOUT_S", 0.2)
     assert "cannot connect" in dial_error(answer)
 
 
@@ -267,7 +269,7 @@ def dial_error(answer: bytes) -> str:
 
 
 def test_listener_shutdown_promptly_closes_open_channels(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_S", 2 * HANG_GUARD_S)
+    monkeypatch.setattr(channel_module, "CLOSE_TIMEOUT_S", 2 * HANG_GUARD_S)
 
     async def run() -> None:
         with trio.fail_after(HANG_GUARD_S), Poller() as bell:
@@ -285,7 +287,7 @@ def test_listener_shutdown_promptly_closes_open_channels(monkeypatch: pytest.Mon
 def test_close_times_out_if_the_peer_does_not_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(channel_module, "CLOSE_TIMEOUT_S", 0.05)
 
     async def test(there: Listening) -> None:
         with socket.create_connection(("127.0.0.1", there.port)) as deaf:
@@ -296,5 +298,43 @@ def test_close_times_out_if_the_peer_does_not_read(
                 await there.bell.wait(trio.current_time() + 0.01)
             channel.close()
             await until(lambda: not channel.unsent_bytes, "the close has timed out")
+
+    in_trio(test)
+
+
+def test_pong_does_not_split_a_partly_sent_message() -> None:
+    async def test(there: Listening) -> None:
+        stream = await trio.open_tcp_stream("127.0.0.1", there.port)
+        async with stream, trio.open_nursery() as nursery:
+            client = await trio_websocket.wrap_client_stream(nursery, stream, "a", "/")
+            channel = await there.channel()
+            frames: list[bytes] = []
+            while channel.unsent_bytes < 1_000_000:
+                frames += numbered(100, 10_000)
+                channel.send_nowait(frames[-100:])
+                await trio.testing.wait_all_tasks_blocked()
+            expected, received = encode_frames(frames), bytearray()
+            async with trio.open_nursery() as pinging:
+                pinging.start_soon(client.ping)
+                await trio.testing.wait_all_tasks_blocked()
+                while len(received) < len(expected):
+                    received += await client.get_message()
+            assert received == expected
+            nursery.cancel_scope.cancel()
+
+    in_trio(test)
+
+
+def test_frame_split_over_messages_is_reported_to_the_receive_budget() -> None:
+    async def test(there: Listening) -> None:
+        stream = await trio.open_tcp_stream("127.0.0.1", there.port)
+        async with stream, trio.open_nursery() as nursery:
+            client = await trio_websocket.wrap_client_stream(nursery, stream, "a", "/")
+            channel = await there.channel()
+            await client.send_message(encode_frames([bytes(9_000)])[:5_003])
+            while not channel.held_bytes:
+                assert await there.bell.wait(math.inf) == [channel]
+            assert (channel.held_bytes, channel.is_amid_frame) == (5_000, True)
+            nursery.cancel_scope.cancel()
 
     in_trio(test)
