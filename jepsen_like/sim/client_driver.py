@@ -47,6 +47,7 @@ class ClientDriver:
         nodes: All nodes, by endpoint.
         corruptor: Corrupts frames, or None.
         subscribes: Whether it also gets its results from a follower.
+        pinned_to: The only endpoint that it connects to, even if redirected, or None for any.
 
     Attributes:
         link: The current connection or connection attempt.
@@ -63,6 +64,7 @@ class ClientDriver:
         nodes: Mapping[str, SimNode],
         corruptor: FrameCorruptor | None = None,
         subscribes: bool = False,
+        pinned_to: str | None = None,
     ) -> None:
         self.number = number
         self.name = ""
@@ -72,6 +74,7 @@ class ClientDriver:
         self.corruption_rng = stream(world.seed, "client corruption", number)
         self._world = world
         self._nodes = nodes
+        self._is_pinned = pinned_to is not None
         self._link_rng = stream(world.seed, "client link", number)
         rng = stream(world.seed, "client", number)
         order = sorted(nodes)
@@ -88,7 +91,7 @@ class ClientDriver:
             watch_silence_timeout_s=5 * timeout,
             silence_timeout_max_s=5 * timeout,
         )
-        self._client = Client(order, rng, options)
+        self._client = Client(order if pinned_to is None else [pinned_to], rng, options)
         self._subscriber = (
             ResultSubscriber(world, number, nodes, self._on_follower_results)
             if subscribes
@@ -166,7 +169,7 @@ class ClientDriver:
         if self.link is not link:
             return
         url = None
-        if isinstance(message, Redirect) and message.leader:
+        if isinstance(message, Redirect) and message.leader and not self._is_pinned:
             url = f"n{message.leader}"
         elif self._subscriber is not None and isinstance(message, Results | SessionOpened):
             self._subscriber.update(message.session, self.name)

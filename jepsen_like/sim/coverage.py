@@ -103,6 +103,10 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "decided above a hole", "the slot needs its own record and must not be applied yet"
     ),
+    CoveragePoint(
+        "vote overtook its accept",
+        "on unequal links, a follower gets another follower's vote before it has the value",
+    ),
     # Disks and restarts.
     CoveragePoint(
         "recovered above a hole", "a node restarts with slots that it cannot know to be decided"
@@ -141,6 +145,10 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "follower knew a decision before the leader",
         "a read barrier must cover the slots that the leader does not know are decided",
+    ),
+    CoveragePoint(
+        "unsubscribed replica needed a shared slot",
+        "a replica that only reads must wait for a slot that another follower learned first",
     ),
     CoveragePoint(
         "read was answered by a state of a known age",

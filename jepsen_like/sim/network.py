@@ -3,7 +3,7 @@
 Without faults, a connection follows the transport contract: it delivers whole frames, in order and
 at most once, until it closes. Faults drop, duplicate, delay, reorder or corrupt frames, or replay
 them after their connection has closed. Links can also be slow or clogged, which overflows send
-buffers. Each direction of each link has separate random streams.
+buffers. Each direction of each link has separate random streams, and in some plans its own latency.
 """
 
 from __future__ import annotations
@@ -31,6 +31,12 @@ DISCONNECT_DETECTION_S = 0.05
 """Maximum time for a peer to detect a closed connection."""
 RECONNECT_DELAY_S = 0.1
 """Maximum delay between connection attempts."""
+
+ROUTE_TIMEOUTS = 0.75
+"""The time for which unequal links keep their latencies, in election timeouts.
+
+A race needs one order of several latencies, so a run with fixed latencies would usually miss it.
+"""
 
 
 class LinkCut:
@@ -80,6 +86,20 @@ class _DirectedLink:
         self.faults_enabled = True
         self.latency_random = stream(seed, "latency", sender, to).random
         self._seed = seed
+        self._route, self._distance = -1, 0.0
+
+    def distance(self, route: int) -> float:
+        """Return this link's fraction of ``Plan.link_spread_s`` during the period ``route``.
+
+        Each pair of nodes is near or far, and one direction usually takes most of the round trip,
+        as with a congested uplink. A follower can then know a decision long before the leader.
+        """
+        if route != self._route:
+            rng = stream(self._seed, "route", self.pair.low, self.pair.high, route)
+            round_trip, share = rng.choice((0.0, 0.5, 1.0, 1.0, 1.0)), rng.betavariate(0.1, 0.1)
+            self._route = route
+            self._distance = round_trip * (share if self.sender < self.to else 1 - share)
+        return self._distance
 
     def _make_rng(self, purpose: str) -> random.Random:
         return stream(self._seed, purpose, self.sender, self.to)
@@ -159,6 +179,9 @@ class Network:
     def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
         latency_min_s, jitter_mean_s = plan.latency_s
+        if plan.link_spread_s:
+            route = int(world.now / (ROUTE_TIMEOUTS * plan.timing.election_timeout_s))
+            latency_min_s += plan.link_spread_s * channel.distance(route)
         arrival_at = world.now + latency_min_s + jitter_mean_s * channel.latency_random() * 2
         before, epoch = channel.last_arrival_at, channel.pair.epoch
         sender = self._nodes[channel.sender].voter

@@ -14,6 +14,7 @@ from jepsen_like.sim.rng import stream
 from paxos.core.config import (
     FEATURE,
     FEATURE_BASELINE,
+    FEATURE_FOLLOWER_READS,
     FEATURE_KV,
     FEATURE_ROLLBACK_DETECTION,
     FEATURE_SCHEDULER,
@@ -82,6 +83,16 @@ READER_PROBABILITY = 0.4
 This choice does not use the random stream that generates the main plan.
 """
 
+UNEQUAL_LINKS_PROBABILITY = 0.3
+"""Fraction of seeds of the default profile in which each directed link has its own latency."""
+
+READ_REPLICA_PROBABILITY = 0.9
+"""Fraction of eligible seeds with unequal links that also have replicas that only read.
+
+The two are combined because, on equal links, a follower's vote reaches the leader before the
+barrier request of a read that began after the vote.
+"""
+
 KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
 
@@ -116,7 +127,7 @@ REAL_LOG_PROBABILITY = 0.2
 """Fraction of seeds that use the production log, which is slower but has more failure modes."""
 
 LATENCY_TIMEOUT_RATIO_MAX = 0.05
-"""Upper limit for the mean of the random extra latency, in election timeouts.
+"""Upper limit for the mean extra latency of a message, and of a link, in election timeouts.
 
 The election timeout must be well above the slowest round trip, or leaders would change even without
 faults.
@@ -181,6 +192,8 @@ class Plan:
         versions: Whether nodes run a typed state machine whose code changes during the run.
         kv: Whether all clients but the first send etcd's requests to a configuration store.
         retires: Whether the first change of the typed machine retires a command, between two joins.
+        link_spread_s: Each directed link between nodes adds its own base latency, up to this.
+        read_replicas: The number of replicas that only read. See ``read_replica_endpoints``.
     """
 
     nodes: int
@@ -233,6 +246,23 @@ class Plan:
     versions: bool = False
     kv: bool = False
     retires: bool = False
+    link_spread_s: float = 0.0
+    read_replicas: int = 0
+
+    @property
+    def read_replica_endpoints(self) -> tuple[str, ...]:
+        """The replicas that only read, which vote and may lead like any other.
+
+        Each has a client that stays there and sends only follower reads. No client subscribes to
+        results there, because the replica would then subscribe to the votes. n1 is never one of
+        them, so that clients can subscribe somewhere.
+        """
+        return tuple(f"n{node}" for node in range(2, self.nodes + 1))[: self.read_replicas]
+
+    @property
+    def all_clients(self) -> int:
+        """The number of clients, including those that only read."""
+        return self.clients + self.reader + len(self.read_replica_endpoints)
 
     @property
     def has_upgrade(self) -> bool:
@@ -324,7 +354,7 @@ def _with_churn(seed: int, plan: Plan) -> Plan:
 
 def generate_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
-    plan, rng = _generate_common_plan(seed), stream(seed, "kv")
+    plan, rng = _with_topology(seed, _generate_common_plan(seed)), stream(seed, "kv")
     if rng.random() >= KV_PROBABILITY or plan.feature < FEATURE_KV or plan.beyond:
         return plan
     has_upgrade = rng.random() < KV_UPGRADE_PROBABILITY
@@ -333,6 +363,22 @@ def generate_plan(seed: int) -> Plan:
         kv=True,
         feature=FEATURE_KV - 1 if has_upgrade else plan.feature,
         think_s=2 * plan.think_s / (1 + plan.burst),  # a turn has one request instead of a burst
+    )
+
+
+def _with_topology(seed: int, plan: Plan) -> Plan:
+    """Give some plans unequal links, and most of those also replicas that only read."""
+    rng = stream(seed, "unequal links")
+    if rng.random() >= UNEQUAL_LINKS_PROBABILITY or plan.nodes == 1:
+        return plan
+    spread_s = 2 * LATENCY_TIMEOUT_RATIO_MAX * plan.timing.election_timeout_s  # for two directions
+    plan = replace(plan, link_spread_s=spread_s)
+    if rng.random() >= READ_REPLICA_PROBABILITY or plan.feature < FEATURE_FOLLOWER_READS:
+        return plan
+    read_replicas = min(rng.choice((1, 2, 2)), plan.nodes - 1)
+    deliveries = plan.deliveries + 250 * read_replicas  # or the reads would shorten the fault phase
+    return replace(
+        plan, read_replicas=read_replicas, subscribers=plan.clients, deliveries=deliveries
     )
 
 

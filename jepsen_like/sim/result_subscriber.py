@@ -15,6 +15,8 @@ from paxos.core.messages import ClientAnswer, Results, SubscribeResults
 class ResultSubscriber:
     """Subscribes at a random node, and at another one if the connection breaks.
 
+    It avoids the replicas that only read.
+
     Args:
         world: The simulation's clock and event queue.
         number: The client's number.
@@ -43,7 +45,8 @@ class ResultSubscriber:
         """Subscribe to the results of ``session``, authenticated as ``name``."""
         is_new, self._session, self.name = session != self._session, session, name
         if self.link is None:
-            node = self._nodes[self._rng.choice(sorted(self._nodes))]
+            endpoints = sorted(self._nodes.keys() - self._world.plan.read_replica_endpoints)
+            node = self._nodes[self._rng.choice(endpoints)]
             self.link = ClientLink(self._world, self._rng, self, node)
             self.link.dial(True)
         elif is_new and self.link.open:

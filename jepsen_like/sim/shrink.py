@@ -230,7 +230,7 @@ class _Shrinker:
         limit = self.best.schedule.operations_max
         if limit is None:
             return
-        clients = range(1, self.best.plan.clients + self.best.plan.reader + 1)
+        clients = range(1, self.best.plan.all_clients + 1)
         candidates = [(client, number) for client in clients for number in range(1, limit + 1)]
 
         def remaining() -> list[tuple[int, int]]:
@@ -287,6 +287,11 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             p, clients=min(client_count, p.clients), watchers=min(client_count, p.watchers)
         )
     yield lambda p: replace(p, reader=False)
+    for read_replicas in range(plan.read_replicas):
+        yield lambda p, count=read_replicas: replace(  # type: ignore[misc]
+            p, read_replicas=min(count, p.read_replicas)
+        )
+    yield lambda p: replace(p, link_spread_s=0.0)
     yield lambda p: replace(p, subscribers=0)
     yield lambda p: replace(p, kv=False)
     yield lambda p: replace(p, keys=1)

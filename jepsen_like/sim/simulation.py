@@ -35,7 +35,7 @@ from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.orders_client import OrdersClient
 from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
 from jepsen_like.sim.plan import Plan, generate_plan
-from jepsen_like.sim.reader import ReadOnlyClient
+from jepsen_like.sim.reader import PinnedReadClient, ReadOnlyClient
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
@@ -194,6 +194,12 @@ class Simulation:
         self._exclusion_checker = MutualExclusionChecker()
         self._acl_checker = AclChecker()
         self._clients = [self._make_client(driver, schedule) for driver in drivers]
+        for number, endpoint in enumerate(plan.read_replica_endpoints, len(drivers) + 1):
+            driver = ClientDriver(
+                world, number, self._cluster.endpoints, self._cluster.corruptor, pinned_to=endpoint
+            )
+            drivers.append(driver)
+            self._clients.append(PinnedReadClient(world, driver, schedule, self._invariants))
         self._admin = Administrator(self._cluster, self._make_fault_budget)
         fault_budget = self._admin.fault_budget
         self._context = FaultContext(

@@ -117,6 +117,7 @@ def _crash_leader(fault: ActiveFault, node: SimNode) -> None:
     number, start_count = node.voter.node, node.start_count
     context.network.set_loss_rate(number, PACKET_LOSS_RATE)
     latency_min_s, jitter_mean_s = plan.latency_s
+    latency_min_s += plan.link_spread_s / 2  # of an average link
     resend_interval_s = plan.timing.resend_interval_s  # both periods end before a retransmission
     loss_period_s = resend_interval_s * rng.uniform(0.1, 0.4)
     lossless_period_s = resend_interval_s * rng.uniform(0.1, 0.5) + latency_min_s + jitter_mean_s

@@ -55,8 +55,9 @@ class LimitChecker:
 
     def check_pending_reads(self, facts: ObservedNodeState, _: Replica) -> None:
         """Check the pending reads and watches of each client connection."""
-        for reads in facts.reads.values():
-            check_limit(facts, "pending reads of one client", len(reads), self._limits.reads_max)
+        for client, reads in facts.reads.items():
+            count = sum((client, number) not in facts.canceled_reads for number in reads)
+            check_limit(facts, "pending reads of one client", count, self._limits.reads_max)
         for watches in facts.watches.values():
             check_limit(
                 facts, "pending watches of one client", len(watches), self._limits.watches_max

@@ -49,7 +49,9 @@ from paxos.core.events import (
     PeerDisconnected,
     ReadsRequested,
     Received,
+    Receiving,
     SnapshotFetched,
+    Stalled,
     Submitted,
     WatchCancelled,
     WatchRequested,
@@ -60,6 +62,8 @@ from paxos.core.messages import (
     Accept,
     Accepted,
     AdminAnswer,
+    BarrierRequest,
+    Busy,
     Compacted,
     Decided,
     FreshAnswer,
@@ -145,11 +149,13 @@ class InvariantMonitor:
             Accepted: self._message_coverage.on_accepted,
             Decided: self._message_coverage.on_decided,
             HeartbeatAnswer: self._on_heartbeat_response,
+            Busy: self._election_checker.on_busy,
             SnapshotOffer: self.snapshots.on_offer,
             SnapshotRequest: self.snapshots.on_request,
             SnapshotChunk: self.snapshots.on_chunk,
             TakeOver: self._on_leadership_transfer,
             Compacted: self._on_compacted,
+            BarrierRequest: self._on_barrier_request,
         }
         self._event_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
             Submitted: self._on_submissions,
@@ -158,6 +164,8 @@ class InvariantMonitor:
             WatchCancelled: self._on_watch_canceled,
             ClientGone: self._on_client_disconnected,
             DeadlinePassed: self._record_leadership,
+            Stalled: self._election_checker.on_stalled,
+            Receiving: self._election_checker.on_receiving,
             DiskFull: self._record_leadership,
             AdminRequested: self._membership_checker.on_request,
             PeerDisconnected: self.snapshots.on_disconnect,
@@ -229,6 +237,7 @@ class InvariantMonitor:
         facts.disk_full = facts.sync_failed = False
         facts.staged_records.clear()
         facts.reads.clear()
+        facts.canceled_reads.clear()
         facts.watches.clear()
         facts.largest_submission_bytes = 0
         self._read_index_checker.on_start(facts)
@@ -357,9 +366,19 @@ class InvariantMonitor:
                 self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:
                 self._read_index_checker.on_read(facts, client, read)
-        applied = max(each.applied_through for each in self.facts.values())
-        if replica.learner.decided_through < applied <= replica.agreement.barrier_slot:
+        if self._is_behind_a_follower(replica):
             self.coverage.hit("follower knew a decision before the leader")
+
+    def _on_barrier_request(
+        self, facts: ObservedNodeState, sender: Voter, request: BarrierRequest, replica: Replica
+    ) -> None:
+        is_unsubscribed = sender != facts.voter and sender not in replica.agreement.vote_subscribers
+        if is_unsubscribed and self._is_behind_a_follower(replica):
+            self.coverage.hit("unsubscribed replica needed a shared slot")
+
+    def _is_behind_a_follower(self, leader: Replica) -> bool:
+        applied = max(each.applied_through for each in self.facts.values())
+        return leader.learner.decided_through < applied <= leader.agreement.barrier_slot
 
     @staticmethod
     def _on_watch(facts: ObservedNodeState, event: WatchRequested, _: Replica) -> None:
@@ -368,6 +387,8 @@ class InvariantMonitor:
     @staticmethod
     def _on_watch_canceled(facts: ObservedNodeState, event: WatchCancelled, _: Replica) -> None:
         facts.watches.get(event.client, {}).pop(event.number, None)
+        if event.number in facts.reads.get(event.client, ()):
+            facts.canceled_reads.add((event.client, event.number))
 
     @staticmethod
     def _on_client_disconnected(facts: ObservedNodeState, event: ClientGone, _: Replica) -> None:

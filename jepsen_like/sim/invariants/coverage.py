@@ -40,10 +40,13 @@ class MessageCoverage:
     def on_accepted(
         self, facts: ObservedNodeState, sender: Voter, message: Accepted, replica: Replica
     ) -> None:
-        """Detect a duplicate vote."""
+        """Detect a duplicate vote, and a shared vote that arrives before the proposal."""
         votes = replica.learner.votes.get(message.slot)
         if votes is not None and sender in votes and message.ballot == replica.proposer.ballot:
             self._record_hit("vote counted twice")
+        is_between_followers = message.ballot.node not in (sender.node, facts.voter.node)
+        if is_between_followers and message.slot > replica.acceptor.highest:
+            self._record_hit("vote overtook its accept")
 
     def on_decided(
         self, facts: ObservedNodeState, sender: Voter, message: Decided, replica: Replica

@@ -53,6 +53,8 @@ class ObservedNodeState:
         last_accept: The last Accept sent, which is shared by all recipients.
         was_leader: Whether it was leader just before the last deadline or disk-full event.
         reads: Pending reads, by client connection and number.
+        canceled_reads: The connection and number of each canceled read. It stays in ``reads``,
+            because a node may drop it silently or still serve it, and any response is checked.
         watches: Pending watches, by client connection and number.
         peer_log_positions: The peer log positions that it has durably recorded.
         largest_submission_bytes: The size of the largest submission received since it started.
@@ -92,6 +94,7 @@ class ObservedNodeState:
     last_accept: Accept | None = None
     was_leader: bool = False
     reads: dict[ClientId, dict[int, Read]] = field(default_factory=dict)
+    canceled_reads: set[tuple[ClientId, int]] = field(default_factory=set)
     watches: dict[ClientId, dict[int, None]] = field(default_factory=dict)
     largest_submission_bytes: int = 0
     peer_log_positions: dict[Voter, LogEnd] = field(default_factory=dict)

@@ -93,6 +93,11 @@ def test_regression_seed_violates_no_invariant(profile, seed):
     sweep_without_violation(profile, seed, 1)
 
 
+@pytest.mark.parametrize("seed", [2702, 3290, 13992, 5855])
+def test_regression_seed_still_has_equal_links(seed):
+    assert not generate_plan(seed).link_spread_s
+
+
 def test_regression_seed_of_the_read_limit_still_has_a_low_limit():
     assert generate_plan(5855).limits.reads_max == 2
 

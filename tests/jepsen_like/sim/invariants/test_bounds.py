@@ -215,6 +215,18 @@ def test_canceled_watches_do_not_count_toward_the_limit(stage: ScriptedCluster) 
             stage.checks.after_event(stage.facts[1], event, stage.replica)
 
 
+def test_canceled_reads_do_not_count_toward_the_limit(stage: ScriptedCluster) -> None:
+    def handle(event: ReadsRequested | WatchCancelled) -> None:
+        stage.checks.before_event(stage.facts[1], event, stage.replica)
+        stage.checks.after_event(stage.facts[1], event, stage.replica)
+
+    reads = [ReadsRequested([(1, Read(n, Level.LINEARIZABLE, "m", b"", 0))]) for n in (1, 2, 3)]
+    for event in (reads[0], WatchCancelled(1, 1), reads[1]):
+        handle(event)
+    with violates(16):
+        handle(reads[2])
+
+
 # --- leaders, clients, time ---
 
 
