@@ -33,7 +33,7 @@ OTHER_SUBJECTS = {
     "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),
     "tests/gateway": ("statemachines/edge_config",),
     "tests/golden": ("paxos/codec", "paxos/storage"),
-    "tests/jepsen_like/explore": ("paxos/core/consensus",),
+    "tests/jepsen_like/explore": ("paxos/core/consensus", "paxos/core/serving/reads"),
     "tests/jepsen_like/live": ("paxos/runtime", "paxos/clocks.py"),
     "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
     "tests/mutation": ("tests/mutants",),

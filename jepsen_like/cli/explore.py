@@ -81,7 +81,7 @@ def _parse_node_ids(_: click.Context, __: click.Parameter, text: str | None) -> 
 @click.option(
     "--reads",
     is_flag=True,
-    help="Let followers learn from votes, and check that no read barrier misses an applied slot.",
+    help="Let followers learn from votes, and check that no read misses an applied slot.",
 )
 @click.option(
     "--time",

@@ -34,7 +34,7 @@ class Bounds:
         alpha: The maximum number of slots in flight.
         quorums: The sizes of the phase-1 and phase-2 quorums at bootstrap, or None for majorities.
         next_voters: The voters of a second configuration, which any leader may propose.
-        reads: Whether followers learn from votes, and read barriers are checked.
+        reads: Whether followers learn from votes, and a linearizable read runs in every state.
     """
 
     voters: int = 3

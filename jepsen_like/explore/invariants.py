@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
-from jepsen_like.explore.reads import Applied, Promised, ReadFact, check_reads, current_barrier
+from jepsen_like.explore.reads import Applied, Promised, ReadChecker, ReadFact, leader_state
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import ObservedNodeState, require, votes
 from jepsen_like.sim.invariants.ledger import ConsensusLedger
@@ -55,7 +55,9 @@ class Fact(NamedTuple):
     content: Any
 
 
-def check_global_invariants(facts: Sequence[Fact], bounds: Bounds, acting_node: Voter) -> None:
+def check_global_invariants(
+    facts: Sequence[Fact], bounds: Bounds, acting_node: Voter, reads: ReadChecker
+) -> None:
     """Check the proposals, votes and decisions of all nodes. ``acting_node`` took the last step."""
 
     def order(fact: Fact) -> tuple[object, ...]:
@@ -78,9 +80,7 @@ def check_global_invariants(facts: Sequence[Fact], bounds: Bounds, acting_node: 
             ledger.on_accepted(node, entry)
         else:
             ledger.check_decided(node.node, entry.slot, entry.value)
-    check_reads(
-        [(f.sender, f.content) for f in facts if isinstance(f.content, ReadFact)], bounds.nodes
-    )
+    reads.check([(f.sender, f.content) for f in facts if isinstance(f.content, ReadFact)])
 
 
 class StepChecker:
@@ -182,7 +182,7 @@ class StepChecker:
         if not bounds.reads:
             return self._facts
         if self._agreement.proposer.leading:
-            self._read_facts.append(Fact(self._me, None, current_barrier(self._agreement)))
+            self._read_facts.append(Fact(self._me, None, leader_state(self._agreement)))
         return self._facts + self._read_facts
 
     def _check_proposals(self, window_end: Slot) -> None:

@@ -32,6 +32,7 @@ from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.fingerprints import Fingerprint, FingerprintTable
 from jepsen_like.explore.invariants import Fact, check_global_invariants
 from jepsen_like.explore.node import Action, Node
+from jepsen_like.explore.reads import ReadChecker
 from jepsen_like.sim.invariants import Violation
 
 State = tuple[int, ...]
@@ -89,6 +90,7 @@ class StateSpace:
         self._discard_stale_promises = discard_stale_promises
         self._stale_promises: dict[tuple[Fingerprint, Bitset], Bitset] = {}  # by node and inbox
         self._successors: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
+        self._reads = ReadChecker(bounds)
         self._symmetries = list(bounds.symmetries())
         self._permutation_caches: list[dict[Fingerprint, Fingerprint]] = [
             {} for _ in self._symmetries
@@ -243,6 +245,7 @@ class StateSpace:
             return Step(event, fingerprint, 0, Violation(0, f"{node.me} raises {error!r}"))
         if not node.is_within_bounds(self.bounds):
             return Step(event, fingerprint, 0)
+        self._reads.observe(node.agreement)
         bits = {self._get_bit(self.table.fingerprint(fact)) for fact in facts}
         result = self.table.fingerprint(node)
         self._successors[fingerprint].add(result)
@@ -308,7 +311,7 @@ class StateSpace:
         entries = [self.item_by_bit[bit] for bit in iter_bits(ledger)]
         try:
             facts = [each for each in entries if isinstance(each, Fact)]
-            check_global_invariants(facts, self.bounds, self.bounds.nodes[node_index])
+            check_global_invariants(facts, self.bounds, self.bounds.nodes[node_index], self._reads)
         except Violation as violation:
             return violation
         return None

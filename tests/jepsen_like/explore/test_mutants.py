@@ -1,4 +1,4 @@
-"""The model checker finds the mutants of the consensus core that fit small bounds.
+"""The model checker finds the mutants of consensus and of the read path that fit small bounds.
 
 Eight need more: log compaction (A10), a corrupt or full disk (A14, F7), ACLs (R3), two membership
 changes (G18), a progress check (H4), or 3 voters and 2 ballots together with 2 slots and a crash
@@ -13,6 +13,7 @@ import pytest
 from tests.mutation.patches import ROOT, patched_copy, read_patches
 
 ONE_BALLOT = "--voters 2 --proposers 1 --ballots 1"
+THREE_READERS = "--proposers 1 --ballots 1 --reads"
 ONE_CHANGE = "--voters 1 --proposers 1 --ballots 1 --slots 3 --change-to 2"
 
 FOUND = {
@@ -37,7 +38,11 @@ FOUND = {
     "C2": ("", 1),
     "C10": (ONE_BALLOT, 8),
     "E2": ("--voters 1 --reads", 11),
+    "E3": (THREE_READERS, 11),
+    "E20": (THREE_READERS, 11),
     "E22": (f"{ONE_BALLOT} --reads", 11),
+    "E24": (THREE_READERS, 11),
+    "E25": (THREE_READERS, 11),
     "G5": (ONE_CHANGE, 8),
     "G15": (ONE_CHANGE, 8),
 }

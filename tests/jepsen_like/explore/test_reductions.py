@@ -6,6 +6,7 @@ import pytest
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.node import Action, Node
+from jepsen_like.explore.reads import ReadChecker, leader_state
 from jepsen_like.explore.search import search, visit_states
 from jepsen_like.explore.space import StateSpace, iter_bits
 from paxos.core.messages import Promise
@@ -87,6 +88,26 @@ def test_reduced_search_covers_the_same_node_states_as_the_full_search(bounds):
         reduced.table.fingerprint(full.table.rebuild(node)) for node in nodes
     }
     assert ledgers(reduced, few) == ledgers(full, many)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "bounds",
+    [Bounds(proposers=1, ballots=1, reads=True), Bounds(voters=1, reads=True)],
+    ids=str,
+)
+def test_leaders_with_equal_states_serve_reads_alike_and_stay_unmodified(bounds):
+    space, checker = StateSpace(bounds), ReadChecker(bounds)
+    visit_states(space, lambda: None)
+    reads_by_state, leaders = {}, 0
+    for fingerprint in list(space._successors):
+        node = space.table.rebuild(fingerprint)
+        if node.agreement.proposer.leading:
+            leaders += 1
+            reads = list(checker.run_reads(node.agreement, node.agreement, frozenset()))
+            assert reads_by_state.setdefault(leader_state(node.agreement), reads) == reads
+            assert space.table.fingerprint(node) == fingerprint
+    assert 1 < len(reads_by_state) < leaders
 
 
 def test_search_disables_promise_pruning_if_it_would_be_unsound(monkeypatch):

@@ -1,0 +1,60 @@
+"""The model checker's reads run the production read path. ``test_mutants.py`` plants more bugs."""
+
+import math
+
+import pytest
+
+from jepsen_like.explore.bounds import Bounds, voter
+from jepsen_like.explore.node import Action, Node
+from jepsen_like.explore.reads import ReadChecker
+from jepsen_like.explore.search import search
+from paxos.core.consensus.proposer import Proposer
+from paxos.core.serving.reads.barrier import ReadBarrier
+
+BOUNDS = Bounds(proposers=1, ballots=1, reads=True)
+
+
+def leader_with_a_shared_vote():
+    nodes = {me: Node(me, 0, BOUNDS) for me in BOUNDS.nodes}
+    leader = nodes[voter(1)]
+    for prepare in leader.step(Action.CAMPAIGN, BOUNDS):
+        if prepare.to is not None:
+            for promise in nodes[prepare.to].step(prepare, BOUNDS):
+                if promise.to is not None:
+                    leader.step(promise, BOUNDS)
+    leader.step(Action.SUBMIT, BOUNDS)
+    return leader.agreement
+
+
+@pytest.mark.parametrize(
+    ("preempted", "readers"),
+    [
+        ((), {"read at n1", "follower read at n1", "follower read at n2", "follower read at n3"}),
+        ((3,), {"read at n1", "follower read at n1", "follower read at n2"}),
+        ((2, 3), set()),
+        ((1,), set()),
+    ],
+)
+def test_reads_are_served_at_the_shared_slot_while_a_quorum_confirms(preempted, readers):
+    leader = leader_with_a_shared_vote()
+    reads = list(ReadChecker(BOUNDS).run_reads(leader, leader, frozenset(map(voter, preempted))))
+    assert leader.learner.decided_through == 0
+    assert all(read.slot == 1 for read in reads)
+    assert {read.description[2:].split(" that ")[0] for read in reads} == readers
+
+
+def test_read_that_joins_a_round_in_progress_is_a_violation(monkeypatch):
+    def join(barrier, reader):
+        (barrier._rounds[-1].reads if barrier._rounds else barrier._queued_reads).append(reader)
+
+    monkeypatch.setattr(ReadBarrier, "add", join)
+    violation = search(BOUNDS, math.inf, math.inf).violation
+    assert violation.number == 11
+    assert "a read at n1 that arrives 0 hops after a read at n1" in violation.text
+
+
+@pytest.mark.slow
+def test_deposed_leader_that_ignores_higher_promises_is_a_violation(monkeypatch):
+    monkeypatch.setattr(Proposer, "is_preempted_by", lambda *_: False)
+    violation = search(Bounds(voters=1, reads=True), math.inf, math.inf).violation
+    assert violation.number == 11
