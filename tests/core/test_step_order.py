@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.effects import Compact, Effect, Persist, Reply, Send
-from paxos.core.events import DeadlinePassed, DiskFull, Event, Received, Submitted
+from paxos.core.events import DeadlinePassed, DiskFull, Event, Received, Stalled, Submitted
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import CatchUp, ClientAnswer, Redirect, TakeOver
 from paxos.core.step_order import StepOrder
@@ -116,3 +116,13 @@ def test_messages_to_self_are_immediate_but_own_votes_wait_for_the_write() -> No
         *("DeadlinePassed", "sends", "may apply", "writes"),
         *("reads clocks", "hears itself", "hears itself", "sends", "applies"),
     ]
+
+
+def test_replica_is_told_of_a_stall_but_one_heartbeat_interval_still_counts() -> None:
+    node, events = RecordingNode({}), []
+    node._heartbeat_interval_s = 0.1
+    node._step_replica = lambda event, now: events.append(event)
+    for seconds in (0.125, 2.125):
+        node._read_clocks = lambda seconds=seconds: Instant(seconds, 0)
+        node._update_clock()
+    assert events == [Stalled(1.9)]

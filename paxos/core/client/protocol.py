@@ -669,7 +669,8 @@ class Client:
         self._window.on_results(now, completed, completed_bytes, outstanding_requests)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in results]])
         if expired:
-            self._unsent_requests = expired | self._unsent_requests
+            # The leader may have split a Submit, so earlier parts can be here already.
+            self._unsent_requests = dict(sorted((expired | self._unsent_requests).items()))
         self._drop_expired_session(session)
 
     def _handle_rejected(

@@ -40,6 +40,9 @@ FAIR_SHARE_BYTES = 8 * 1024
 This is also the minimum size of the heavy writers' shared slot.
 """
 
+LARGE_BYTES = 64 * 1024
+"""On a slow link, a larger submission would delay a lease renewal in its slot noticeably."""
+
 WRITER_CLASS_TTL_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
 
@@ -102,6 +105,7 @@ class ProposalQueue:
         self._shared_slot_bytes = FAIR_SHARE_BYTES  # the current size limit of the shared slot
         self._baseline_latency_s = math.inf  # the latency of a small slot
         self._group_commit = GroupCommit()
+        self._has_overtaken = False  # whether the last batch has overtaken a large submission
         self._last_built_at = -math.inf
         self._pacing_deadline = math.inf  # when a paced batch is due
         self._decided_batches: list[Batch] = []  # not yet reported to ``_group_commit``
@@ -225,8 +229,17 @@ class ProposalQueue:
             self._last_light_writer = light_writers[-1]
         batch = Batch([], {}, now, self._window.open_batch(now), now < self._light_writer_expiry)
         self._undecided_batches[batch] = None
-        if heavy_writers and (
-            self._heavy_batch is None or not batch.is_shared or not light_writers
+        # Light writers get a slot before a large submission, but not two in a row.
+        self._has_overtaken = (
+            bool(heavy_writers)
+            and not self._has_overtaken
+            and any(len(self._client_queues[c][0][0]) > LARGE_BYTES for c in heavy_writers)
+            and any(self._admit(client, now) for client in light_writers)
+        )
+        if (
+            heavy_writers
+            and not self._has_overtaken
+            and (self._heavy_batch is None or not batch.is_shared or not light_writers)
         ):
             # Heavy writers go first, or a submission that fills a slot alone would starve.
             self._heavy_batch = batch

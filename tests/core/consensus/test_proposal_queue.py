@@ -77,13 +77,15 @@ def test_next_batch_starts_with_the_connection_that_did_not_fit() -> None:
 
 def test_large_and_small_submissions_are_interleaved() -> None:
     submissions = queue((BIG, b"L" * LARGE), (BIG, b"M" * LARGE), (SMALL, b"s"))
+    assert names(submissions.take(0.0).submissions) == "s"  # it overtakes a large one only once
+    submissions.add(SMALL, b"t")
     first = submissions.take(0.0)
     assert names(first.submissions) == "L"
     assert submissions.is_batch_due(0.0)  # for the small one, while the large slot is on its way
-    assert names(submissions.take(0.0).submissions) == "s"
+    assert names(submissions.take(0.0).submissions) == "t"
     assert not submissions.is_batch_due(0.0)
     submissions.on_decided(first)
-    submissions.add(SMALL, b"t")
+    submissions.add(SMALL, b"u")
     assert submissions.is_batch_due(0.01)
     assert names(submissions.take(0.01).submissions) == "M"
 

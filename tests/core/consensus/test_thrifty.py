@@ -194,3 +194,12 @@ def test_accept_for_a_decided_slot_is_not_deferred():
     accept = Accept(replica.proposer.ballot, 1, replica.acceptor.entry_at(1).value, 0)
     send = Send(cluster.far, accept)
     assert list(thrifty.route(send, cluster.now.monotonic)) == [send]
+
+
+def test_deferred_accepts_can_be_released_for_a_message_that_is_not_routed():
+    cluster = Cluster()
+    router = cluster._nodes[cluster.leader]._thrifty_router
+    assert cluster.write() == [cluster.near]
+    assert router.release(cluster.near) == []
+    assert [type(send.message) for send in router.release(cluster.far)] == [Accept]
+    assert cluster.deadline == math.inf

@@ -337,3 +337,13 @@ def test_fetch_stores_each_byte_once_and_completes_after_faults_end(
     assert bytes(world.stored) == data
     assert fetcher.is_complete
     assert fetcher.progress == len(data)
+
+
+def test_chunk_that_is_arriving_slowly_is_not_requested_again_for_a_bounded_time() -> None:
+    fetcher = started_fetcher()
+    fetcher.handle_receiving(B, at(4.0))
+    assert fetcher.next_deadline() == TIMEOUT_S
+    fetcher.handle_receiving(A, at(4.0))
+    assert fetcher.next_deadline() == 4.0 + TIMEOUT_S
+    fetcher.handle_receiving(A, at(49.0))
+    assert fetcher.next_deadline() == 10 * TIMEOUT_S

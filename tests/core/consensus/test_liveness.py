@@ -1,0 +1,302 @@
+"""Slow is not dead: busy nodes and slow links keep the leader, and every excuse is bounded."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos.core.config import FEATURE_BUSY
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.elector import BUSY_STALL_TIMEOUT_FACTOR, STALL_TIMEOUT_FACTOR
+from paxos.core.events import PeerConnected, PeerDisconnected, Received, Receiving, Stalled
+from paxos.core.ids import Instant
+from paxos.core.limits import DEFAULT_TIMING, Limits
+from paxos.core.messages import (
+    Accept,
+    Busy,
+    CatchUp,
+    Decided,
+    Heartbeat,
+    HeartbeatAnswer,
+    Prepare,
+    Promise,
+    Submit,
+)
+from paxos.core.serving.backlog import SLICE_MAX_S
+from paxos.core.serving.host import SLICE_S
+from tests.core.slow_code import HostedCluster, request
+
+TIMEOUT_S = DEFAULT_TIMING.election_timeout_s
+
+
+class Cluster(HostedCluster):
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.ballot = self.replicas[self.leader].proposer.ballot
+        self._writes = 0
+        for replica in self.replicas.values():
+            replica.role_changes.clear()
+
+    def write(self, seconds=0.0, size=0):
+        self._writes += 1
+        command = request("Add", seconds, "x" * size)
+        self.submit(self.leader, 1, Submit(self.session, self._writes, 0, "c", (command,)))
+
+    def send(self, source, target, message):
+        self.handle(target, Received(self.identity[source], message))
+
+    def reasons(self, is_campaign):
+        changes = [each for replica in self.replicas.values() for each in replica.role_changes]
+        return [reason for kind, _, reason in changes if kind is is_campaign]
+
+    def block_leader(self, seconds_max):
+        """Keep the leader in user code. Return how long it takes until another node leads."""
+        blocked, start = self.replicas.pop(self.leader), self.now.monotonic
+        while not self.leaders() and self.now.monotonic < start + seconds_max:
+            for send in blocked.busy_messages():
+                self.send(self.leader, send.to, send.message)
+            self.run(0.1)
+        return self.now.monotonic - start
+
+    def run_on_slow_links(self, seconds, links):
+        """Let nothing but parts of a frame arrive on ``links``. Return the delayed messages."""
+        delayed, end = [], self.now.monotonic + seconds
+        while self.now.monotonic < end:
+            for source, target in links:
+                self.handle(target, Receiving(self.identity[source]))
+            self.advance(0.1)
+            self.settle(lambda each: (each.source, each.target) not in links)
+            delayed, self.messages = delayed + self.messages, []
+        return delayed
+
+    @property
+    def uplinks(self):
+        return [(self.leader, self.follower), (self.leader, self.other)]
+
+
+def count(messages, kind):
+    return sum(isinstance(each.message, kind) for each in messages)
+
+
+def test_stall_of_all_nodes_causes_no_election():
+    cluster = Cluster()
+    cluster.now = Instant(cluster.now.monotonic + 5.0, cluster.now.wall + 5_000_000)
+    for node in cluster.replicas:
+        cluster.handle(node, Stalled(4.9))
+    cluster.run(2.0)
+    assert cluster.reasons(True) == cluster.reasons(False) == []
+
+
+def test_leader_that_hangs_alone_is_replaced_although_it_is_busy():
+    cluster = Cluster()
+    assert 2 * TIMEOUT_S <= cluster.block_leader(10.0) <= 4 * TIMEOUT_S
+    reason = f"leader n{cluster.leader} is stuck in user code that this node has finished"
+    assert reason in cluster.reasons(True)
+
+
+def test_busy_leader_is_excused_for_twice_the_time_of_its_command_here():
+    cluster = Cluster()
+    cluster.write(seconds=2.0)
+    cluster.settle()
+    assert cluster.machine(cluster.follower).count == 0  # only Busy tells it of the decision
+    assert 4.0 + 2 * TIMEOUT_S <= cluster.block_leader(10.0) <= 4.0 + 4 * TIMEOUT_S
+    assert cluster.machine(cluster.follower).count == 1
+
+
+def test_excuses_do_not_add_up_while_the_leader_responds():
+    cluster = Cluster()
+    for _ in range(100):
+        cluster.write(seconds=0.2)
+        cluster.run(0.1)
+    assert cluster.block_leader(10.0) <= 0.4 + 4 * TIMEOUT_S
+
+
+def test_busy_is_sent_only_to_connected_peers_that_know_it():
+    cluster = Cluster()
+    leader, follower = cluster.replicas[cluster.leader], cluster.replicas[cluster.follower]
+    assert {send.message.ballot for send in leader.busy_messages()} == {cluster.ballot}
+    assert [send.message for send in follower.busy_messages()] == [Busy(), Busy()]
+    old_peer = cluster.identity[cluster.follower]
+    cluster.handle(cluster.leader, PeerConnected(old_peer, FEATURE_BUSY - 1))
+    cluster.handle(cluster.leader, PeerDisconnected(cluster.identity[cluster.other]))
+    cluster.handle(cluster.leader, Receiving(old_peer))
+    assert leader.busy_messages() == []
+    assert count(cluster.messages, Busy) == 0
+
+
+def test_watermark_of_a_ballot_that_the_sender_does_not_own_is_dropped():
+    cluster = Cluster()
+    cluster.write()
+    cluster.deliver(lambda each: each.target == cluster.follower)
+    follower = cluster.replicas[cluster.follower]
+    through = follower.learner.decided_through
+    cluster.send(cluster.other, cluster.follower, Busy(cluster.ballot, through + 1))
+    cluster.send(cluster.other, cluster.follower, Busy(Ballot(99, cluster.other), through + 1))
+    assert follower.learner.decided_through == through
+
+
+def test_slow_links_cause_no_election_and_no_second_copy():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.messages = delayed = cluster.run_on_slow_links(8.0, cluster.uplinks)
+    assert count(delayed, Accept) == 2
+    cluster.run(1.0)
+    assert cluster.machine(cluster.follower).count == 1
+    assert cluster.reasons(True) == cluster.reasons(False) == []
+
+
+def test_leader_steps_down_if_its_links_deliver_nothing_for_long():
+    cluster = Cluster()
+    cluster.write()
+    cluster.run_on_slow_links(BUSY_STALL_TIMEOUT_FACTOR * TIMEOUT_S + 0.5, cluster.uplinks)
+    assert "has made no progress" in cluster.reasons(False)[0]
+
+
+def test_busy_minority_does_not_excuse_a_leader_whose_disk_hangs():
+    cluster = Cluster()
+    cluster.pause_sync(cluster.leader)
+    cluster.write()
+    cluster.run_on_slow_links(STALL_TIMEOUT_FACTOR * TIMEOUT_S + 0.3, cluster.uplinks[:1])
+    assert "has made no progress" in cluster.reasons(False)[0]
+
+
+def test_accepts_keep_the_leader_while_its_heartbeats_are_queued_behind_them():
+    cluster = Cluster()
+    for _ in range(30):
+        cluster.write()
+        cluster.run(0.1, lambda m: m.source != cluster.leader or isinstance(m.message, Accept))
+        for node in (cluster.follower, cluster.other):  # these have no large frames in the way
+            assert cluster.replicas[node].leader(cluster.now) == cluster.leader
+    assert cluster.reasons(True) == cluster.reasons(False) == []
+
+
+def test_repeated_heartbeat_response_is_no_sign_of_life():
+    cluster = Cluster()
+    cluster.advance(0.1)
+    cluster.deliver(lambda each: isinstance(each.message, Heartbeat))
+    responses = [
+        each
+        for each in cluster.messages
+        if each.target == cluster.leader and isinstance(each.message, HeartbeatAnswer)
+    ]
+    for _ in range(8):
+        cluster.messages = list(responses)
+        cluster.deliver()
+        cluster.advance(0.1)
+    assert cluster.reasons(False) == ["no quorum has responded within the election timeout"]
+
+
+def test_election_completes_while_a_large_promise_crosses_a_slow_link():
+    cluster = Cluster()
+    cluster.stop(cluster.leader)
+    while not any(isinstance(each.message, Promise) for each in cluster.messages):
+        cluster.advance(0.01)
+        cluster.settle(lambda each: not isinstance(each.message, Promise))
+    (promise,) = cluster.messages
+    cluster.messages = cluster.run_on_slow_links(5.0, [(promise.source, promise.target)])
+    assert count(cluster.messages, Promise) == 1
+    cluster.run(1.0)
+    assert len(cluster.leaders()) == 1
+    # The other follower may have timed out just after the first, but the delay adds no more.
+    assert len(cluster.reasons(True)) <= 3
+
+
+# --- retransmission ---
+
+
+@pytest.mark.parametrize(("size", "seconds"), [(10, 0.2), (100_000, 0.6)])
+def test_lost_accept_is_sent_again(size, seconds):
+    cluster = Cluster()
+    cluster.write(size=size)
+    cluster.messages.clear()
+    cluster.run(seconds - 0.05)
+    assert cluster.machine(cluster.leader).count == 0
+    cluster.run(0.3)
+    assert cluster.machine(cluster.leader).count == 1
+    assert cluster.reasons(False) == []
+
+
+def test_lost_prepare_is_sent_again():
+    cluster = Cluster()
+    cluster.stop(cluster.leader)
+    lost = []
+    while len(lost) == len(set(lost)):
+        cluster.advance(0.01)
+        cluster.settle(lambda each: not isinstance(each.message, Prepare))
+        lost += [(m.target, m.message.ballot) for m in cluster.messages]
+        cluster.messages.clear()
+    assert lost[-1][0] != cluster.leader  # nothing is repeated for a peer that does not respond
+
+
+def test_large_catch_up_response_is_not_repeated_while_it_is_on_its_way():
+    cluster = Cluster()
+    request_values = CatchUp(cluster.replicas[cluster.leader].learner.decided_through)
+    cluster.write(size=100_000)
+    cluster.run(0.1)
+
+    def ask():
+        cluster.messages.clear()
+        cluster.send(cluster.follower, cluster.leader, request_values)
+        return count(cluster.messages, Decided)
+
+    assert [ask(), ask()] == [1, 0]
+    cluster.handle(cluster.leader, PeerConnected(cluster.identity[cluster.follower]))
+    assert [ask(), ask()] == [1, 0]
+    cluster.run(0.2)  # the follower responds to a later heartbeat
+    assert ask() == 1
+
+
+# --- a follower's backlog ---
+
+
+def fall_behind(cluster, slots, seconds, size=0):
+    """Decide slots without the follower, and return them as a catch-up response."""
+    leader = cluster.replicas[cluster.leader]
+    through = leader.learner.decided_through
+    for _ in range(slots):
+        cluster.write(seconds, size)
+        cluster.settle(lambda each: each.target != cluster.follower)
+    cluster.messages.clear()
+    values = leader.agreement.decided_values_after(through)
+    return Decided(through + 1, values, leader.learner.decided_through)
+
+
+def test_follower_applies_its_backlog_in_growing_slices():
+    cluster = Cluster()
+    follower, host = cluster.replicas[cluster.follower], cluster.machine(cluster.follower).host
+    cluster.send(cluster.leader, cluster.follower, fall_behind(cluster, 400, 0.01))
+    slices = [host.time]
+    while follower.has_backlog:
+        before = host.time
+        cluster.iterate(cluster.follower)
+        slices.append(host.time - before)
+    assert slices[0] == pytest.approx(SLICE_S, abs=0.011)
+    assert max(slices) == pytest.approx(SLICE_MAX_S, abs=0.011)
+    assert follower.digest() == cluster.replicas[cluster.leader].digest()
+
+
+def test_lagging_follower_reports_what_it_has_applied_and_does_not_campaign():
+    cluster = Cluster()
+    follower = cluster.replicas[cluster.follower]
+    cluster.send(cluster.leader, cluster.follower, fall_behind(cluster, 300, 0.5))
+    cluster.messages.clear()
+    cluster.send(cluster.other, cluster.follower, Heartbeat(1, Ballot(0, 0), False, 0))
+    (response,) = (m for *_, m in cluster.messages if isinstance(m, HeartbeatAnswer))
+    assert response.decided_through == follower.executor.applied_through
+    assert follower.unapplied_count > 200
+    cluster.stop(cluster.leader)
+    while not cluster.leaders():
+        cluster.run(0.01)
+        assert not (follower.role_changes and follower.has_backlog)
+
+
+def test_backlog_is_bounded():
+    cluster = Cluster(limits=Limits(pending_bytes_max=10_000))
+    follower = cluster.replicas[cluster.follower]
+    first, second = (fall_behind(cluster, 20, 0.5, size=1000) for _ in range(2))
+    cluster.send(cluster.leader, cluster.follower, first)
+    cluster.send(cluster.leader, cluster.follower, second)
+    cluster.write()
+    cluster.deliver(lambda each: each.target == cluster.follower)
+    assert follower.status(cluster.now).dropped == {"too far behind to accept more": 2}
+    cluster.run(3.0)
+    assert follower.digest() == cluster.replicas[cluster.leader].digest()
