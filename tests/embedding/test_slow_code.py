@@ -1,0 +1,128 @@
+"""Slow queries and commands on real nodes, each of which has its own thread and sockets."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from queue import SimpleQueue
+
+import pytest
+
+import paxos
+from paxos import typed
+from paxos.core.errors import Interrupted
+from paxos.testing.processes import free_base_port
+from tests.waiting import HANG_GUARD_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
+
+signals = SimpleQueue()
+release = threading.Event()
+
+
+@dataclass
+class Total(typed.State):
+    value: int = 0
+
+
+@dataclass(frozen=True)
+class Add(typed.Command[Total, int]):
+    def apply(self, state, at):
+        state.value += 1
+        return state.value
+
+
+@dataclass(frozen=True)
+class Block(typed.Command[Total, None]):
+    def apply(self, state, at):
+        signals.put("blocked")
+        release.wait(HANG_GUARD_S)
+
+
+def compute_until_released():
+    """Use no part of the state, like a query that sorts or renders."""
+    in_background = threading.current_thread().name == "paxos job"
+    try:
+        if in_background:
+            signals.put("started")
+        while not release.is_set():
+            sorted(range(1000), key=str)
+    except Interrupted:
+        if in_background:
+            signals.put("interrupted")
+        raise
+
+
+@dataclass(frozen=True)
+class Report(typed.Query[Total, int]):
+    def answer(self, state):
+        compute_until_released()
+        return state.value
+
+
+@dataclass(frozen=True)
+class Reached(typed.Watch[Total, int]):
+    value: int
+
+    def answer(self, state):
+        compute_until_released()
+        return state.value if state.value >= self.value else None
+
+
+def next_signal():
+    return signals.get(timeout=HANG_GUARD_S)
+
+
+@pytest.fixture(params=["tcp", "ws"])
+def nodes(request, tmp_path):
+    """Three nodes, the leader first."""
+    port = free_base_port(3)
+    urls = [f"{request.param}://127.0.0.1:{port + n}" for n in range(3)]
+    requests = (Add, Block, Report, Reached)
+    machines = {"m": lambda: typed.Machine(Total, *requests, check_determinism=False)}
+
+    def start(n):
+        data = tmp_path / str(n)
+        return paxos.blocking.open_node(data=data, url=urls[n], peers=urls, machines=machines)
+
+    release.clear()
+    with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+        nodes = [stack.enter_context(each) for each in pool.map(start, range(3))]
+        stack.callback(release.set)
+        typed.BlockingClient(nodes[0].client, "m").submit(Add(), timeout=HANG_GUARD_S)
+        yield sorted(nodes, key=lambda node: not node.is_leader)
+    while not signals.empty():
+        signals.get()
+
+
+def test_writes_continue_beside_a_slow_query_and_a_slow_watch(nodes):
+    app = typed.BlockingClient(nodes[0].client, "m")
+    with ThreadPoolExecutor(2) as pool:
+        report = pool.submit(app.read, Report(), timeout=HANG_GUARD_S)
+        reached = pool.submit(app.watch, Reached(3))
+        assert [next_signal(), next_signal()] == ["started", "started"]
+        assert [app.submit(Add(), timeout=HANG_GUARD_S) for _ in range(2)] == [2, 3]
+        release.set()
+        assert (report.result(), reached.result()) == (1, 3)
+
+
+def test_slow_query_ends_with_its_timeout(nodes):
+    with pytest.raises(paxos.RequestRefused):
+        typed.BlockingClient(nodes[0].client, "m").read(Report(), timeout=1.0)
+    assert [next_signal(), next_signal()] == ["started", "interrupted"]
+
+
+def test_followers_run_a_slow_command_while_the_leader_is_inside_it(nodes):
+    ballot = nodes[0].status()["ballot"]
+    app = typed.BlockingClient(nodes[0].client, "m")
+    with ThreadPoolExecutor(1) as pool:
+        blocked = pool.submit(app.submit, Block(), timeout=HANG_GUARD_S)
+        assert [next_signal() for _ in nodes] == ["blocked"] * 3
+        threading.Timer(1.5, release.set).start()  # three election timeouts
+        blocked.result()
+    assert app.submit(Add(), timeout=HANG_GUARD_S) == 2
+    status = nodes[0].status()
+    assert (status["role"], status["ballot"]) == ("leader", ballot)
+    assert status["stalls"]["command"]["call"] == "Block.apply"

@@ -1,0 +1,254 @@
+"""The standby thread announces overruns, interrupts queries safely, and runs background jobs."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import threading
+from dataclasses import dataclass, field
+from queue import SimpleQueue
+
+import pytest
+
+from paxos import codec, typed
+from paxos.core.errors import Interrupted
+from paxos.core.messages import Status
+from paxos.core.serving import hooks
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.host import BackgroundJob
+from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.runtime import standby as standby_module
+from paxos.runtime.background import SWITCH_INTERVAL_S
+from paxos.runtime.standby import Standby
+from statemachines.typed.requests import Encoding, encode
+from tests.waiting import HANG_GUARD_S
+
+
+class Host:
+    """A standby whose callbacks the test can wait for, with one machine that runs ``body``."""
+
+    def __init__(self):
+        self.announced, self.finished, self.hung = SimpleQueue(), SimpleQueue(), SimpleQueue()
+        self.standby = Standby(self.announced.put, 0.02, self.finished.put, self.hung.put)
+        self.executor = Executor({"m": Machine()}, codec.unpack_batch, 10, 10)
+
+    def query(self, body, *, can_interrupt=True):
+        self.executor.versions.machines["m"].body = body
+        return self.standby.run_query(lambda: self.executor.query("m", b""), 7, can_interrupt)
+
+    def wait_for_announcements(self, count):
+        """Wait in compiled code, where no interruption arrives."""
+        return [self.announced.get(timeout=HANG_GUARD_S) for _ in range(count)]
+
+    def start(self, body):
+        machine = Machine()
+        machine.snapshot = body
+        job = BackgroundJob(lambda: list(hooks.read_snapshot(machine)), print)
+        self.standby.start(job)
+        return job
+
+
+class Base:
+    def query(self, query):
+        return self.body()
+
+
+class Machine(Base):
+    pass
+
+
+@pytest.fixture
+def host(monkeypatch):
+    monkeypatch.setattr(standby_module, "POLL_INTERVAL_S", 0.002)
+    host = Host()
+    yield host
+    host.standby.close()
+
+
+def spin():
+    while True:
+        sorted(range(100), key=str)
+
+
+def test_overrunning_command_is_announced_and_never_interrupted(host):
+    host.standby.begin_apply()
+    assert host.wait_for_announcements(2) == [0, 0]
+    host.standby.end_apply()
+    assert [call.kind for call in host.standby.slow_calls] == ["command"]
+
+
+def test_query_that_only_computes_is_interrupted_and_named(host):
+    with pytest.raises(Interrupted):
+        host.query(spin)
+    assert host.wait_for_announcements(1) == [7]
+    assert [call[:2] for call in host.standby.slow_calls] == [("query", "Machine.query")]
+    assert host.query(lambda: b"next", can_interrupt=False) == (Status.DONE, b"next")
+
+
+@pytest.mark.parametrize("replacement", [None, ValueError("replaced")])
+def test_result_of_a_query_that_catches_the_interruption_is_discarded(host, replacement):
+    def swallow():
+        try:
+            spin()
+        except BaseException:  # noqa: BLE001 - the mistake under test
+            if replacement:
+                raise replacement from None
+        return b"partial"
+
+    with pytest.raises(Interrupted):
+        host.query(swallow)
+
+
+def test_query_that_ignores_the_interruption_is_reported_as_late(host):
+    def swallow():
+        try:
+            spin()
+        except Interrupted:
+            host.wait_for_announcements(3)
+        return b""
+
+    with pytest.raises(Interrupted) as caught:
+        host.query(swallow)
+    assert caught.value.was_late
+
+
+def test_query_of_a_machine_without_copies_completes(host):
+    outcome = host.query(lambda: bytes(host.wait_for_announcements(2)), can_interrupt=False)
+    assert outcome == (Status.DONE, b"\x07\x07")
+
+
+def test_import_is_not_interrupted(host, tmp_path, monkeypatch):
+    (tmp_path / "slow_import.py").write_text("import sys\nsys.wait_in_import(3)\nis_whole = True\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "wait_in_import", host.wait_for_announcements, raising=False)
+    with pytest.raises(Interrupted):
+        host.query(lambda: (importlib.import_module("slow_import"), spin()))
+    assert sys.modules.pop("slow_import").is_whole
+
+
+def test_hanging_call_is_reported_while_it_runs(host, monkeypatch):
+    monkeypatch.setattr(standby_module, "HUNG_POLLS", 3)
+    outcome = host.query(
+        lambda: host.hung.get(timeout=HANG_GUARD_S).name.encode(), can_interrupt=False
+    )
+    assert outcome == (Status.DONE, b"Machine.query")
+
+
+def test_sleeping_standby_wakes_for_the_next_call(host, monkeypatch):
+    is_asleep, wait = threading.Event(), host.standby._wakeup.wait
+    monkeypatch.setattr(host.standby._wakeup, "wait", lambda: (is_asleep.set(), wait()))
+    monkeypatch.setattr(standby_module, "IDLE_POLLS_MAX", 0)
+    assert is_asleep.wait(HANG_GUARD_S)
+    with pytest.raises(Interrupted):
+        host.query(spin)
+
+
+def test_job_runs_with_a_short_switch_interval_that_is_restored(host):
+    before = sys.getswitchinterval()
+    job = host.start(lambda: [b"%f" % sys.getswitchinterval()])
+    assert host.finished.get(timeout=HANG_GUARD_S) is job
+    assert float(job.result[0]) == pytest.approx(SWITCH_INTERVAL_S, rel=0.01)
+    assert sys.getswitchinterval() == pytest.approx(before, rel=0.01)
+
+
+def test_canceled_job_is_interrupted(host):
+    job = host.start(spin)
+    host.standby.cancel(job)
+    assert host.finished.get(timeout=HANG_GUARD_S) is job
+    assert isinstance(job.error, Interrupted)
+    host.standby.cancel(job)  # too late, and harmless
+
+
+def test_closing_ends_the_jobs_and_the_thread(host):
+    before = set(threading.enumerate())
+    host.start(spin)
+    (thread,) = set(threading.enumerate()) - before
+    host.standby.close()
+    thread.join(HANG_GUARD_S)
+    assert not thread.is_alive()
+    assert host.finished.empty()
+
+
+def test_job_fails_if_no_thread_can_start(host, monkeypatch):
+    def refuse(_):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    job = host.start(list)
+    assert host.finished.get_nowait() is job
+    assert isinstance(job.error, RuntimeError)
+
+
+# --- an interruption at any line leaves a typed state intact ---
+
+
+@dataclass
+class Item:
+    tags: list[str]
+
+
+@dataclass
+class Shelf(typed.State):
+    items: dict[int, Item] = field(default_factory=dict)
+    ordered: typed.SortedMap[int, Item] = field(default_factory=typed.SortedMap)
+    names: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Add(typed.Command[Shelf, None]):
+    number: int
+
+    def apply(self, shelf, at):
+        shelf.items[self.number], shelf.ordered[self.number] = Item(["a"]), Item(["b"])
+        shelf.names.append(str(self.number))
+
+
+@dataclass(frozen=True)
+class Meddle(typed.Query[Shelf, int]):
+    """It changes what it reads, which fails it, unless it is interrupted first."""
+
+    def answer(self, shelf):
+        for item in [*shelf.items.values(), *shelf.ordered.values()]:
+            item.tags.append("changed")
+        shelf.names.append("changed")
+        return 0
+
+
+@pytest.mark.slow
+@pytest.mark.gate
+def test_interruption_at_any_line_leaves_a_typed_state_unchanged():
+    def make_machine():
+        machine = typed.Machine(Shelf, Add, Meddle, check_determinism=False)
+        for number in range(2):
+            machine.apply(encode(Add(number), Encoding.EXACT), Stamp(1, number, 0))
+        return machine
+
+    def after_next_command(machine):
+        machine.apply(encode(Add(9), Encoding.EXACT), Stamp(2, 0, 0))
+        with_tags = machine._store.read(lambda shelf: repr((shelf.items, shelf.ordered)))
+        return list(machine.snapshot()), with_tags
+
+    def run(machine, lines):
+        def trace(frame, event, _):
+            nonlocal lines
+            lines -= event == "line"
+            if lines == 0 and event == "line":
+                raise Interrupted
+            return trace
+
+        query, previous = encode(Meddle(), Encoding.EXACT), sys.gettrace()
+        sys.settrace(trace)
+        try:
+            machine.query(query)
+        except (Interrupted, CommandFailed):
+            pass
+        finally:
+            sys.settrace(previous)
+        return lines <= 0
+
+    expected, machine = after_next_command(make_machine()), make_machine()
+    lines = 1
+    while run(copy := machine._fork(), lines):
+        assert after_next_command(copy) == expected, lines
+        lines += 1
+    assert lines > 100
