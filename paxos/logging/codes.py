@@ -19,6 +19,7 @@ CODES: Final = {
     "a peer is in conflict": "peer_conflict",
     "TLS is on": "tls_enabled",
     "stood still": "process_stalled",
+    "a call has not returned": "call_hangs",
     "this node replaces itself": "self_replacement",
     "the cluster may know this node under another URL": "url_mismatch",
     "removed from the cluster by configuration": "node_removed",

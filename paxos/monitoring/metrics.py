@@ -30,6 +30,7 @@ from paxos.core.config import Part
 from paxos.core.messages import Status
 from paxos.release import version
 from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
+from paxos.runtime.stalls import CAUSES as STALL_CAUSES
 from paxos.security.credentials import listener_credentials
 
 if TYPE_CHECKING:
@@ -145,6 +146,7 @@ class PrometheusCollector(Collector):
         for reason, count in (*replica.dropped.items(), *runtime.dropped.items()):
             dropped.add_metric([reason], count)
         yield dropped
+        yield from _stall_metrics(runtime.stalls)
         yield from _request_metrics(runtime.requests)
         versions = GaugeMetricFamily(
             "paxos_machine_version",
@@ -172,6 +174,19 @@ def _backlog_metrics(backlogs: Backlogs) -> Iterable[Metric]:
             ready.add_metric(labels, row["ready"])
             age.add_metric(labels, max(0, time.time() - row["since"]))
     return ready, age
+
+
+def _stall_metrics(stalls: Mapping[str, Mapping[str, Any]]) -> Iterable[Metric]:
+    counts = CounterMetricFamily(
+        "paxos_stalls_total", "Stalls of the event loop of 0.1 s or more.", labels=["cause"]
+    )
+    seconds = CounterMetricFamily(
+        "paxos_stall_seconds_total", "Total duration of those stalls.", labels=["cause"]
+    )
+    for cause in STALL_CAUSES:  # a series that starts at 0 lets ``rate`` see the first stall
+        counts.add_metric([cause], stalls[cause]["count"] if cause in stalls else 0)
+        seconds.add_metric([cause], stalls[cause]["total_s"] if cause in stalls else 0)
+    return counts, seconds
 
 
 def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:

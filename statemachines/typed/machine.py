@@ -213,7 +213,7 @@ class Machine(Generic[S]):
 
     @property
     def copy_for_queries(self) -> Callable[[], Callable[[], Machine[S]]] | None:
-        """See ``paxos.CopiesForQueries``. None for a plain state or a subclass.
+        """The hook for slow queries, or None for a plain state or a subclass.
 
         Either may hold objects that a copy would share, or that an interruption would corrupt.
         """

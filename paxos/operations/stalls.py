@@ -1,0 +1,55 @@
+"""The recent stalls of the nodes, for ``paxos doctor``; see ``paxos.runtime.stalls``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from paxos.operations.diagnostics import Diagnostic
+from paxos.operations.preflight import PreflightResult
+
+STALL_PROBLEM_S = 1.0
+"""A shorter stall is only shown. At the default timeouts, it rarely causes an election."""
+
+_TEXTS_AND_REMEDIES = {
+    "command": (
+        "in a command or migration",
+        "every write waits for it, and 5 s can cost a lock: split the work into several commands",
+    ),
+    "query": (
+        "in a query or watch",
+        "derive the state from typed.State, or give a hand-written machine copy_for_queries(), so"
+        " that slow queries run in the background; see docs/overload.md",
+    ),
+    "fsync": ("waiting for its disk", 'use a faster disk, or set sync = "thread"'),
+    "gil": (
+        "waiting for the GIL",
+        "other threads of its process compute: move that work to other processes, or run the node"
+        " with `paxos serve`",
+    ),
+    "node": (
+        "computing",
+        "look for a slow snapshot(), and in trio for code that blocks the event loop",
+    ),
+    "paused": (
+        "without running",
+        "look for a CPU limit or swapping, and in trio for a blocking call in the event loop",
+    ),
+}
+
+
+def check_stalls(documents: Sequence[Mapping[str, Any]]) -> Iterator[PreflightResult]:
+    """Yield each node's longest recent stall of each cause, if there is any."""
+    texts, problems = [], []
+    for document in documents:
+        for cause, stalls in (document.get("stalls") or {}).items():
+            if not stalls["recent_max_s"]:
+                continue
+            activity, remedy = _TEXTS_AND_REMEDIES.get(cause, (f"({cause})", ""))
+            call = f" ({stalls['call']})" if stalls["call"] else ""
+            text = f"node {document['node']} spent {stalls['recent_max_s']:.1f} s {activity}{call}"
+            texts.append(text)
+            if stalls["recent_max_s"] >= STALL_PROBLEM_S:
+                problems.append(Diagnostic(text, remedy))
+    if texts:
+        yield PreflightResult("stalls", f"in the last 10 min, {'; '.join(texts)}", tuple(problems))
