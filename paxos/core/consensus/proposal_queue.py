@@ -191,14 +191,17 @@ class ProposalQueue:
             return False
         if self._is_blocked:
             return False
-        if self._window.is_empty and self._starved_client is None:
+        if self._window.is_empty(now) and self._starved_client is None:
             return True
         clients: Collection[ClientId] = self._client_queues
         if self._heavy_batch is not None and now < self._light_writer_expiry:
             clients = [client for client in clients if not self._is_heavy_writer(client, now)]
         if any(self._admit(client, now) for client in clients):
             return True
-        self._is_blocked = len(clients) == len(self._client_queues)
+        if now < self._window.paused_until:
+            self._pacing_deadline = self._window.paused_until
+        else:
+            self._is_blocked = len(clients) == len(self._client_queues)
         return False
 
     def _admit(self, client: ClientId, now: float, charge: Charge | None = None) -> int:

@@ -10,6 +10,10 @@ queue, where renewals and small writes can overtake it.
   begins with two commands, and each measurement admits a multiple of the commands that it covered.
   That takes a few round trips, so with a distant quorum it is done only for a new kind.
 
+- *Long work.* A command that exceeds the whole window is proposed alone. After long work, the next
+  such command waits for a *pause*, in which the delayed renewals get their slots. Otherwise they
+  would wait for both: two commands of 3 s would cost a lease that survives one of 5 s.
+
 A connection with no work in flight may use a *reserve* of the same size, so that it need not wait
 for the bulk writers. All times are in seconds, and ``now`` is monotonic.
 """
@@ -43,6 +47,15 @@ INITIAL_COMMANDS, COMMANDS_GROWTH_FACTOR = 2, 16
 
 MEASUREMENT_TTL_S = 2.0
 """How long a measurement lets the window exceed its initial size."""
+
+LONG_WORK_S = 1.0
+"""A pause follows if applying or replicating takes longer than this."""
+
+APPLY_PAUSE_RATIO, TRANSFER_PAUSE_RATIO = 0.5, 0.1
+"""The pause, relative to that time. A long command also drives clients away, which must return."""
+
+PAUSE_TIMEOUTS_MAX = 2
+"""The longest pause, in election timeouts. A leader steps down after three without progress."""
 
 DISTANT_LATENCY_S = 0.01
 """The quorum is distant if no slot was decided faster than this."""
@@ -99,12 +112,14 @@ class WorkWindow:
 
     Attributes:
         fast_machines: The state machines whose commands need no slow start.
+        paused_until: The end of the latest pause.
     """
 
     def __init__(self, timing: Timing = DEFAULT_TIMING) -> None:
         self.fast_machines: Collection[str] = ()
         self._delay_target_s = max(DELAY_TARGET_MIN_S, timing.election_timeout_s / 2)
         self._apply_target_s = self._delay_target_s / 2
+        self._pause_max_s = PAUSE_TIMEOUTS_MAX * timing.election_timeout_s
         self._costs: dict[Kind, _Cost] = {}
         self.reset()
 
@@ -115,14 +130,14 @@ class WorkWindow:
         self._bytes, self._bytes_expiry = INITIAL_BYTES, -math.inf
         self._decided_bytes, self._decided_at = 0, 0.0
         self._latency_min_s = math.inf
+        self.paused_until = -math.inf
         self._unmeasured: dict[_Cost, int] = {}  # the commands that are decided
         for cost in self._costs.values():
             cost.unmeasured_count = 0
 
-    @property
-    def is_empty(self) -> bool:
+    def is_empty(self, now: float) -> bool:
         """Whether the window admits at least one command of any submission."""
-        return not (self._batches or self._unmeasured)
+        return not (self._batches or self._unmeasured) and now >= self.paused_until
 
     def open_batch(self, now: float) -> Charge:
         """Begin a new batch."""
@@ -145,6 +160,11 @@ class WorkWindow:
         count = work.commands
         if count * each_share > room:
             count = max(int(room / each_share), int(not (from_reserve or self._share)))
+        # A large command may be long work too, because the links may be slower than assumed.
+        if each_share > 1.0 or size > MIN_BYTES * work.commands:
+            is_unmeasured_reserve = from_reserve and now >= self._bytes_expiry
+            if is_unmeasured_reserve or self._is_long_work_recent(now):
+                return 0
         if not cost.is_exempt and cost.unmeasured_count + count > INITIAL_COMMANDS:
             count = max(0, min(count, self._commands_max(cost, now) - cost.unmeasured_count))
         if count and charge is not None:
@@ -159,6 +179,15 @@ class WorkWindow:
             charge.counts[cost] = charge.counts.get(cost, 0) + count
             cost.unmeasured_count += count
         return count
+
+    def _is_long_work_recent(self, now: float) -> bool:
+        """Whether a pause is in progress, or may follow the commands that are being applied."""
+        return now < self.paused_until or any(
+            cost.seconds > self._apply_target_s for cost in self._unmeasured
+        )
+
+    def _pause(self, start: float, seconds: float) -> None:
+        self.paused_until = max(self.paused_until, start + min(seconds, self._pause_max_s))
 
     def _add_kind(self, kind: Kind) -> _Cost:
         if len(self._costs) >= KINDS_MAX:
@@ -196,6 +225,8 @@ class WorkWindow:
             self._latency_min_s = latency_s
         decided_bytes = self._decided_bytes - charge.decided_bytes
         window_bytes = self._bytes if now < self._bytes_expiry else INITIAL_BYTES
+        if latency_s > LONG_WORK_S and size > MIN_BYTES:
+            self._pause(now, TRANSFER_PAUSE_RATIO * latency_s)
         is_late = latency_s > self._delay_target_s
         if is_late or BYTES_GROWTH_FACTOR * decided_bytes > window_bytes:
             elapsed_s = max(now - charge.decided_at, self._delay_target_s / BYTES_GROWTH_FACTOR)
@@ -206,18 +237,24 @@ class WorkWindow:
     def measure_commands(self, seconds: float, now: float) -> None:
         """Record that applying the commands decided since the last call took ``seconds``."""
         unmeasured, self._unmeasured = self._unmeasured, {}
-        factor = 0.0
-        if seconds > APPLY_OVERHEAD_S and unmeasured:
-            expected_s = sum(count * _weight(cost) for cost, count in unmeasured.items())
-            factor = (seconds - APPLY_OVERHEAD_S) / expected_s
+        if seconds > LONG_WORK_S:  # ``now`` was read before the commands
+            self._pause(now + seconds, APPLY_PAUSE_RATIO * seconds)
+        factor, seconds = 0.0, max(0.0, seconds - APPLY_OVERHEAD_S)
+        if seconds and unmeasured:
+            factor = seconds / sum(count * _weight(cost) for cost, count in unmeasured.items())
         for cost, count in unmeasured.items():
+            # A new kind may have taken all the time, even beside a kind that is known to be slow.
+            measured_s = seconds / count if _is_new(cost) else factor and factor * _weight(cost)
             # A cost rises at once and falls gradually, because only too low a cost is harmful.
-            cost.seconds = max(factor and factor * _weight(cost), cost.seconds / 2)
+            cost.seconds = max(measured_s, cost.seconds / 2)
             cost.unmeasured_count -= count
             if count >= cost.measured_count or now > cost.measured_at + MEASUREMENT_TTL_S / 2:
                 cost.measured_count, cost.measured_at = count, now
 
 
+def _is_new(cost: _Cost) -> bool:
+    return not (cost.measured_count or cost.is_exempt)
+
+
 def _weight(cost: _Cost) -> float:
-    is_new = not (cost.measured_count or cost.is_exempt)
-    return NEW_KIND_COST_S if is_new else max(cost.seconds, COST_FLOOR_S)
+    return NEW_KIND_COST_S if _is_new(cost) else max(cost.seconds, COST_FLOOR_S)

@@ -52,13 +52,14 @@ class Leader:
         while self.in_flight:
             self.queue.on_decided(self.in_flight.pop(0))
         self.queue.tick(self.now)
+        self.queue.on_applied(apply_s, self.now)  # a replica reads its clock before it applies
         self.now += apply_s
-        self.queue.on_applied(apply_s, self.now)
 
     def rounds(self, latency_s=0.004, command_s=0.0, bytes_per_s=1e12):
         """Drain the queue, and return the number of commands in flight in each round trip."""
         counts = []
         while self.queue:
+            self.now = max(self.now, self.window.paused_until)
             counts.append(len(self.propose()))
             assert counts[-1]
             size = sum(sum(batch.sizes.values()) for batch in self.in_flight)
@@ -123,6 +124,51 @@ def test_new_kind_is_blamed_for_a_slow_batch_before_a_known_one():
     assert leader.rounds() == [100]
 
 
+def test_new_kind_is_not_taken_for_fast_beside_a_kind_that_is_known_to_be_slow():
+    leader = Leader()
+    leader.add(1, request("Work"))
+    leader.rounds(command_s=0.1)
+    leader.add(1, request("Work"))
+    leader.add(2, *[request("Other")] * 100)
+    assert sorted(leader.propose()) == [1, 2, 2]
+    leader.decide(apply_s=0.3)
+    assert max(leader.rounds(command_s=0.1)) * 0.1 <= DELAY_TARGET_MIN_S
+
+
+def test_renewal_gets_a_slot_between_two_long_commands():
+    leader = Leader()
+    leader.add(1, request("Work"))
+    leader.rounds(command_s=0.5)
+    leader.add(1, request("Work"))
+    leader.add(2, request("Work"))
+    assert leader.propose() == [1]
+    leader.queue.on_decided(leader.in_flight.pop())
+    assert leader.propose() == []  # the first is decided, but not yet applied
+    leader.decide(apply_s=3.0)
+    assert leader.propose() == []
+    leader.add(3, b"renew", kind=UrgentSubmit)
+    leader.add(4, request("Add"))
+    assert sorted(leader.propose()) == [3, 4]
+    leader.decide()
+    assert leader.propose() == []
+    assert leader.queue.deadline == leader.window.paused_until <= leader.now + 1.0
+    leader.now = leader.queue.deadline
+    assert leader.propose() == [2]
+
+
+def test_renewal_gets_a_slot_between_two_long_transfers():
+    leader = Leader(fast_machines=["c"])
+    leader.add(1, LARGE)
+    leader.add(2, LARGE)
+    assert leader.propose() == [1]  # the reserve would double the wait on an unmeasured link
+    leader.decide(3.6)
+    assert leader.propose() == []
+    leader.add(3, b"renew", kind=UrgentSubmit)
+    assert leader.propose() == [3]
+    leader.now += 0.4
+    assert leader.propose() == [2]
+
+
 @pytest.mark.parametrize(("megabits", "values"), [(2, 1), (20, 1), (100, 5), (10_000, 40)])
 def test_window_holds_what_the_links_deliver_in_the_target_delay(megabits, values):
     leader = Leader(fast_machines=["c"])
@@ -146,6 +192,7 @@ def test_small_batch_behind_a_large_one_does_not_suggest_a_fast_link():
     leader.add(2, b"small")
     assert leader.propose() == [2]
     leader.decide(0.1)
+    leader.now = leader.window.paused_until
     assert leader.propose() == [1]
 
 
@@ -200,7 +247,7 @@ def test_batch_of_a_cleared_queue_is_not_released_twice():
     leader.propose()
     leader.queue.clear()
     leader.decide()
-    assert leader.window.is_empty
+    assert leader.window.is_empty(leader.now)
 
 
 def test_table_of_kinds_is_bounded():
