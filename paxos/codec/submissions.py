@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from dataclasses import replace
 
-from msgpack import Unpacker
+from msgpack import Unpacker, unpackb
 
 from paxos.codec.fields import (
     BYTES_TYPE_SET,
@@ -47,6 +47,9 @@ SUBMIT_NAMED = 0x0B
 
 SUBMIT_URGENT = 0x0D
 """The tag byte of an UrgentSubmit. It is never in the log."""
+
+_SHORT_FRAME_BYTES = 512
+_ARRAY_OF_THREE = b"\x93"
 
 
 # --- from a client to a replica -----------------------------------------------------------------
@@ -163,6 +166,15 @@ def read_submission(client: ClientId, frame: bytes) -> Submission:
 
 
 def _find_work(frame: bytes) -> Work:
+    # The leader is about to propose, so every microsecond here adds to the latency. A single
+    # command is never split, and needs no validation.
+    if len(frame) <= _SHORT_FRAME_BYTES:
+        try:
+            _, machine, command = unpackb(_ARRAY_OF_THREE + frame[_HEADER_STRUCT.size :])
+        except DECODE_ERRORS:
+            machine = command = None  # several commands, or invalid
+        if type(machine) is str and type(command) is bytes:
+            return Work((machine, request_name(command)), 1, split_submission)
     try:
         submit = decode_submit(frame)
     except DECODE_ERRORS:  # every replica refuses it, but it takes bandwidth too

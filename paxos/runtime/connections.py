@@ -554,13 +554,13 @@ class ConnectionManager:
             self._limits.track_partial_frame(
                 connection, connection.buffered_channel, bool(frames), self._now
             )
-        if (not frames or getattr(channel, "is_amid_frame", False)) and connection.origin:
-            self._receiving[channel] = connection
-            connection.partial_at = self._now
         if frames:
             connection.received_at = self._now
             if connection.origin is None:
                 frames = self._handshake_handler.process(connection, frames)
+        elif connection.origin:  # part of a frame
+            self._receiving[channel] = connection
+            connection.partial_at = self._now
         return _new_received_frames((channel, connection.origin, frames))
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
