@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 from paxos.core.errors import Interrupted
 from paxos.core.serving.host import BackgroundJob
-from paxos.runtime.thread_inspection import deliver_interruption, interrupt
+from paxos.runtime.thread_inspection import interrupt, wait_until_released
 
 SWITCH_INTERVAL_S = 0.0005
 
@@ -79,9 +79,7 @@ class BackgroundThreads:
 
     def cancel(self, job: BackgroundJob) -> None:
         """Let ``interrupt_canceled`` end a job."""
-        with self._lock:
-            if job in self._threads:
-                self._canceled[job] = None
+        self._canceled[job] = None
 
     def cancel_all(self) -> None:
         """Cancel every job, and report no more of them."""
@@ -94,14 +92,15 @@ class BackgroundThreads:
         if self._canceled:
             with self._lock:
                 for job in list(self._canceled):
-                    if interrupt(self._threads[job].ident or 0):
+                    thread = self._threads.get(job)
+                    if thread is None or interrupt(thread.ident or 0):
                         del self._canceled[job]
         return bool(self._canceled)
 
     def _forget(self, job: BackgroundJob) -> None:
-        with self._lock:
-            self._threads.pop(job, None)
-            self._canceled.pop(job, None)
+        """End a job. No interruption arrives after this call."""
+        self._threads.pop(job, None)
+        wait_until_released(self._lock)
 
     def _run(self, job: BackgroundJob) -> None:
         with _switch_interval.shortened():
@@ -110,7 +109,6 @@ class BackgroundThreads:
                     job.result = job.function()
                 finally:
                     self._forget(job)
-                    deliver_interruption()
             except BaseException as error:  # noqa: BLE001 - the node's thread handles it
                 if isinstance(error, Interrupted):
                     self._forget(job)  # it may have been raised in the ``finally`` above

@@ -21,7 +21,7 @@ from paxos.core.ids import ClientId
 from paxos.core.serving.host import BackgroundJob, CodeHost
 from paxos.runtime.background import BackgroundThreads
 from paxos.runtime.stalls import SlowCall
-from paxos.runtime.thread_inspection import deliver_interruption, interrupt, name_user_code
+from paxos.runtime.thread_inspection import interrupt, name_user_code, wait_until_released
 
 R = TypeVar("R")
 
@@ -70,7 +70,8 @@ class Standby(CodeHost):
         self._wakeup = threading.Event()
         self._is_asleep = self._is_stopped = False
         self._calls = 0  # how many have begun
-        # The current call. Only the lock's holder ends it.
+        # The current call. The standby acts only if it finds the call running with the lock held,
+        # and the event loop waits for the lock's release after it has ended the call.
         self._is_in_call = self._can_interrupt = self._was_interrupted = False
         self._started_at = 0.0
         self._thread_id = 0
@@ -97,8 +98,9 @@ class Standby(CodeHost):
 
     def end_apply(self) -> None:
         """See ``CodeHost``."""
-        with self._lock:
-            self._is_in_call = False
+        self._is_in_call = False
+        if self._lock.locked():
+            wait_until_released(self._lock)
         if self._overrun_polls:
             self._record_overrun()
 
@@ -110,15 +112,15 @@ class Standby(CodeHost):
                 self.begin_apply()
                 result = query()
             finally:
-                with self._lock:
-                    self._is_in_call = False
-                if self._was_interrupted:
-                    deliver_interruption()
+                self._is_in_call = False
+                wait_until_released(self._lock)
             if self._was_interrupted:
                 raise Interrupted  # the query has caught it, so its result may be wrong
+            if can_interrupt and self._overrun_polls > LATE_POLLS:
+                raise Interrupted  # it had no safe point, so its next run must be elsewhere
         except Interrupted as interruption:
-            with self._lock:  # it may have been raised in the ``finally`` above
-                self._is_in_call = False
+            self._is_in_call = False  # it may have been raised in the ``finally`` above
+            wait_until_released(self._lock)
             interruption.was_late = self._overrun_polls > LATE_POLLS
             raise
         finally:

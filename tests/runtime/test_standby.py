@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import sys
 import threading
+import time
 from dataclasses import dataclass, field
 from queue import SimpleQueue
 
@@ -18,6 +19,7 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.host import BackgroundJob
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.runtime import standby as standby_module
+from paxos.runtime import thread_inspection
 from paxos.runtime.background import SWITCH_INTERVAL_S
 from paxos.runtime.standby import Standby
 from statemachines.typed.requests import Encoding, encode
@@ -48,13 +50,9 @@ class Host:
         return job
 
 
-class Base:
+class Machine:
     def query(self, query):
         return self.body()
-
-
-class Machine(Base):
-    pass
 
 
 @pytest.fixture
@@ -112,6 +110,13 @@ def test_query_that_ignores_the_interruption_is_reported_as_late(host):
     assert caught.value.was_late
 
 
+def test_query_without_a_safe_point_is_reported_as_late(host, monkeypatch):
+    monkeypatch.setattr(standby_module, "interrupt", lambda _: False)
+    with pytest.raises(Interrupted) as caught:
+        host.query(lambda: bytes(host.wait_for_announcements(3)))
+    assert caught.value.was_late
+
+
 def test_query_of_a_machine_without_copies_completes(host):
     outcome = host.query(lambda: bytes(host.wait_for_announcements(2)), can_interrupt=False)
     assert outcome == (Status.DONE, b"\x07\x07")
@@ -124,6 +129,50 @@ def test_import_is_not_interrupted(host, tmp_path, monkeypatch):
     with pytest.raises(Interrupted):
         host.query(lambda: (importlib.import_module("slow_import"), spin()))
     assert sys.modules.pop("slow_import").is_whole
+
+
+def test_interrupted_rendering_leaves_no_record_marked_as_in_progress(host):
+    items = [Item([]) for _ in range(100)]
+
+    def render():
+        while True:
+            list(map(repr, items))
+
+    for _ in range(30):
+        with pytest.raises(Interrupted):
+            host.query(render)
+        assert set(map(repr, items)) == {"Item(tags=[])"}
+
+
+def test_naming_a_call_does_not_change_it(host):
+    def query(self, _):
+        before = locals()
+        later = host.wait_for_announcements(2)
+        return bytes([len(later), "later" in before])
+
+    machine = type("Machine", (), {"query": query})()
+    host.executor.versions.machines["m"] = machine
+    assert host.query(None, can_interrupt=False) == (Status.DONE, b"\x02\x00")
+
+
+def test_query_that_ends_while_it_is_being_interrupted_leaves_the_standby_usable(host, monkeypatch):
+    set_exception, is_inspected = thread_inspection._set_async_exception, []
+
+    def set_exception_late(*arguments):
+        is_inspected.append(True)
+        time.sleep(0.02)
+        return set_exception(*arguments)
+
+    def spin_until_inspected():
+        while not is_inspected:
+            pass
+        return b""
+
+    monkeypatch.setattr(thread_inspection, "_set_async_exception", set_exception_late)
+    for _ in range(2):
+        with pytest.raises(Interrupted):
+            host.query(spin_until_inspected)
+        is_inspected.clear()
 
 
 def test_hanging_call_is_reported_while_it_runs(host, monkeypatch):
