@@ -669,6 +669,8 @@ class Replica:
     def _on_busy(self, sender: Voter, m: Busy, now: Instant, out: list[Effect]) -> None:
         if m.ballot == BALLOT_ZERO:
             self.elector.handle_busy(sender, m.ballot, now)
+            if self.proposer.window.extend_pause(now.monotonic):
+                self.elector.on_progress(now)  # waiting on purpose is no reason to step down
         elif m.ballot.node == sender.node:
             self.elector.handle_busy(sender, m.ballot, now)
             decisions = self.agreement.on_watermark(m.ballot, m.decided_through)

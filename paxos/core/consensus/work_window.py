@@ -9,10 +9,10 @@ queue, where renewals and small writes can overtake it.
 - *Slow start.* A cost predicts from the past, and the next burst may be far slower. So a burst
   begins with two commands, and each measurement admits a multiple of the commands that it covered.
   That takes a few round trips, so with a distant quorum it is done only for a new kind.
-
 - *Long work.* A command that exceeds the whole window is proposed alone. After long work, the next
   such command waits for a *pause*, in which the delayed renewals get their slots. Otherwise they
-  would wait for both: two commands of 3 s would cost a lease that survives one of 5 s.
+  would wait for both: two commands of 3 s would cost a lease that survives one of 5 s. The pause
+  also waits for slower followers, because they delay the clients that are connected to them.
 
 A connection with no work in flight may use a *reserve* of the same size, so that it need not wait
 for the bulk writers. All times are in seconds, and ``now`` is monotonic.
@@ -30,8 +30,11 @@ from paxos.core.limits import DEFAULT_TIMING, Timing
 DELAY_TARGET_MIN_S = 0.4
 """The time to replicate a full window, unless half the election timeout is longer.
 
-Applying a full window takes half as long.
+Applying a full window takes at most half as long.
 """
+
+APPLY_TARGET_MIN_S, APPLY_TARGET_LATENCIES = 0.05, 20
+"""With a nearby quorum, a shorter window keeps the replicas busy, and a wrong cost harms less."""
 
 INITIAL_BYTES = 1024 * 1024
 """The window before the links are measured. At 2 Mbit/s it takes less than half a default lease."""
@@ -118,7 +121,6 @@ class WorkWindow:
     def __init__(self, timing: Timing = DEFAULT_TIMING) -> None:
         self.fast_machines: Collection[str] = ()
         self._delay_target_s = max(DELAY_TARGET_MIN_S, timing.election_timeout_s / 2)
-        self._apply_target_s = self._delay_target_s / 2
         self._pause_max_s = PAUSE_TIMEOUTS_MAX * timing.election_timeout_s
         self._costs: dict[Kind, _Cost] = {}
         self.reset()
@@ -130,7 +132,9 @@ class WorkWindow:
         self._bytes, self._bytes_expiry = INITIAL_BYTES, -math.inf
         self._decided_bytes, self._decided_at = 0, 0.0
         self._latency_min_s = math.inf
+        self._apply_target_s = self._delay_target_s / 2
         self.paused_until = -math.inf
+        self._followers_due_at = -math.inf  # when they should have finished the last long commands
         self._unmeasured: dict[_Cost, int] = {}  # the commands that are decided
         for cost in self._costs.values():
             cost.unmeasured_count = 0
@@ -189,6 +193,13 @@ class WorkWindow:
     def _pause(self, start: float, seconds: float) -> None:
         self.paused_until = max(self.paused_until, start + min(seconds, self._pause_max_s))
 
+    def extend_pause(self, now: float) -> bool:
+        """Restart the pause if a busy follower may still be in the long commands, and say so."""
+        is_extended = now < min(self.paused_until, self._followers_due_at)
+        if is_extended:
+            self._pause(now, APPLY_PAUSE_RATIO * LONG_WORK_S)
+        return is_extended
+
     def _add_kind(self, kind: Kind) -> _Cost:
         if len(self._costs) >= KINDS_MAX:
             self._costs = {key: each for key, each in self._costs.items() if each.unmeasured_count}
@@ -223,6 +234,8 @@ class WorkWindow:
         self._decided_at = now
         if latency_s < self._latency_min_s:
             self._latency_min_s = latency_s
+            apply_target_s = max(APPLY_TARGET_LATENCIES * latency_s, APPLY_TARGET_MIN_S)
+            self._apply_target_s = min(apply_target_s, self._delay_target_s / 2)
         decided_bytes = self._decided_bytes - charge.decided_bytes
         window_bytes = self._bytes if now < self._bytes_expiry else INITIAL_BYTES
         if latency_s > LONG_WORK_S and size > MIN_BYTES:
@@ -239,6 +252,7 @@ class WorkWindow:
         unmeasured, self._unmeasured = self._unmeasured, {}
         if seconds > LONG_WORK_S:  # ``now`` was read before the commands
             self._pause(now + seconds, APPLY_PAUSE_RATIO * seconds)
+            self._followers_due_at = now + 2 * seconds
         factor, seconds = 0.0, max(0.0, seconds - APPLY_OVERHEAD_S)
         if seconds and unmeasured:
             factor = seconds / sum(count * _weight(cost) for cost, count in unmeasured.items())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.config import FEATURE_BUSY
-from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.elector import BUSY_STALL_TIMEOUT_FACTOR, STALL_TIMEOUT_FACTOR
 from paxos.core.events import PeerConnected, PeerDisconnected, Received, Receiving, Stalled
 from paxos.core.ids import Instant
@@ -100,6 +100,24 @@ def test_busy_leader_is_excused_for_twice_the_time_of_its_command_here():
     assert cluster.machine(cluster.follower).count == 0  # only Busy tells it of the decision
     assert 4.0 + 2 * TIMEOUT_S <= cluster.block_leader(10.0) <= 4.0 + 4 * TIMEOUT_S
     assert cluster.machine(cluster.follower).count == 1
+
+
+@pytest.mark.parametrize(("follower_s", "pause_s"), [(3.0, 1.0), (5.0, 2.5), (60.0, 3.5)])
+def test_next_long_command_waits_for_a_slower_follower_but_not_forever(follower_s, pause_s):
+    cluster = Cluster()
+    cluster.write(seconds=3.0)
+    cluster.settle()
+    began = cluster.now.monotonic
+    cluster.now = Instant(began + 3.0, cluster.now.wall + 3_000_000)
+    for node in cluster.replicas:
+        cluster.handle(node, Stalled(2.9))
+    cluster.write(seconds=3.0)
+    while cluster.machine(cluster.leader).count == 1:
+        if cluster.now.monotonic < began + follower_s:
+            cluster.send(cluster.follower, cluster.leader, Busy(BALLOT_ZERO, 0))
+        cluster.run(0.1)
+    assert cluster.now.monotonic - began - 3.0 == pytest.approx(pause_s, abs=0.25)
+    assert cluster.reasons(True) == cluster.reasons(False) == []
 
 
 def test_excuses_do_not_add_up_while_the_leader_responds():

@@ -119,7 +119,7 @@ def test_new_kind_is_blamed_for_a_slow_batch_before_a_known_one():
     leader.add(1, request("Add"))
     leader.add(2, request("Work"))
     leader.propose()
-    leader.decide(apply_s=0.1)
+    leader.decide(apply_s=0.05)
     leader.add(1, *[request("Add")] * 100)
     assert leader.rounds() == [100]
 
@@ -133,6 +133,14 @@ def test_new_kind_is_not_taken_for_fast_beside_a_kind_that_is_known_to_be_slow()
     assert sorted(leader.propose()) == [1, 2, 2]
     leader.decide(apply_s=0.3)
     assert max(leader.rounds(command_s=0.1)) * 0.1 <= DELAY_TARGET_MIN_S
+
+
+def test_burst_that_is_ten_times_slower_than_the_last_one_takes_less_than_a_second_at_once():
+    leader = Leader()
+    leader.add(1, *[request("Work")] * 1000)
+    leader.rounds(latency_s=0.002, command_s=0.003)
+    leader.add(1, *[request("Work")] * 300)
+    assert max(leader.rounds(latency_s=0.002, command_s=0.03)) * 0.03 < 1.0
 
 
 def test_renewal_gets_a_slot_between_two_long_commands():
