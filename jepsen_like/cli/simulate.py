@@ -127,8 +127,8 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     show_default=True,
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
     " (the task log), outbox (enqueued tasks and idempotency keys), locks (a leased lock), rights"
-    " (ACLs), versions (state machine upgrades), edges (edges of a modeled cluster) or formation"
-    " (starting from a peer list).",
+    " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), edges"
+    " (edges of a modeled cluster) or formation (starting from a peer list).",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."

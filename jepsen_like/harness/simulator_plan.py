@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from jepsen_like.harness.scenario import Scenario
-from jepsen_like.sim.plan import Plan, generate_plan
+from jepsen_like.sim.plan import Plan, generate_plan, without_slow_work
 from paxos.core.limits import Limits, Timing
 
 _TIMING = Timing(
@@ -20,7 +20,7 @@ def build_plan(scenario: Scenario) -> Plan:
     """Return a simulator plan that contains only the faults named in the scenario."""
     network_faults, majority = scenario.weather, scenario.nodes // 2 + 1
     return replace(
-        generate_plan(0),
+        without_slow_work(generate_plan(0)),
         nodes=scenario.nodes,
         phase1=majority,
         phase2=majority,

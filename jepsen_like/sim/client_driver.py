@@ -91,6 +91,8 @@ class ClientDriver:
             watch_silence_timeout_s=5 * timeout,
             silence_timeout_max_s=5 * timeout,
         )
+        if world.plan.load:
+            options = ClientOptions()
         self._client = Client(order if pinned_to is None else [pinned_to], rng, options)
         self._subscriber = (
             ResultSubscriber(world, number, nodes, self._on_follower_results)

@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from jepsen_like.sim.bandwidth import Transmitter
 from jepsen_like.sim.network import DISCONNECT_DETECTION_S
 from jepsen_like.sim.schedule import FaultRecord
 from jepsen_like.sim.world import World
@@ -72,6 +73,8 @@ class ClientLink:
         self._freeze_record: FaultRecord | None = None  # the fault that is delaying the messages
         self._request_arrival_at = 0.0
         self._response_arrival_at = 0.0
+        bytes_per_s = world.plan.client_bytes_per_s
+        self._transmitter = Transmitter(bytes_per_s) if bytes_per_s else None  # for requests
 
     def dial(self, reachable: bool) -> None:
         """Start a connection attempt. The client is notified of the result."""
@@ -89,10 +92,15 @@ class ClientLink:
 
     def transmit(self, message: ClientMessage) -> None:
         """Send a request to the node."""
-        self._request_arrival_at = max(
-            self._world.now + self._sample_latency(), self._request_arrival_at
-        )
+        sent_at, latency_s = self._world.now, self._sample_latency()
+        if self._transmitter is not None:
+            sent_at = self._transmitter.transmit(len(codec.encode(message)), sent_at, latency_s)
+        self._request_arrival_at = max(sent_at + latency_s, self._request_arrival_at)
         self._world.at(self._request_arrival_at, self._deliver, self._deliver_request, message)
+
+    def take_receiving(self) -> bool:
+        """Return whether a part of a request has reached the node since the last call."""
+        return self._transmitter is not None and self._transmitter.take_receiving(self._world.now)
 
     def respond(self, message: ClientAnswer) -> None:
         """Send a response to the client."""

@@ -295,6 +295,21 @@ COVERAGE_POINTS = (
         "a peer supplies a snapshot that covers the slot",
         example_test="test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot",
     ),
+    # Slow user code and links.
+    CoveragePoint(
+        "standby announced a busy node", "its messages must be as valid as the event loop's"
+    ),
+    CoveragePoint(
+        "slots waited for user code", "a node must not serve or report state that it lacks"
+    ),
+    CoveragePoint("slow query was interrupted", "it must run again, and get one response"),
+    CoveragePoint(
+        "background job ran on a copy", "its result belongs to the slot at which it was copied"
+    ),
+    CoveragePoint("background job was canceled", "its result must not be sent"),
+    CoveragePoint(
+        "frame was in transit at a heartbeat", "its sender is alive, although no heartbeat arrives"
+    ),
     # State machine versions, in the profile "versions".
     CoveragePoint(
         "version changed under faults",

@@ -82,6 +82,11 @@ class SimHost(StepOrder, ABC):
         self._sync_failure_pending = False  # an upcoming fsync will fail
         self._is_disk_full_reported = False  # the disk-full status last reported to the replica
 
+    @property
+    @abstractmethod
+    def is_busy(self) -> bool:
+        """Whether the event loop is inside user code."""
+
     @abstractmethod
     def crash(self, power_cut: bool) -> int:
         """Crash the process."""
@@ -135,7 +140,7 @@ class SimHost(StepOrder, ABC):
 
     def _drain(self) -> None:
         """Send the messages of completed writes and start new writes, until none are left."""
-        while self._send_and_write():
+        while not self.is_busy and self._send_and_write():
             pass
 
     def _on_synced(self, start_count: int) -> None:

@@ -3,7 +3,8 @@
 Without faults, a connection follows the transport contract: it delivers whole frames, in order and
 at most once, until it closes. Faults drop, duplicate, delay, reorder or corrupt frames, or replay
 them after their connection has closed. Links can also be slow or clogged, which overflows send
-buffers. Each direction of each link has separate random streams, and in some plans its own latency.
+buffers. Each direction of each link has separate random streams, and in some plans its own latency
+and bandwidth.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from jepsen_like.sim.bandwidth import SEGMENT_BYTES, Transmitter
 from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import FaultRecord
@@ -79,7 +81,8 @@ class _DirectedLink:
         self.cuts: list[LinkCut] = []
         self.buffered_frames: list[Sequence[PeerMessage]] = []
         self.buffered_bytes = 0
-        self.bytes_per_s = 0.0  # bandwidth limit; 0 for unlimited
+        self.transmitter: Transmitter | None = None  # if the plan limits the bandwidth
+        self.bytes_per_s = 0.0  # the bandwidth limit of a fault; 0 for unlimited
         self.draining = False  # a slow link is transmitting the first held frames
         self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
         self.loss_rate = 0.0  # temporary loss rate
@@ -147,7 +150,11 @@ class Network:
             pair = _PeerConnection(other, number, stream(seed, "connections", other, number))
             self._connections[other, number] = pair
             for channel in (other, number), (number, other):
-                self._links[channel] = _DirectedLink(seed, *channel, pair)
+                link = self._links[channel] = _DirectedLink(seed, *channel, pair)
+                slowest, fastest = self._plan.link_bytes_per_s
+                if fastest:
+                    exponent = stream(seed, "bandwidth", *channel).random()
+                    link.transmitter = Transmitter(slowest * (fastest / slowest) ** exponent)
         self._nodes[number] = node
 
     # --- frames ---
@@ -169,6 +176,15 @@ class Network:
                     return
         self._transmit(channel, messages)
 
+    def take_receiving(self, to: int) -> list[Voter]:
+        """Return the peers from which a part of a frame has reached ``to`` since the last call."""
+        return [
+            self._nodes[link.sender].voter
+            for link in self._links.values()
+            if link.to == to and link.transmitter is not None
+            if link.transmitter.take_receiving(self._world.now) and not link.cuts
+        ]
+
     def _transmit(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Transmit frames immediately, or queue them if the link has a bandwidth limit."""
         if channel.bytes_per_s:
@@ -177,12 +193,27 @@ class Network:
             self._schedule_delivery(channel, messages)
 
     def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
-        world, plan = self._world, self._plan
+        now, plan = self._world.now, self._plan
         latency_min_s, jitter_mean_s = plan.latency_s
         if plan.link_spread_s:
-            route = int(world.now / (ROUTE_TIMEOUTS * plan.timing.election_timeout_s))
+            route = int(now / (ROUTE_TIMEOUTS * plan.timing.election_timeout_s))
             latency_min_s += plan.link_spread_s * channel.distance(route)
-        arrival_at = world.now + latency_min_s + jitter_mean_s * channel.latency_random() * 2
+        jitter_s = jitter_mean_s * channel.latency_random() * 2
+        first, sent_at = 0, now
+        if channel.transmitter is not None:
+            for end, message in enumerate(messages):
+                size = len(codec.encode(message))
+                if size > SEGMENT_BYTES and first < end:  # the earlier frames do not wait for it
+                    self._deliver_at(channel, messages[first:end], sent_at + latency_min_s)
+                    first = end
+                sent_at = channel.transmitter.transmit(size, now, latency_min_s)
+        self._deliver_at(channel, messages[first:], sent_at + latency_min_s + jitter_s)
+
+    def _deliver_at(
+        self, channel: _DirectedLink, messages: Sequence[PeerMessage], arrival_at: float
+    ) -> None:
+        """Schedule the arrival of frames, subject to the background faults."""
+        world, plan = self._world, self._plan
         before, epoch = channel.last_arrival_at, channel.pair.epoch
         sender = self._nodes[channel.sender].voter
         if channel.faults_enabled:
@@ -358,6 +389,8 @@ class Network:
         pair.epoch += 1
         for channel in self._both_directions(pair):
             channel.last_arrival_at = 0.0
+            if channel.transmitter is not None:
+                channel.transmitter.reset()
             channel.draining = False
             channel.buffered_frames.clear()
             channel.buffered_bytes = 0

@@ -2,15 +2,20 @@
 
 The node runs each iteration of its event loop with the same code as the production runtime, and
 contains no protocol logic. It reports every record, message and command to the invariant checkers.
+
+If user code takes time, the steps of an iteration that follow a call are postponed until the call
+has ended; see ``jepsen_like.sim.code_host``.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from jepsen_like.sim.code_costs import CodeCosts
+from jepsen_like.sim.code_host import SimCodeHost
 from jepsen_like.sim.disk import DiskContents
 from jepsen_like.sim.host import SimHost, make_disk
 from jepsen_like.sim.invariants import InvariantMonitor, Violation, require
@@ -39,10 +44,12 @@ from paxos.core.events import (
     ClientProved,
     DeadlinePassed,
     Event,
+    JobFinished,
     PeerConnected,
     PeerDisconnected,
     ReadsRequested,
     Received,
+    Receiving,
     ResultsSubscribed,
     SnapshotSaved,
     Submission,
@@ -52,6 +59,7 @@ from paxos.core.events import (
 )
 from paxos.core.ids import ClientId, Instant, NodeId, Voter
 from paxos.core.messages import (
+    STILL_WORKING,
     CancelWatch,
     ClientAnswer,
     ClientMessage,
@@ -66,6 +74,8 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import ALL_ROLES, Replica, Role
+from paxos.core.serving.host import BackgroundJob
+from paxos.core.serving.keepalives import Keepalives
 from paxos.core.state_machine import StateMachine
 from paxos.storage.base import StorageError, StorageFull
 
@@ -129,6 +139,11 @@ class SimNode(SimHost):
         self._reads: list[tuple[ClientId, Read]] = []
         self._last_event: Event = DeadlinePassed()  # the last event passed to the replica
         self._peer_outboxes: dict[int, list[PeerMessage]] = {}
+        self._client_outbox: list[Reply] = []
+        self._code_host: SimCodeHost | None = None
+        self._keepalives = Keepalives(lambda: self.replica.waiting_clients())
+        # The steps of the current iteration that wait for user code.
+        self._is_deadline_postponed = self._is_write_postponed = False
         self._client_links: dict[ClientId, ClientLink] = {}
         self._last_client_id = 0
         self._wake_at = 0.0  # in the node's monotonic time
@@ -154,6 +169,11 @@ class SimNode(SimHost):
         """Whether the node is running and considers itself the leader."""
         return self._replica is not None and self._replica.proposer.leading
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the event loop is inside user code."""
+        return self._code_host is not None and self._code_host.is_busy
+
     # --- lifecycle ---
 
     def start(self) -> None:
@@ -171,6 +191,7 @@ class SimNode(SimHost):
         )
         self._invariants.on_restart(self.facts)
         self.configurations = self._setup.configurations()
+        self._code_host = self._make_code_host() if self._plan.command_s else None
         try:
             self._replica = self._make_replica(recovered)
         except MachineIncompatible as error:
@@ -183,6 +204,8 @@ class SimNode(SimHost):
             if self.start_count == 1:
                 raise  # the disk is empty, so the settings are at fault
             raise Violation(0, f"{self.voter} raised {error!r} at restart") from error
+        if self._code_host is not None:
+            self._replica.set_host(self._code_host)
         self.on_start(self._replica)
         self._thrifty_router = ThriftyRouter(self._replica.agreement, self._plan.timing)
         self.is_halted = False
@@ -197,6 +220,11 @@ class SimNode(SimHost):
         self._invariants.on_start(self.facts, self._replica)
         self._network.connect_node(self.voter.node)
         self._schedule_wake(self._replica.next_deadline())
+
+    def _make_code_host(self) -> SimCodeHost:
+        world, node = self._world, self.voter.node
+        rng = stream(world.seed, "standby", node, self.start_count)
+        return SimCodeHost(world, rng, CodeCosts(world, node), self, self._invariants.coverage)
 
     def _make_replica(self, recovered: Recovered) -> Replica:
         return self._setup.factory(
@@ -266,10 +294,13 @@ class SimNode(SimHost):
     def _observed_machines(self) -> dict[str, StateMachine]:
         if Role.EXECUTOR not in self._roles:
             return {}
-        return {
-            name: observe_machine(name, machine, self.facts, self._invariants)
-            for name, machine in self.machines().items()
-        }
+        observed: dict[str, StateMachine] = {}
+        for name, machine in self.machines().items():
+            wrapper = observed[name] = observe_machine(name, machine, self.facts, self._invariants)
+            wrapper.host = self._code_host
+            if self._code_host is not None and self._plan.copies:
+                wrapper.make_empty = partial(_make_machine, self.machines, name)
+        return observed
 
     def _role_options(self) -> dict[str, frozenset[Role]]:
         # Omit the default, so that replica variants need not accept a ``roles`` argument.
@@ -308,6 +339,10 @@ class SimNode(SimHost):
         if self._snapshot_io is not None:
             self._snapshot_io.crash()
             self._snapshot_io = None
+        if self._code_host is not None:
+            self._code_host.close()
+            self._code_host = None
+        self._is_deadline_postponed = self._is_write_postponed = False
         self.up = False
         self.paused = False
         self._is_syncing = self._sync_failure_pending = False
@@ -324,6 +359,7 @@ class SimNode(SimHost):
         self._has_staged_records = self._has_ready_sends = False
         self._loopback.clear()
         self._peer_outboxes.clear()
+        self._client_outbox.clear()
         self._network.disconnect_node(self.voter.node, silent=power_cut)
         links, self._client_links = self._client_links, {}
         for link in links.values():
@@ -387,6 +423,8 @@ class SimNode(SimHost):
     def jump_clock(self, seconds: float) -> None:
         """Make the node's monotonic clock jump forward, as after a suspend."""
         self.clock.jump(seconds)
+        if self.is_busy:
+            self._update_clock()  # the checkers assume that no later timestamp predates the jump
         self._wake_at = float("inf")
         self._poll()
 
@@ -422,6 +460,9 @@ class SimNode(SimHost):
         elif isinstance(message, Watch):
             self._inbox.append(WatchRequested(client, message))
         elif isinstance(message, CancelWatch):
+            if self._reads:  # it may cancel one of them, so keep the order
+                self._inbox.append(ReadsRequested(self._reads))
+                self._reads = []
             self._inbox.append(WatchCancelled(client, message.number))
         elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
             self._inbox.append(AdminRequested(client, message))
@@ -430,7 +471,7 @@ class SimNode(SimHost):
     # --- event loop iteration ---
 
     def _poll(self) -> None:
-        if not self.up or self.paused or (self._is_syncing and self._inline_sync):
+        if not self.up or self.paused or self.is_busy or (self._is_syncing and self._inline_sync):
             return
         if self._run_iteration():
             self._drain()
@@ -439,6 +480,8 @@ class SimNode(SimHost):
             self._invariants.coverage.hit("accept was deferred")
         if self.replica.proposer.is_gathering:
             self._invariants.coverage.hit("batch waited for a busy connection")
+        if self._code_host is not None and self.replica.unapplied_count:
+            self._invariants.coverage.hit("slots waited for user code")
 
     def _process_input(self) -> None:
         self._update_clock()
@@ -454,13 +497,32 @@ class SimNode(SimHost):
             self._handle(ReadsRequested(reads))
 
     def _process_deadline(self) -> None:
+        self._is_deadline_postponed = self.is_busy
+        if self._is_deadline_postponed:
+            return
         now, deadline = self._now, self.replica.next_deadline()
         if now.monotonic >= deadline - CLOCK_TOLERANCE_S:
             self._now = now._replace(monotonic=max(now.monotonic, deadline))
+            if self._plan.has_slow_work and self.replica.elector.is_heartbeat_due(self._now):
+                self._before_heartbeat()
             self._handle(DeadlinePassed(self.disk.log_end))
         deadline = self._deferred_send_deadline()
         if self._now.monotonic >= deadline - CLOCK_TOLERANCE_S:
             self._now = self._now._replace(monotonic=max(self._now.monotonic, deadline))
+
+    def _before_heartbeat(self) -> None:
+        """Report the frames and requests that are in progress, as the runtime does."""
+        self._update_clock()
+        for peer in self._network.take_receiving(self.voter.node):
+            self._invariants.coverage.hit("frame was in transit at a heartbeat")
+            self._handle(Receiving(peer))
+        clients = [client for client, link in self._client_links.items() if link.take_receiving()]
+        for client in clients + self._keepalives.take_due(self._now.monotonic):
+            self._client_outbox.append(Reply(client, STILL_WORKING))
+
+    def _write(self) -> Sequence[Send]:
+        self._is_write_postponed = self.is_busy
+        return () if self._is_write_postponed else super()._write()
 
     def _read_clocks(self) -> Instant:
         """Read the clocks, ensuring that rounding never moves the monotonic clock backward."""
@@ -470,8 +532,9 @@ class SimNode(SimHost):
         return now
 
     def _update_time(self) -> None:
-        self._now = self._read_clocks()
-        self.facts.now = self._now.monotonic
+        if not self.is_busy:
+            self._now = self._read_clocks()
+            self.facts.now = self._now.monotonic
 
     def _step_replica(self, event: Event, now: Instant) -> list[Effect]:
         """Report an event to the checkers and pass it to the replica."""
@@ -482,14 +545,16 @@ class SimNode(SimHost):
         self._invariants.before_event(facts, event, replica)
         if self._world.tracing:
             self._world.trace(f"{self.voter} | {event}")
-        return self._call_replica(partial(replica.take, event, now), str(event))
+        return self._call_replica(partial(replica.take, event, now), event)
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
-        if self.is_halted:
+        if self.is_halted or self.is_busy:
             return []
+        if self._code_host is not None and self._is_syncing and self._inline_sync:
+            return []  # the call would delay the votes, which a real node sends first
         return self._call_replica(partial(self.replica.execute, now, early), "executing")
 
-    def _call_replica(self, call: Callable[[], list[Effect]], context: str) -> list[Effect]:
+    def _call_replica(self, call: Callable[[], list[Effect]], context: Event | str) -> list[Effect]:
         try:
             effects = call()
         except Exception as error:
@@ -526,9 +591,7 @@ class SimNode(SimHost):
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {reply}")
         self._invariants.on_reply(self.facts, self._last_event, reply)
-        link = self._client_links.get(client)
-        if link is not None:
-            link.respond(message)
+        self._client_outbox.append(reply)
 
     def _run_snapshot_effect(
         self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
@@ -567,10 +630,45 @@ class SimNode(SimHost):
             self._peer_outboxes[to] = [message]
 
     def _flush(self) -> None:
-        if self._peer_outboxes:
+        if (self._peer_outboxes or self._client_outbox) and not self.is_busy:
             outgoing, self._peer_outboxes = self._peer_outboxes, {}
-            for to, messages in outgoing.items():
-                self._network.send(self.voter.node, to, messages)
+            replies, self._client_outbox = self._client_outbox, []
+            self._send(outgoing, replies)
+
+    def _send(self, outgoing: dict[int, list[PeerMessage]], replies: Sequence[Reply]) -> None:
+        for reply in replies:
+            if (link := self._client_links.get(reply.client)) is not None:
+                link.respond(reply.message)
+        for to, messages in outgoing.items():
+            self._network.send(self.voter.node, to, messages)
+
+    # --- user code; see ``HostedNode`` ---
+
+    def prepare_announcement(self, client: ClientId) -> Callable[[], None]:
+        """Take each peer's buffered messages and deferred Accepts, and add ``Busy``."""
+        outgoing = {}
+        for busy in self.replica.busy_messages():
+            deferred = () if self._thrifty_router is None else self._thrifty_router.release(busy.to)
+            for send in (*deferred, busy):
+                self._buffer_message(send)
+            outgoing[busy.to] = self._peer_outboxes.pop(busy.to)
+        return partial(self._send, outgoing, [Reply(client, STILL_WORKING)])
+
+    def on_code_finished(self) -> None:
+        """Run the rest of the iteration, and start the next."""
+        if self._is_deadline_postponed:
+            self._process_deadline()
+        if self._is_write_postponed:
+            self._send_and_write()
+        self._flush()
+        if not self.is_busy:
+            self._update_clock()  # report the stall now, because an inline fsync blocks ``_poll``
+            self._poll()
+
+    def on_job_finished(self, job: BackgroundJob) -> None:
+        """Handle the end of a background job."""
+        self._inbox.append(JobFinished(job))
+        self._poll()
 
     # --- time ---
 
@@ -578,6 +676,8 @@ class SimNode(SimHost):
         return math.inf if self._thrifty_router is None else self._thrifty_router.deadline
 
     def _next_deadline(self) -> float:
+        if self._code_host is not None and self.replica.has_backlog:
+            return self._now.monotonic
         return min(self.replica.next_deadline(), self._deferred_send_deadline())
 
     def _schedule_wake(self, deadline: float) -> None:
@@ -601,6 +701,10 @@ class SimNode(SimHost):
             self._poll()
         else:
             self._schedule_wake(deadline)  # the deadline was postponed
+
+
+def _make_machine(machines: Callable[[], Mapping[str, StateMachine]], name: str) -> StateMachine:
+    return machines()[name]
 
 
 def _format_contents(contents: DiskContents) -> str:

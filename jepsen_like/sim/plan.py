@@ -11,6 +11,7 @@ import random
 from dataclasses import dataclass, replace
 
 from jepsen_like.sim.rng import stream
+from paxos.cluster.model import ALPHA
 from paxos.core.config import (
     FEATURE,
     FEATURE_BASELINE,
@@ -20,6 +21,7 @@ from paxos.core.config import (
     FEATURE_SCHEDULER,
 )
 from paxos.core.limits import Limits, Timing
+from statemachines.recipes import DEFAULT_TTL_S
 
 INTERVAL_FAULTS = (
     *("partition", "one way", "disconnect", "client cut", "slow link", "clogged link"),
@@ -36,14 +38,29 @@ ADMIN_TASKS = (
 )
 """Administrative tasks. They are scheduled like faults, but each one succeeds or is refused."""
 
-PROFILES = ("swarm", "churn", "tasks", "outbox", "locks", "rights", "versions")
+PROFILES = ("swarm", "churn", "tasks", "outbox", "locks", "rights", "versions", "load")
 """Simulation profiles.
 
 "swarm" is the general mix and "churn" changes membership constantly. "tasks", "locks" and "rights"
 replace the register workload with the task log, a leased lock, or ACL checks. "versions" deploys
 and rolls back the releases of a typed state machine. "outbox" sends commands that have idempotency
-keys and enqueue tasks.
+keys and enqueue tasks. "load" has no faults, but slow user code and large writes on slow links.
 """
+
+LOAD_KINDS = ("bursts", "long commands", "slow queries", "large writes")
+"""The kinds of load in the profile "load"."""
+
+LOAD_CLIENTS = 3
+"""The number of clients in that profile that hold a lease and send the load."""
+
+LOAD_START_S = 2.0
+"""When they start. Nodes that start together may compete for the first leadership until then."""
+
+CODE_TIME_PROBABILITY = 0.25
+"""Fraction of the other profiles' seeds in which user code takes time."""
+
+BANDWIDTH_PROBABILITY = 0.12
+"""Fraction of their seeds in which links have a bandwidth, and some values are large."""
 
 CHURN_PROBABILITY = 0.3
 """Fraction of eligible seeds that run administrative tasks."""
@@ -194,6 +211,15 @@ class Plan:
         retires: Whether the first change of the typed machine retires a command, between two joins.
         link_spread_s: Each directed link between nodes adds its own base latency, up to this.
         read_replicas: The number of replicas that only read. See ``read_replica_endpoints``.
+        command_s: The mean duration of an ordinary command or query. If 0, user code takes no time.
+        slow_command_s: The maximum duration of the rare slow commands, and of a migration.
+        slow_query_s: The maximum duration of the rare slow queries and watches.
+        copies: Whether the state machines can be copied for background jobs.
+        link_bytes_per_s: (minimum, maximum) bandwidth of a directed link between nodes. If 0,
+            only faults limit the bandwidth.
+        client_bytes_per_s: The bandwidth for a client's requests, or 0 for no limit.
+        large_value_bytes: The size of the large writes, or 0 for none.
+        load: The kinds of load, if the run has no faults and checks invariant 28.
     """
 
     nodes: int
@@ -248,6 +274,24 @@ class Plan:
     retires: bool = False
     link_spread_s: float = 0.0
     read_replicas: int = 0
+    command_s: float = 0.0
+    slow_command_s: float = 0.0
+    slow_query_s: float = 0.0
+    copies: bool = True
+    link_bytes_per_s: tuple[float, float] = (0.0, 0.0)
+    client_bytes_per_s: float = 0.0
+    large_value_bytes: int = 0
+    load: tuple[str, ...] = ()
+
+    @property
+    def has_slow_work(self) -> bool:
+        """Whether user code or transfers take time."""
+        return bool(self.command_s or self.link_bytes_per_s[1])
+
+    @property
+    def load_clients(self) -> int:
+        """The number of clients that hold a lease and send the load."""
+        return LOAD_CLIENTS if self.load else 0
 
     @property
     def read_replica_endpoints(self) -> tuple[str, ...]:
@@ -262,7 +306,7 @@ class Plan:
     @property
     def all_clients(self) -> int:
         """The number of clients, including those that only read."""
-        return self.clients + self.reader + len(self.read_replica_endpoints)
+        return self.clients + self.reader + self.load_clients + len(self.read_replica_endpoints)
 
     @property
     def has_upgrade(self) -> bool:
@@ -275,6 +319,8 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
     if profile == PROFILES[0]:
         return generate_plan(seed)
+    if profile == "load":
+        return _generate_load_plan(seed)
     plan = _generate_common_plan(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
@@ -393,7 +439,100 @@ def _generate_common_plan(seed: int) -> Plan:
         plan = replace(plan, faults=(*plan.faults, *ROLLBACK_FAULTS))
     plan = replace(plan, reader=rng.random() < READER_PROBABILITY)
     plan = replace(plan, subscribers=rng.choice((0, 1, plan.clients)))
+    plan = _with_bandwidth(seed, _with_code_time(seed, plan))
     return _tune_for_corruption(plan) if plan.faults[:1] == CORRUPTION_FAULTS else plan
+
+
+def _with_code_time(seed: int, plan: Plan) -> Plan:
+    rng, timeout = stream(seed, "code time"), plan.timing.election_timeout_s
+    if rng.random() >= CODE_TIME_PROBABILITY:
+        return plan
+    return replace(
+        plan,
+        command_s=timeout * rng.choice((0.001, 0.003, 0.006)),
+        slow_command_s=timeout * rng.choice((0.0, 1.0, 4.0)),
+        slow_query_s=timeout * rng.choice((0.3, 1.0, 4.0)),
+        copies=rng.random() < 0.8,
+    )
+
+
+def _with_bandwidth(seed: int, plan: Plan) -> Plan:
+    rng = stream(seed, "bandwidth")
+    if rng.random() >= BANDWIDTH_PROBABILITY:
+        return plan
+    # On the slowest link, 60 KB take up to one and a half election timeouts.
+    slowest = rng.choice((40_000, 150_000)) / plan.timing.election_timeout_s
+    return replace(
+        plan,
+        link_bytes_per_s=(slowest, slowest * rng.choice((1, 10))),
+        client_bytes_per_s=slowest * rng.choice((1, 10)),
+        large_value_bytes=min(rng.choice((20_000, 60_000)), plan.limits.submission_bytes_max // 2),
+    )
+
+
+def without_slow_work(plan: Plan) -> Plan:
+    """Return the same plan with instant user code, unlimited bandwidth and small values."""
+    return replace(
+        plan,
+        command_s=0.0,
+        link_bytes_per_s=(0.0, 0.0),
+        client_bytes_per_s=0.0,
+        large_value_bytes=0,
+    )
+
+
+def _generate_load_plan(seed: int) -> Plan:
+    """Generate a plan with the default settings, no faults, and one or more kinds of load."""
+    rng, base = stream(seed, "load"), _generate_base_plan(seed)
+    main_kind = rng.choice(LOAD_KINDS)
+    load = tuple(kind for kind in LOAD_KINDS if kind == main_kind or rng.random() < 0.25)
+    nodes, latency_s = rng.choice((3, 3, 3, 3, 5)), rng.choice((0.0002, 0.002, 0.015))
+    slowest = rng.choice((2, 2, 20, 100)) * 1e6 / 8
+    size = rng.choice((100_000, 300_000, 900_000)) * ("large writes" in load)
+    # A write crosses the client's link and then the leader's. The documented limit is for the sum.
+    client_rates = [
+        rate for rate in (slowest, 10 * slowest) if size / rate + size / slowest < DEFAULT_TTL_S / 2
+    ]
+    return replace(
+        base,
+        load=load,
+        nodes=nodes,
+        phase1=nodes // 2 + 1,
+        phase2=nodes // 2 + 1,
+        alpha=ALPHA,
+        limits=Limits(),
+        timing=Timing(),
+        feature=FEATURE,
+        codec=False,
+        real_log=False,
+        latency_s=(latency_s, latency_s / 5),
+        link_spread_s=rng.choice((0.0, 0.03)),
+        link_bytes_per_s=(slowest, slowest * rng.choice((1, 3, 10))),
+        client_bytes_per_s=rng.choice(client_rates),
+        large_value_bytes=size,
+        command_s=0.0005,
+        slow_query_s=12.0 * ("slow queries" in load),
+        clients=2,
+        outstanding=1,
+        burst=3,
+        think_s=0.2,
+        reads=0.5,
+        watchers=rng.choice((1, 2)),
+        edge_config=False,
+        faults=(),
+        churn=(),
+        loss=0.0,
+        duplication=0.0,
+        spikes=0.0,
+        overtaking=0.0,
+        replays=0.0,
+        corruption=0.0,
+        drift=0.0,
+        beyond=False,
+        permanent=False,
+        faults_s=(15.0, 15.0),
+        deliveries=10**9,  # only the time ends the load
+    )
 
 
 def _tune_for_corruption(plan: Plan) -> Plan:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
+from jepsen_like.sim.code_host import SimCodeHost
 from jepsen_like.sim.invariants import InvariantMonitor, ObservedNodeState, error_result
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.records import Recovered
@@ -28,6 +29,7 @@ from paxos.core.state_machine import (
     Watchable,
     as_batch_machine,
 )
+from statemachines.typed.machine import Machine
 
 
 class ReplicaFactory(Protocol):
@@ -81,7 +83,12 @@ VERSIONING_ATTRIBUTES = (
 
 
 class ObservedMachine:
-    """A state machine wrapper that reports applied commands to the checkers."""
+    """A state machine wrapper that reports applied commands to the checkers.
+
+    Attributes:
+        host: If set, the code takes simulated time on it.
+        make_empty: If set, creates an instance for ``copy_for_queries``.
+    """
 
     def __init__(
         self,
@@ -90,6 +97,8 @@ class ObservedMachine:
         facts: ObservedNodeState,
         invariants: InvariantMonitor,
     ) -> None:
+        self.host: SimCodeHost | None = None
+        self.make_empty: Callable[[], StateMachine] | None = None
         self._name = name
         self._machine = machine
         self._watch_machine = machine if isinstance(machine, Watchable) else None
@@ -98,8 +107,7 @@ class ObservedMachine:
         self._acl_machine = machine if isinstance(machine, Guarded) else None
         self._node_state = facts
         self._checker = invariants.machines
-        self._on_apply = invariants.machines.on_apply
-        self.rehearse = partial(rehearse, name, machine)  # the checkers must not see the copy
+        self._invariants = invariants
         for member in VERSIONING_ATTRIBUTES:
             if hasattr(machine, member):
                 setattr(self, member, getattr(machine, member))
@@ -111,17 +119,53 @@ class ObservedMachine:
         except MachineIncompatible:
             raise  # the node stops instead of applying the command
         except Exception as error:
-            self._on_apply(self._node_state, self._name, at, command, error_result(error, at), True)
+            self._on_applied(at, command, error_result(error, at), True)
             raise
-        self._on_apply(self._node_state, self._name, at, command, result, False)
+        self._on_applied(at, command, result, False)
         return result
+
+    def _on_applied(self, at: Stamp, command: bytes, result: bytes, failed: bool) -> None:
+        self._checker.on_apply(self._node_state, self._name, at, command, result, failed)
+        if self.host is not None:
+            self.host.spend(self.host.costs.command(self._name, command, at.slot))
+
+    def rehearse(self, version: int, at: Stamp) -> Iterator[bytes]:
+        """Migrate a copy, which the checkers must not see."""
+        if self.host is not None:
+            self.host.spend(self.host.costs.migration())
+        return rehearse(self._name, self._machine, version, at)
+
+    @property
+    def copy_for_queries(self) -> Callable[[], Callable[[], StateMachine]] | None:
+        """See ``paxos.CopiesForQueries``. The checkers do not see the copy."""
+        return None if self.make_empty is None else partial(self._capture, self.make_empty)
+
+    def _capture(self, make_empty: Callable[[], StateMachine]) -> Callable[[], StateMachine]:
+        machine: StateMachine
+        if isinstance(self._machine, Machine):
+            machine = self._machine._fork()  # a new instance would lack the version in force
+        else:
+            machine = make_empty()
+            machine.restore(self._machine.snapshot())
+
+        def build() -> StateMachine:
+            copy = ObservedMachine(self._name, machine, self._node_state, self._invariants)
+            copy.host = self.host
+            self._invariants.coverage.hit("background job ran on a copy")
+            return copy
+
+        return build
 
     def query(self, query: bytes) -> bytes:
         """Delegate to the wrapped state machine."""
+        if self.host is not None:
+            self.host.spend(self.host.costs.query(query))
         return self._machine.query(query)
 
     def watch(self, query: bytes) -> bytes | None:
         """Delegate to the wrapped state machine."""
+        if self.host is not None:
+            self.host.spend(self.host.costs.query(query))
         return None if self._watch_machine is None else self._watch_machine.watch(query)
 
     def due(self) -> int | None:
@@ -173,9 +217,7 @@ class ObservedBatchedMachine(ObservedMachine):
         ):
             failed = isinstance(data, Exception)
             result = error_result(data, at) if isinstance(data, Exception) else data
-            self._on_apply(
-                self._node_state, self._name, at.moved_to(position), command, result, failed
-            )
+            self._on_applied(at.moved_to(position), command, result, failed)
         return results
 
 

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from jepsen_like.report.facts import Step
 from jepsen_like.sim.failure_text import explain_violation
 from jepsen_like.sim.invariants import Violation
-from jepsen_like.sim.plan import PROFILES, Plan, generate_profile_plan
+from jepsen_like.sim.plan import PROFILES, Plan, generate_profile_plan, without_slow_work
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import Schedule, generate_schedule
 from jepsen_like.sim.setup import ReplicaFactory
@@ -292,6 +292,7 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             p, read_replicas=min(count, p.read_replicas)
         )
     yield lambda p: replace(p, link_spread_s=0.0)
+    yield without_slow_work
     yield lambda p: replace(p, subscribers=0)
     yield lambda p: replace(p, kv=False)
     yield lambda p: replace(p, keys=1)

@@ -29,12 +29,14 @@ from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.invariants.exclusion import MutualExclusionChecker
 from jepsen_like.sim.invariants.kv import KvChecker, with_kv_store
 from jepsen_like.sim.kv_client import KvClient
+from jepsen_like.sim.load_client import LoadClient
+from jepsen_like.sim.load_machine import make_load_machines
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.orders_client import OrdersClient
 from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
-from jepsen_like.sim.plan import Plan, generate_plan
+from jepsen_like.sim.plan import LOAD_START_S, Plan, generate_plan
 from jepsen_like.sim.reader import PinnedReadClient, ReadOnlyClient
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
@@ -170,6 +172,8 @@ class Simulation:
         )
         if plan.kv:
             machines = partial(with_kv_store, machines)
+        elif plan.load:
+            machines = make_load_machines
         self._cluster = Cluster(
             world, factory, partial(machines_for_release, 1) if plan.versions else machines
         )
@@ -184,7 +188,7 @@ class Simulation:
                 self._cluster.corruptor,
                 number <= plan.subscribers,
             )
-            for number in range(1, plan.clients + plan.reader + 1)
+            for number in range(1, plan.clients + plan.reader + plan.load_clients + 1)
         ]
         # Traced runs also record the history, which reports display.
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
@@ -211,6 +215,8 @@ class Simulation:
 
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
+        if driver.number > self._plan.clients + self._plan.reader:
+            return LoadClient(self.world, driver, schedule, histories)
         if driver.number > self._plan.clients:
             extra = SchedulerClient if self._plan.task_log else ReadOnlyClient
             return extra(self.world, driver, schedule, self._invariants)
@@ -326,6 +332,8 @@ class Simulation:
         for client in self._clients:
             client.start()
         self._nemesis.start()
+        if self._plan.load:
+            self.world.at(LOAD_START_S, self._invariants.leadership.forbid_elections)
         if self._plan.has_upgrade:
             schedule_upgrade(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:

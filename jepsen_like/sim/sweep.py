@@ -91,12 +91,15 @@ class Summary:
         """Return one line for each coverage target that the sweep missed."""
         if self.seeds == 1:
             return []  # the targets are averages, and a single seed is run to reproduce it
-        targets = (
+        targets = [
             ("deliveries", self.deliveries, DELIVERIES_MIN),
             ("completed commands", self.commands, COMMANDS_MIN),
-            ("leader changes", self.leader_changes, LEADER_CHANGES_MIN),
-            ("kinds of fault with effect", self.faults, FAULTS_MIN),
-        )
+        ]
+        if self.profile != "load":  # it has no faults
+            targets += [
+                ("leader changes", self.leader_changes, LEADER_CHANGES_MIN),
+                ("kinds of fault with effect", self.faults, FAULTS_MIN),
+            ]
         gaps = [
             f"{count / max(1, self.seeds):.1f} {name} per seed; at least {minimum} required"
             for name, count, minimum in targets

@@ -362,6 +362,7 @@ class InvariantMonitor:
     def _on_reads(self, facts: ObservedNodeState, event: ReadsRequested, replica: Replica) -> None:
         for client, read in event.reads:
             facts.reads.setdefault(client, {})[read.number] = read
+            facts.canceled_reads.discard((client, read.number))
             if isinstance(read, FreshRead):
                 self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:
@@ -436,6 +437,7 @@ class InvariantMonitor:
     ) -> None:
         votes.check_issued_ballot(facts, record, replica)
         self._election_checker.on_campaign(facts, record)
+        self.leadership.on_campaign(record.ballot, replica)
 
     def _on_decision_staged(
         self, facts: ObservedNodeState, record: DecidedRecord, replica: Replica

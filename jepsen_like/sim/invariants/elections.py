@@ -21,7 +21,7 @@ from paxos.core.consensus.records import IssuedRecord
 from paxos.core.events import Receiving, Stalled
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Timing
-from paxos.core.messages import Heartbeat, HeartbeatAnswer
+from paxos.core.messages import Busy, Heartbeat, HeartbeatAnswer
 from paxos.core.replica import Replica
 
 HEARTBEAT_HISTORY_MAX = 256
@@ -111,13 +111,14 @@ class ElectionChecker:
         if known is None or known.number <= response.number:
             heartbeats.responses[sender] = response
 
-    def on_busy(self, facts: ObservedNodeState, sender: Voter, *_: object) -> None:
-        """Record that a peer has said that it is busy."""
-        self._heartbeats[facts.voter.node].alive_at[sender] = facts.now
+    def on_busy(self, facts: ObservedNodeState, sender: Voter, busy: Busy, _: Replica) -> None:
+        """Record that a peer is busy. One that claims to lead supports no other leader."""
+        if busy.ballot == BALLOT_ZERO:
+            self._heartbeats[facts.voter.node].alive_at[sender] = facts.now
 
     def on_receiving(self, facts: ObservedNodeState, event: Receiving, _: Replica) -> None:
         """Record that a peer's data is arriving."""
-        self.on_busy(facts, event.peer)
+        self._heartbeats[facts.voter.node].alive_at[event.peer] = facts.now
 
     def on_stalled(self, facts: ObservedNodeState, event: Stalled, _: Replica) -> None:
         """Exclude a node's own stall from the silence of its peers."""

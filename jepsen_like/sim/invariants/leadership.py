@@ -1,4 +1,4 @@
-"""Invariant 13, in part: leadership is stable once the cluster is healed.
+"""Invariants 13 and 28, in part: leadership is stable once the cluster is healed, and under load.
 
 A returning node must not depose a working leader, however high its ballot. The time limits for
 elections and progress are checked in ``simulation``.
@@ -11,6 +11,7 @@ from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.quorums import PhaseOneChecker
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.consensus.ballot import Ballot
+from paxos.core.replica import Replica
 
 LEADERS_AFTER_HEAL_MAX = 6
 """Maximum number of new leaders after healing, allowing for campaigns already in progress."""
@@ -37,6 +38,17 @@ class LeadershipChecker:
         self._coverage = coverage
         self._last_ballot: Ballot | None = None
         self._leaders_before_heal: int | None = None  # number of leaders before healing
+        self._are_elections_forbidden = False
+
+    def forbid_elections(self) -> None:
+        """Require that the current leader stays, because no fault will occur."""
+        self._are_elections_forbidden = True
+
+    def on_campaign(self, ballot: Ballot, replica: Replica) -> None:
+        """Check a new ballot."""
+        if self._are_elections_forbidden and self.ballots:
+            text = "ballot {} starts an election without a fault: {}"
+            require(False, 28, text, ballot, replica.elector.reason)
 
     def on_heal(self) -> None:
         """Start counting leaders, because all faults have ended."""

@@ -34,6 +34,7 @@ INVARIANT_NAMES = {
     25: "no ready task waits for long beside an idle worker",
     26: "a committed command creates each task that it enqueues exactly once",
     27: "an idempotency key applies one command once",
+    28: "load causes no election and ends no lease",
 }
 
 

@@ -25,6 +25,7 @@ from paxos.core.messages import (
     Accept,
     Accepted,
     BarrierAnswer,
+    Busy,
     CatchUp,
     Compacted,
     Decided,
@@ -45,6 +46,7 @@ WATERMARK_GETTERS: Mapping[type, Callable[[Any], Slot]] = {
         attrgetter("decided_through"),
     ),
     BarrierAnswer: attrgetter("decided_through"),
+    Busy: attrgetter("decided_through"),
     SnapshotOffer: attrgetter("decided_through"),
 }
 """For each message type, a function that returns the sender's advertised decided watermark."""

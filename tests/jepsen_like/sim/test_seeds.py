@@ -16,7 +16,14 @@ from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import STANDALONE_PROFILES, simulate_command
 from jepsen_like.sim.coverage import REQUIRED_POINTS
-from jepsen_like.sim.plan import FAULT_EFFECT_NAMES, PROFILES, generate_plan
+from jepsen_like.sim.plan import (
+    FAULT_EFFECT_NAMES,
+    PROFILES,
+    generate_plan,
+    generate_profile_plan,
+    without_slow_work,
+)
+from jepsen_like.sim.simulation import simulate
 from jepsen_like.sim.sweep import LONG_SWEEP_SEEDS
 
 
@@ -36,6 +43,7 @@ SEEDS = {
     "locks": Seeds(gate=12, batch=12, batches=2),
     "rights": Seeds(gate=0, batch=15, batches=2),  # test_acl_client.py has its gate seeds
     "versions": Seeds(gate=16, batch=8, batches=4),
+    "load": Seeds(gate=8, batch=12, batches=1),
     "edges": Seeds(gate=20, batch=30, batches=2),
     "formation": Seeds(gate=150, batch=100, batches=3),
 }
@@ -90,7 +98,9 @@ def test_first_seeds_violate_no_invariant(profile):
     ],
 )
 def test_regression_seed_violates_no_invariant(profile, seed):
-    sweep_without_violation(profile, seed, 1)
+    # These seeds reach their states only with the timing that they had when they failed.
+    outcome = simulate(seed, plan=without_slow_work(generate_profile_plan(profile, seed)))
+    assert outcome.number is None, outcome.text
 
 
 @pytest.mark.parametrize("seed", [2702, 3290, 13992, 5855])
