@@ -80,7 +80,10 @@ def check_global_invariants(
             ledger.on_accepted(node, entry)
         else:
             ledger.check_decided(node.node, entry.slot, entry.value)
-    reads.check([(f.sender, f.content) for f in facts if isinstance(f.content, ReadFact)])
+    reads.check(
+        [(f.sender, f.content) for f in facts if isinstance(f.content, ReadFact)],
+        [(f.sender, f.content) for f in facts if isinstance(f.content, AcceptedRecord)],
+    )
 
 
 class StepChecker:

@@ -95,9 +95,13 @@ class _ReadNode:
             self._clients,
             is_executor=True,
             timing=DEFAULT_TIMING,
-            send_heartbeats=lambda *_: None,  # unused: the stub always has a quorum heartbeat
+            send_heartbeats=self._send_heartbeats,
             redirect=lambda *_: None,
         )
+
+    def _send_heartbeats(self, now: Instant, out: list[Effect]) -> None:
+        ballot, through = self._agreement.proposer.ballot, self._agreement.learner.decided_through
+        out.extend(self._elector.send_quorum_heartbeat(ballot, through, now))
 
     def advance_to(self, agreement: Agreement) -> None:
         """Continue with a later consensus state, and keep the reads in flight."""
@@ -120,13 +124,14 @@ class _ReadNode:
             case Heartbeat():
                 promised = self._agreement.acceptor.promised
                 response = HeartbeatAnswer(m.number, promised, m.ballot, True, 0, 0)
+                response.missing_slot = handler.missing_slot(m)
                 out.append(Send(sender.node, response))
             case HeartbeatAnswer() | BarrierRequest() if (
                 not proposer.can_confirm_reads or proposer.is_preempted_by(m.promised)
             ):
                 pass  # treated as lost: a leader that steps down instead serves fewer reads
             case HeartbeatAnswer():
-                handler.confirm(sender, m.number, _NOW, out)
+                handler.on_heartbeat_response(sender, m, _NOW, out)
             case BarrierRequest():
                 handler.on_barrier_request(sender, m, out)
             case BarrierAnswer():

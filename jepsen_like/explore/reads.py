@@ -11,6 +11,10 @@ of the same leader. That exposes a read that relies on a message sent before it 
 Followers are as unhelpful as they can be: they have applied nothing, and those that have promised a
 higher ballot did so just before the read arrived.
 
+If the barrier names an undecided slot, the reads run again with full disks, where a barrier may
+skip that slot. The followers then have no votes during the earlier read, and only their durable
+votes afterwards.
+
 Every change to what this check reads adds a fact. No reduction therefore postpones such a change.
 """
 
@@ -18,6 +22,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import replace
 from functools import cache
 from itertools import product
 from typing import NamedTuple
@@ -25,10 +31,11 @@ from typing import NamedTuple
 from jepsen_like.explore.bounds import Bounds, voter
 from jepsen_like.explore.read_run import Reader, ReadRun
 from jepsen_like.sim.invariants import require
-from paxos.core.config import Configuration, Configurations
+from paxos.core.config import FEATURE, Configuration, Configurations
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.records import PromisedRecord, replay
+from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, replay
+from paxos.core.consensus.value import NOOP
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
 
@@ -39,6 +46,9 @@ A follower read needs 4 hops, and as many again if it waits for an earlier read.
 """
 
 _EARLIER_CLIENT, _CLIENT = 1, 2
+
+Votes = frozenset[tuple[Voter | None, Slot]]
+"""The durable votes at one ballot."""
 
 
 class LeaderState(NamedTuple):
@@ -111,13 +121,18 @@ class ReadChecker:
         # The caches belong to the instance, so that they are freed with it.
         self._cached_follower = cache(self._make_follower)
         self._cached_stalest_read = cache(self._find_stalest_read)
+        self._cached_read_only_leader = cache(self._make_read_only_leader)
 
     def observe(self, agreement: Agreement) -> None:
         """Keep a node's ``Agreement`` if it leads in a new state. The caller must not modify it."""
         if self._bounds.reads and agreement.proposer.leading:
             self._leaders.setdefault(leader_state(agreement), agreement)
 
-    def check(self, facts: Sequence[tuple[Voter | None, ReadFact]]) -> None:
+    def check(
+        self,
+        facts: Sequence[tuple[Voter | None, ReadFact]],
+        accepted: Sequence[tuple[Voter | None, AcceptedRecord]],
+    ) -> None:
         """Check the reads that the leader of each ballot would confirm in its latest state."""
         applied = max((each.slot for _, each in facts if isinstance(each, Applied)), default=0)
         if not applied:
@@ -130,21 +145,34 @@ class ReadChecker:
         for earlier in states:
             ballot = earlier.ballot
             preempted = frozenset(node for node, promised in promises if promised > ballot)
-            read = self._cached_stalest_read(earlier, latest_states[ballot], preempted)
-            if read is not None:
+            latest = latest_states[ballot]
+            reads = [self._cached_stalest_read(earlier, latest, preempted, None)]
+            if latest.barrier_slot > latest.decided_through:
+                votes = frozenset((node, a.slot) for node, a in accepted if a.ballot == ballot)
+                reads.append(self._cached_stalest_read(earlier, latest, preempted, votes))
+            for read in filter(None, reads):
                 text = "at ballot {}, {} waits only for slot {}, but slot {} is applied"
                 require(
                     read.slot >= applied, 11, text, ballot, read.description, read.slot, applied
                 )
 
     def _find_stalest_read(
-        self, earlier: LeaderState, latest: LeaderState, preempted: frozenset[Voter | None]
+        self,
+        earlier: LeaderState,
+        latest: LeaderState,
+        preempted: frozenset[Voter | None],
+        votes: Votes | None,
     ) -> ServedRead | None:
-        reads = self.run_reads(self._leaders[earlier], self._leaders[latest], preempted)
+        leader = self._leaders.__getitem__ if votes is None else self._cached_read_only_leader
+        reads = self.run_reads(leader(earlier), leader(latest), preempted, votes)
         return min(reads, key=lambda read: read.slot, default=None)
 
     def run_reads(
-        self, earlier: Agreement, latest: Agreement, preempted: frozenset[Voter | None]
+        self,
+        earlier: Agreement,
+        latest: Agreement,
+        preempted: frozenset[Voter | None],
+        votes: Votes | None = None,
     ) -> Iterator[ServedRead]:
         """Run every kind of read, and yield those that are served.
 
@@ -152,11 +180,19 @@ class ReadChecker:
             earlier: The leader when the earlier read arrives.
             latest: The leader when the checked read arrives.
             preempted: The nodes that have promised a higher ballot by then.
+            votes: If given, the followers' disks are full, and they have these votes by then.
         """
         ballot, nodes = latest.proposer.ballot, self._bounds.nodes
         leader, higher = voter(ballot.node), Ballot(ballot.round + 1, ballot.node)
-        before = {node: self._cached_follower(node, ballot) for node in nodes} | {leader: earlier}
-        changes = {leader: latest} | {
+        is_full = votes is not None
+        before = {node: self._cached_follower(node, ballot, is_full) for node in nodes}
+        before[leader] = earlier
+        changes: dict[Voter, Agreement] = {}
+        for node in nodes:
+            if slots := tuple(sorted(slot for each, slot in votes or () if each == node)):
+                changes[node] = self._cached_follower(node, ballot, is_full, slots)
+        changes[leader] = latest
+        changes |= {
             node: self._cached_follower(node, higher) for node in nodes if node in preempted
         }
         readers = [Reader(leader, False), *(Reader(node, True) for node in nodes)]
@@ -173,16 +209,29 @@ class ReadChecker:
                 slot = run.served_slot(_CLIENT, reader.node, self._bounds.slots)
                 if slot is not None:
                     stage = f" that arrives {hops} hops after a {earlier_reader}"
-                    yield ServedRead(slot, f"a {reader}{stage if earlier_reader else ''}")
+                    disks = " with full disks" if is_full else ""
+                    yield ServedRead(slot, f"a {reader}{stage if earlier_reader else ''}{disks}")
                 if is_last_stage:
                     break
 
-    def _make_follower(self, me: Voter, promised: Ballot) -> Agreement:
-        configurations = Configurations(self._bounds.initial_configuration, self._bounds.alpha)
-        recovered = replay([PromisedRecord(promised)])
-        return Agreement(
+    def _make_read_only_leader(self, state: LeaderState) -> Agreement:
+        agreement = deepcopy(self._leaders[state])
+        agreement.proposer.enter_read_only()
+        return agreement
+
+    def _make_follower(
+        self, me: Voter, promised: Ballot, disk_full: bool = False, slots: tuple[Slot, ...] = ()
+    ) -> Agreement:
+        # The search runs at a lower feature level, at which a full disk reports no missing slot.
+        configuration = replace(self._bounds.initial_configuration, feature=FEATURE)
+        configurations = Configurations(configuration, self._bounds.alpha)
+        votes = [AcceptedRecord(promised, slot, NOOP) for slot in slots]  # no read sees the value
+        recovered = replay([PromisedRecord(promised), *votes])
+        agreement = Agreement(
             me, True, configurations, recovered, DEFAULT_LIMITS, DEFAULT_TIMING, Counter()
         )
+        agreement.disk_full = disk_full
+        return agreement
 
 
 def _deliver(run: ReadRun, hops: int) -> None:

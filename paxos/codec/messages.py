@@ -335,11 +335,29 @@ def _decode_heartbeat(payload: bytes) -> Heartbeat:
 
 def _encode_heartbeat_response(m: HeartbeatAnswer) -> bytes:
     fields = (m.number, m.promised, m.leader, m.sound, m.decided_through, m.clock)
+    if m.missing_slot or m.fsync_ms:
+        # A tag of its own, because an array has no room for two more fields.
+        return b"\x37" + packer.pack((fields + _encode_digests(m), m.missing_slot, m.fsync_ms))
     return b"\x17" + packer.pack(fields + _encode_digests(m))
 
 
 def _decode_heartbeat_response(payload: bytes) -> HeartbeatAnswer:
-    number, promised, leader, can_vote, decided_through, clock, *digests = read_fields(payload)
+    return _build_heartbeat_response(read_fields(payload))
+
+
+def _decode_heartbeat_response_with_disk_report(payload: bytes) -> HeartbeatAnswer:
+    fields, missing_slot, fsync_ms = read_fields(payload)
+    if type(fields) is not tuple:
+        raise field_error("an array of fields", fields)
+    response = _build_heartbeat_response(fields)
+    response.missing_slot, response.fsync_ms = check_integer(missing_slot), check_integer(fsync_ms)
+    if not (missing_slot or fsync_ms):
+        raise field_error("a disk report", (missing_slot, fsync_ms))
+    return response
+
+
+def _build_heartbeat_response(fields: WireValue) -> HeartbeatAnswer:
+    number, promised, leader, can_vote, decided_through, clock, *digests = fields
     return HeartbeatAnswer(
         check_integer(number),
         check_ballot(promised),
@@ -558,6 +576,7 @@ _PEER_DECODERS: dict[int, Callable[[bytes], PeerMessage]] = {
     0x19: _decode_decided,
     0x31: _decode_barrier_response,
     0x33: _decode_supports,
+    0x37: _decode_heartbeat_response_with_disk_report,
     0x1C: _decode_snapshot_request,
     0x1D: _decode_snapshot_chunk,
 }

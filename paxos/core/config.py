@@ -99,6 +99,8 @@ FEATURE_FOLLOWER_LEARNING = 9
 """The feature level at which followers learn decisions from votes, and send results to clients."""
 FEATURE_BUSY = 10
 """The feature level of the first release whose nodes accept ``Busy``."""
+FEATURE_DISK_REPORTS = 10
+"""The feature level at which heartbeat responses report a slow disk, and what a full one lacks."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

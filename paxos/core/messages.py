@@ -234,6 +234,10 @@ class HeartbeatAnswer:
         sound: Whether the sender can vote, which means that its disk is not full.
         snapshot: The digest of the sender's latest durable snapshot.
         results: The digest of the sender's results up to some slot.
+        missing_slot: The slot after the heartbeat's watermark, if the sender's disk is full and it
+            has never voted for that slot at the heartbeat's ballot. Otherwise 0.
+        fsync_ms: How long the sender's latest timed vote took to become durable, or 0 if it was
+            fast.
     """
 
     number: int
@@ -244,12 +248,16 @@ class HeartbeatAnswer:
     clock: int
     snapshot: StateDigest = NO_DIGEST
     results: StateDigest = NO_DIGEST
+    missing_slot: Slot = 0
+    fsync_ms: int = 0
 
     def __str__(self) -> str:
         leader_text = "" if self.leader.round == 0 else f" hears={self.leader}"
+        missing = f" missing={self.missing_slot}" if self.missing_slot else ""
+        fsync = f" fsync={self.fsync_ms}ms" if self.fsync_ms else ""
         return (
             f"HeartbeatAnswer(#{self.number} promised={self.promised}{leader_text}"
-            f"{'' if self.sound else ' unsound'} decided={self.decided_through})"
+            f"{'' if self.sound else ' unsound'} decided={self.decided_through}{missing}{fsync})"
         )
 
 

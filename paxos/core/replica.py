@@ -31,6 +31,7 @@ from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import Recovered
 from paxos.core.consensus.retransmission import RetransmissionFilter
+from paxos.core.consensus.slow_disk import SlowDiskDetector
 from paxos.core.consensus.value import Value
 from paxos.core.consensus.vote_subscriptions import VoteSubscriptions
 from paxos.core.effects import Effect, Persist, Reply, Send
@@ -265,7 +266,12 @@ class Replica:
             timing=timing,
             recovered=recovered,
         )
-        self.administration = AdminHandler(me, is_acceptor, self.agreement, self.elector, timeout_s)
+        self._slow_disk = SlowDiskDetector(
+            me, self.agreement, self.elector, timing, self._user_code_s
+        )
+        self.administration = AdminHandler(
+            me, is_acceptor, self.agreement, self.elector, self._slow_disk, timeout_s
+        )
         self.peer_logs = PeerLogTracker(recovered.peer_logs)
         # When peer_logs was last rewritten.
         self._peer_logs_rewrite_slot: Slot = recovered.compacted_through
@@ -404,6 +410,8 @@ class Replica:
         if type(event) is Received:
             sender, message = event.sender, event.message
             if type(message) is Accepted:
+                if message is self._slow_disk.timed_vote:
+                    self._slow_disk.on_durable(message.slot, now.monotonic)
                 decisions = self.agreement.on_accepted(sender, message)
                 if decisions is not None:
                     self._queue_decisions(decisions, now, out)
@@ -435,12 +443,15 @@ class Replica:
         if phase is Phase.LEADING:
             if self.administration.is_idle:
                 self.agreement.propose(self.executor.moment.time, now, out)
+                if self._slow_disk.wants_vote and self.proposer.in_flight:
+                    self._slow_disk.time_vote(now.monotonic, out)
             else:
                 self._apply_ready(now, out)  # the permission check needs the current ACL
                 self._propose_during_reconfig(now, out)
             if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
         elif phase is Phase.READING:
+            self.reads.expire_rounds(now, out)
             if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
         elif self.elector.is_campaign_due:
@@ -449,6 +460,8 @@ class Replica:
         # and so makes a separate heartbeat unnecessary.
         if self.learner.decided_through > before and not self._unapplied_slots:
             self._on_slots_decided(now, out)
+        if self._clients.waiting:
+            self.reads.check_follower_reads(now, out)
         if self.reads.staleness.needs_barrier:
             self.reads.request_barrier(now, out)
         # Finally, emit any captured snapshot, and the records that piggyback on other writes.
@@ -623,6 +636,8 @@ class Replica:
             self._on_receiving(Receiving(sender), now, out)
         if not self.agreement.on_accept(sender, m, self._leader_ballot(now), out):
             return
+        if self._slow_disk.wants_vote:
+            self._slow_disk.time_vote(now.monotonic, out)
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
         decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
         if decisions is not None:
@@ -659,6 +674,8 @@ class Replica:
             now.wall,
             self.snapshots.digest,
             self.snapshots.results(sender),
+            self.reads.missing_slot(m),
+            self._slow_disk.report_ms(now.monotonic),
         )
         out.append(Send(sender.node, response))
         if m.log_end.batch and self._tracks_peer_logs:
@@ -703,7 +720,7 @@ class Replica:
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
         if self.proposer.can_confirm_reads and self.elector.has_sent_heartbeat(m.number):
-            self.reads.confirm(sender, m.number, now, out)
+            self.reads.on_heartbeat_response(sender, m, now, out)
         self._compare_digests(sender, m, now, out)
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
@@ -868,7 +885,8 @@ class Replica:
         is_transfer, responses = self.administration.on_preempted(ballot)
         out.extend(responses)
         action = "has taken over as asked" if is_transfer else "has a higher ballot"
-        self._stop_proposing(f"n{ballot.node} {action}, {ballot}", now, out)
+        cause = self.administration.takeover_cause
+        self._stop_proposing(f"n{ballot.node} {action}, {ballot}{cause}", now, out)
         if was_leader and is_transfer:
             self.elector.on_step_down(now)
         elif was_leader:
@@ -912,6 +930,7 @@ class Replica:
     def _try_to_lead(self, now: Instant, out: list[Effect]) -> None:
         if self.agreement.start_leading(self.executor.moment, now):
             self.elector.on_elected(now)
+            self._slow_disk.reset()
             self._plan_activation(now)
             self._send_heartbeats(now, out)
 
@@ -1136,6 +1155,7 @@ class Replica:
             self._plan_activation(now)
         if is_heartbeat_due:
             self.elector.schedule_next_heartbeat(now)
+            self._slow_disk.on_heartbeat_due()
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
             self._vote_subscriptions.expire(now)
@@ -1173,6 +1193,7 @@ class Replica:
         elif verdict is ElectionAction.READ_ONLY and self.proposer.leading:
             self.role_changes.append((False, self.proposer.ballot, self.elector.reason))
             self.proposer.enter_read_only()
+            self.reads.on_read_only()
             self._redirect([*self._clients.routed_clients(), *self.administration.stop()], now, out)
             self._send_heartbeats(now, out)  # prompt a node that can lead to campaign
 
@@ -1193,6 +1214,9 @@ class Replica:
             if self.proposer.phase is Phase.LEADING
             else self.elector.leader(now)
         )
+
+    def _user_code_s(self) -> float:
+        return self._backlog.total_s + self.queries.total_s
 
     def _count_dropped_message(self, reason: str) -> None:
         self._drop_counts[reason] += 1

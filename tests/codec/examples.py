@@ -339,6 +339,7 @@ messages_1: st.SearchStrategy[Message] = st.one_of(
         HeartbeatAnswer,
         *(numbers, ballots, ballots, st.booleans(), numbers, numbers),
         *(state_digests, state_digests),
+        *(st.just(0) | numbers, st.just(0) | numbers),
     ),
     st.builds(CatchUp, numbers),
     st.builds(Decided, start_numbers, rows(values), numbers),

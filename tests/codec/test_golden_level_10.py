@@ -6,7 +6,7 @@ import pytest
 
 from paxos import codec
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.messages import Busy
+from paxos.core.messages import Busy, HeartbeatAnswer, StateDigest
 
 
 @pytest.mark.parametrize(
@@ -22,5 +22,37 @@ def test_message_bytes_are_unchanged(message, frame):
     "frame", ["36 90", "36 91 920301", "36 92 920301 ff", "36 93 920301 29 00"]
 )
 def test_busy_with_invalid_fields_is_rejected(frame):
+    with pytest.raises(codec.ProtocolError):
+        codec.decode(bytes.fromhex(frame))
+
+
+@pytest.mark.parametrize(
+    ("tail", "frame"),
+    [
+        ({"missing_slot": 42}, "37 93 96 07 920301 920000 c2 29 05 2a 00"),
+        ({"fsync_ms": 1000}, "37 93 96 07 920301 920000 c2 29 05 00 cd03e8"),
+        (
+            {"results": StateDigest(9, b"d" * 16), "missing_slot": 42, "fsync_ms": 20},
+            "37 93 98 07 920301 920000 c2 29 05 c0 9209c410" + "64" * 16 + "2a 14",
+        ),
+    ],
+)
+def test_disk_report_bytes_are_unchanged(tail, frame):
+    message = HeartbeatAnswer(7, Ballot(3, 1), Ballot(0, 0), False, 41, 5, **tail)
+    assert codec.encode(message) == bytes.fromhex(frame)
+    assert codec.decode(bytes.fromhex(frame)) == message
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "37 93 96 07 920301 920000 c2 29 05 00 00",
+        "37 93 96 07 920301 920000 c2 29 05 ff 00",
+        "37 93 96 07 920301 920000 c2 29 05 2a c0",
+        "37 92 96 07 920301 920000 c2 29 05 2a",
+        "37 93 07 2a 00",
+    ],
+)
+def test_disk_report_with_invalid_fields_is_rejected(frame):
     with pytest.raises(codec.ProtocolError):
         codec.decode(bytes.fromhex(frame))

@@ -10,11 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import codec
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.records import Record
 from paxos.core.messages import (
     AdminAnswer,
     ClientAnswer,
     ClientMessage,
+    HeartbeatAnswer,
     Level,
     Message,
     OpenSession,
@@ -134,7 +136,9 @@ def test_dispatch_tables_cover_every_type_once() -> None:
         )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)
-    assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._MESSAGE_DECODERS)
+    disk_report = HeartbeatAnswer(1, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0, fsync_ms=20)
+    second_tags = [codec.SUBMIT_NAMED, codec.encode(disk_report)[0]]
+    assert sorted([*tags.values(), *second_tags]) == sorted(codec.messages._MESSAGE_DECODERS)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3, *RECORDS_DATED, *RECORDS_CHAINED)
     entries = {codec.encode_record(each)[0] for each in records}
     assert entries == set(codec.records._RECORD_DECODERS)

@@ -87,6 +87,17 @@ class Acceptor:
         """Return this node's entry for ``slot``, or None."""
         return self._entries.get(slot)
 
+    def may_have_voted(self, ballot: Ballot, slot: Slot) -> bool:
+        """Whether this node may have voted for ``slot`` at ``ballot`` or higher, or learned it.
+
+        A vote counts even if it is not durable yet. A compacted or corrupt slot counts too, because
+        its vote may have been sent before the entry was lost.
+        """
+        if slot <= self._compacted_through or self._is_unknown_slot(slot):
+            return True
+        entry = self._entries.get(slot)
+        return entry is not None and (entry.decided or entry.ballot >= ballot)
+
     def handle_prepare(
         self, prepare: Prepare, decided_through: Slot, leader: Ballot, clock: int
     ) -> list[Effect]:

@@ -100,8 +100,8 @@ class Agreement:
         learner: The decisions that this node knows.
         proposer: This node's ballots and proposals.
         configurations: The constructor argument.
-        disk_full: Set by the caller. While it is true, the node neither votes nor learns decisions,
-            because both need records. Peers retransmit later.
+        disk_full: Set by the caller. While it is true, the node does not vote, and learns no
+            decision that could need a record. Peers retransmit later.
         vote_subscribers: Set by the caller. The followers that learn decisions from the votes,
             possibly including this node. Any set is safe.
     """
@@ -261,10 +261,19 @@ class Agreement:
             return self.on_watermark(m.ballot, through)
         if sender == self._me:
             self.proposer.mark_durable(m.ballot, m.slot)
-        if self.disk_full:
+        if self.disk_full and not self._is_next_own_vote(m.ballot, m.slot):
             return None
         value = self.learner.handle_accepted(sender, m)
         return None if value is None else self._learn([(m.slot, value)], m.ballot)
+
+    def _is_next_own_vote(self, ballot: Ballot, slot: Slot) -> bool:
+        """Whether a decision would need no record; see ``_learn``.
+
+        A leader with a full disk must still learn such a slot, because its reads wait for it.
+        """
+        entry = self.acceptor.entry_at(slot)
+        is_next = slot == self.learner.decided_through + 1
+        return is_next and entry is not None and entry.ballot == ballot
 
     def on_watermark(self, ballot: Ballot, through: Slot) -> Decisions | None:
         """Learn that the proposals of ``ballot`` in slots up to ``through`` are decided."""

@@ -570,14 +570,21 @@ class Elector:
         ]
         return [voter for _, _, voter in sorted(candidates)]
 
-    def preferred_leader(self, ballot: Ballot, decided_through: Slot, now: Instant) -> Voter | None:
+    def preferred_leader(
+        self,
+        ballot: Ballot,
+        decided_through: Slot,
+        now: Instant,
+        is_too_slow: Callable[[HeartbeatAnswer], bool] = lambda _: False,
+    ) -> Voter | None:
         """Return the higher-priority voter to which this leader should transfer, if any.
 
         The voter must have been eligible for ``PRIORITY_DELAY_FACTOR`` election timeouts, so that a
         flapping node does not cause repeated transfers. The same delay applies before it is
-        returned again.
+        returned again. A voter is not eligible while ``is_too_slow`` holds for its response.
         """
-        best = next(iter(self.successors(ballot, decided_through, now)), None)
+        successors = self.successors(ballot, decided_through, now)
+        best = next((v for v in successors if not is_too_slow(self._responses[v].message)), None)
         if best is None or self.priority(best) <= self.priority(self._me):
             self._preferred_successor = None
         elif self._preferred_successor is None or self._preferred_successor[0] != best:

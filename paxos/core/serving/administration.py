@@ -27,6 +27,7 @@ from paxos.core.consensus.membership import (
     Waiter,
     find_change_blockers,
 )
+from paxos.core.consensus.slow_disk import SlowDiskDetector
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.messages import (
@@ -60,6 +61,7 @@ class AdminHandler:
         is_acceptor: Whether this node is an acceptor. An acceptor may lead only as a full voter.
         agreement: Proposes changes, and tracks promises and voters.
         elector: Tracks which nodes are reachable and could lead.
+        slow_disk: Tracks whether this node's disk is much slower than its peers'.
         election_timeout_s: See ``Timing``.
     """
 
@@ -69,6 +71,7 @@ class AdminHandler:
         is_acceptor: bool,
         agreement: Agreement,
         elector: Elector,
+        slow_disk: SlowDiskDetector,
         election_timeout_s: float,
     ) -> None:
         self._me = me
@@ -77,6 +80,7 @@ class AdminHandler:
         self._configurations = agreement.configurations
         self._proposer = agreement.proposer
         self._elector = elector
+        self._slow_disk = slow_disk
         self._request_timeout_s = REQUEST_TIMEOUT_FACTOR * election_timeout_s
         self._membership = MembershipChangeTracker(self._request_timeout_s)
         self._timeout_s = election_timeout_s
@@ -84,6 +88,8 @@ class AdminHandler:
         self._transfer: LeaderTransfer | None = None
         # The TakeOver target and first send time.
         self._pending_takeover: tuple[Voter, float] | None = None
+        self.takeover_cause = ""
+        """The end of the log message for the latest TakeOver, if a slow disk has caused it."""
         self._feature_levels: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
         self.last_seen_configuration = agreement.configurations.latest
         """The latest configuration that ``on_reconfigured`` has seen."""
@@ -151,7 +157,7 @@ class AdminHandler:
         if self._transfer is not None:
             waiting.extend(client for client, _ in self._transfer.waiters)
             self._transfer = None
-        self._pending_takeover = None
+        self._pending_takeover, self.takeover_cause = None, ""
         return waiting
 
     def on_reconfigured(self, now: Instant) -> list[Effect]:
@@ -318,6 +324,7 @@ class AdminHandler:
         """
         ballot, transfer = self._proposer.ballot, self._transfer
         to: Voter | None = None
+        cause = ""
         if transfer is not None and now.monotonic >= transfer.deadline:
             self._transfer = None
             text = f"n{transfer.target.node} did not take over in time: check its disk and network"
@@ -325,29 +332,39 @@ class AdminHandler:
         if transfer is not None:
             to = transfer.target
         elif self._is_leaving():
-            to = self._choose_successor(now)
-        elif self._may_transfer_by_priority():
-            to = self._elector.preferred_leader(ballot, self._decided_through, now)
+            successors = self._elector.successors(ballot, self._decided_through, now)
+            to = self._choose_successor(successors, now)
+        elif not self._may_transfer_unasked():
+            return []
+        elif successors := self._slow_disk.faster_successors(now.monotonic):
+            to = self._choose_successor(successors, now)
+            cause = (
+                f", because this node's disk is slow: a vote takes {self._slow_disk.vote_s:.2f} s"
+                " to become durable, far longer than on a quorum of its peers"
+            )
+        else:
+            is_too_slow = self._slow_disk.is_too_slow_to_lead
+            to = self._elector.preferred_leader(ballot, self._decided_through, now, is_too_slow)
         if to is None:
             return []
+        self.takeover_cause = cause
         if self._pending_takeover is None or self._pending_takeover[0] != to:
             self._pending_takeover = (to, now.monotonic)
         return [Send(to.node, TakeOver(ballot))]
 
-    def _may_transfer_by_priority(self) -> bool:
-        """Whether leadership may be transferred to a voter of higher priority.
+    def _may_transfer_unasked(self) -> bool:
+        """Whether leadership may be transferred to a voter with a faster disk or higher priority.
 
         No membership change may be in progress, and the feature level must support TakeOver.
         """
         is_membership_stable = self.settled and self._membership.requested is None
         return is_membership_stable and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
 
-    def _choose_successor(self, now: Instant) -> Voter | None:
-        """Choose the node that should lead next.
+    def _choose_successor(self, candidates: list[Voter], now: Instant) -> Voter | None:
+        """Choose the node that should lead next, from ``candidates`` in order of preference.
 
         The choice is kept for one election timeout, so that two successors do not compete.
         """
-        candidates = self._elector.successors(self._proposer.ballot, self._decided_through, now)
         if (
             self._pending_takeover is not None
             and now.monotonic - self._pending_takeover[1] < self._timeout_s

@@ -32,12 +32,14 @@ class Backlog:
         host: Measures the commands.
         slots: The slots and their values. Treat it as read-only.
         size: The bytes of those values.
+        total_s: The time that all slots have taken to apply.
     """
 
     def __init__(self, apply: Callable[[Slot, Value], None]) -> None:
         self.host = CodeHost()
         self.slots: deque[tuple[Slot, Value]] = deque()
         self.size = 0
+        self.total_s = 0.0
         self._apply = apply
         self._used_s = 0.0  # of the current slice
         self._lag_s = 0.0  # the time of all earlier slices since the backlog was last empty
@@ -63,6 +65,7 @@ class Backlog:
         finally:
             host.end_apply()
         self._used_s += seconds
+        self.total_s += seconds
         return seconds
 
     def end_slice(self) -> None:

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Collection, Hashable, Mapping
-from typing import TypeVar
+from collections.abc import Callable, Collection, Hashable, Mapping
 
 from paxos.core.events import ClientProved
 from paxos.core.ids import ClientId, Slot
 from paxos.core.limits import Limits
 from paxos.core.messages import Read, Watch
-
-_ReadT = TypeVar("_ReadT", bound=Read)
 
 
 class ResultRouteTable:
@@ -149,11 +146,21 @@ class ClientRouting:
             self.release_read(client)
         return ready
 
-    def take_waiting_reads(self, kind: type[_ReadT]) -> list[tuple[ClientId, _ReadT]]:
-        """Remove and return the reads of one type that wait for a slot. They stay admitted."""
-        taken = [(client, read) for _, _, client, read in self.waiting if isinstance(read, kind)]
-        self.waiting = [entry for entry in self.waiting if not isinstance(entry[3], kind)]
-        heapq.heapify(self.waiting)
+    def take_waiting_reads(
+        self, after: Slot, matches: Callable[[Read], bool]
+    ) -> list[tuple[ClientId, Read]]:
+        """Remove and return the matching reads that wait for a slot above ``after``.
+
+        They stay admitted.
+        """
+        entries, self.waiting = sorted(self.waiting), []  # a sorted list is a heap
+        taken: list[tuple[ClientId, Read]] = []
+        for entry in entries:
+            slot, _, client, read = entry
+            if slot > after and matches(read):
+                taken.append((client, read))
+            else:
+                self.waiting.append(entry)
         return taken
 
     # --- watches ---

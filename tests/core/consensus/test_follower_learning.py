@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import FEATURE_FOLLOWER_LEARNING, Configuration, Configurations, Member, Part
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.learner import Learner
@@ -26,81 +25,19 @@ from paxos.core.messages import (
     Accepted,
     BarrierAnswer,
     Decided,
-    FreshRead,
     Level,
     ReadAnswer,
     Redirect,
-    Results,
     Status,
-    Submit,
     SubscribeResults,
     SubscribeVotes,
     Watch,
 )
-from paxos.testing.stepped import SteppedCluster
+from tests.core.consensus.distant_cluster import READER, SUBSCRIBER, WRITER, Cluster
 from tests.core.consensus.membership_helpers import member_roles, request_change
-from tests.core.replica_helpers import machines, put, read
+from tests.core.replica_helpers import put, read
 
-WRITER, SUBSCRIBER, READER = 11, 12, 13
 VOTERS = [Voter(node, 100 + node) for node in (1, 2, 3)]
-
-
-class Cluster(SteppedCluster):
-    """Distant nodes, and a session whose client subscribes at ``follower``."""
-
-    def __init__(self, voters=(1, 2, 3), **options):
-        super().__init__(voters, machines=machines, **options)
-        self.run_with_delay(2.0)
-        (self.leader,) = self.leaders()
-        full_voters = sorted(self.initial_configuration.full_voters)
-        self.follower = next(voter.node for voter in full_voters if voter.node != self.leader)
-        self.others = [node for node in self.identity if node not in (self.leader, self.follower)]
-        self.session, self.request = self.open_session(self.leader, WRITER), 0
-        self.handle(self.follower, ResultsSubscribed(SUBSCRIBER, self.session))
-        self.run_with_delay(0.2)
-        self.replies.clear()
-
-    def run_with_delay(self, seconds):
-        for _ in range(round(seconds / 0.005)):
-            self.advance(0.005)
-            self.deliver()
-        self.settle()
-
-    def write(self, value=b"new"):
-        self.request += 1
-        self.submit(self.leader, WRITER, put(self.session, self.request, value))
-
-    def write_until_only_the_follower_knows(self):
-        self.write()
-        self.settle(lambda transit: transit.target != self.leader)
-        assert self.answered() == [SUBSCRIBER]
-
-    def read_at(self, node, number, at_least=0):
-        fresh = FreshRead(number, Level.LINEARIZABLE, "r", b"", at_least, 0)
-        self.handle(node, ReadsRequested([(READER, fresh)]))
-
-    def authenticate_clients(self):
-        for node in self.replicas:
-            for client, name in {WRITER: "anna", SUBSCRIBER: "anna", READER: "eve"}.items():
-                self.authenticate(node, client, name)
-
-    def enable_acl(self):
-        self.request += 1
-        grants = change("grant", [Grant("anna", ADMINISTER)])
-        self.submit(self.leader, WRITER, Submit(self.session, self.request, 0, ACCESS, (grants,)))
-        self.settle()
-        self.replies.clear()
-
-    def answered(self, kind=Results):
-        return [client for _, client, message in self.replies if isinstance(message, kind)]
-
-    def shared_votes(self):
-        """Return the sender and recipient of each queued vote that is not for the leader."""
-        votes = [(s, t) for s, t, message in self.messages if isinstance(message, Accepted)]
-        return [(source, target) for source, target in votes if target != self.leader]
-
-    def decided(self, node):
-        return self.replicas[node].learner.decided_through
 
 
 def is_no_vote(transit):
@@ -210,20 +147,6 @@ def test_read_waits_for_a_write_that_only_a_follower_has_acknowledged(voters, is
     assert [m.data for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [b"new"]
 
 
-def test_read_that_waits_for_a_slot_lost_in_a_failover_is_served_by_the_next_barrier():
-    cluster = Cluster()
-    cluster.write()
-    cluster.messages.clear()
-    cluster.read_at(cluster.follower, 1)
-    cluster.settle()
-    cluster.stop(cluster.leader)
-    cluster.run_with_delay(3.0)
-    assert cluster.answered(ReadAnswer) == []
-    cluster.read_at(cluster.follower, 2)
-    cluster.settle()
-    assert cluster.answered(ReadAnswer) == [READER, READER]
-
-
 def test_new_leaders_barrier_does_not_release_a_read_before_its_clients_last_slot():
     cluster = Cluster()
     unreached = cluster.decided(cluster.leader) + 100
@@ -235,20 +158,6 @@ def test_new_leaders_barrier_does_not_release_a_read_before_its_clients_last_slo
     cluster.read_at(cluster.follower, 3)
     cluster.settle()
     assert [m.number for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [3]
-
-
-def test_read_waits_while_full_disks_keep_the_leader_from_deciding_an_acknowledged_write():
-    cluster = Cluster()
-    cluster.write_until_only_the_follower_knows()
-    for node in cluster.replicas:
-        cluster.handle(node, DiskFull(True))
-    cluster.handle(cluster.leader, ReadsRequested([(READER, read(1))]))
-    cluster.run_with_delay(1.0)
-    assert cluster.answered(ReadAnswer) == []
-    for node in cluster.replicas:
-        cluster.handle(node, DiskFull(False))
-    cluster.run_with_delay(3.0)
-    assert [m.data for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [b"new"]
 
 
 def test_read_does_not_wait_for_a_slot_whose_vote_was_not_shared():

@@ -10,6 +10,20 @@ A read may be served when both conditions hold (invariant 11):
 One round serves all reads that were waiting when it began, and several rounds may be in flight. The
 barrier uses no clock. It only returns the reads that may be served, and the slot that they require.
 
+**Full disks.** A follower may have learned a slot that is still in flight at the leader, so a round
+normally requires that slot. If too many disks are full, it may never be decided. A voter with a
+full disk therefore reports whether it lacks the leader's first undecided slot. A round skips that
+slot, and all later ones, if the voters that lack it intersect every phase-2 quorum:
+
+- Only a response to the round's heartbeat or a later one counts. A vote is never withdrawn, so its
+  sender also lacked the slot when the reads arrived. It may vote later, but that write then
+  completes after the reads began, and they need not reflect it.
+- So the slot was not chosen at this ballot when the reads arrived. The two conditions above exclude
+  higher and lower ballots. No node had applied it, nor any later slot, as there are no gaps.
+
+A voter that is silent, or whose entry is corrupt or not yet durable, never counts as lacking the
+slot. A slot that a quorum has accepted is thus never skipped.
+
 See Ongaro's dissertation, section 6.4.
 """
 
@@ -62,6 +76,8 @@ class ReadBarrier:
         # Barrier requests from replicas. One per node and round is enough, because the response to
         # a later request also serves the earlier ones.
         self._queued_requests: dict[NodeId, RemoteBarrierRequest] = {}
+        # The slot that each full voter lacked, with the number of the heartbeat that it answered.
+        self._missing_slots: dict[Voter, tuple[int, Slot]] = {}
 
     def __len__(self) -> int:
         in_flight = sum(len(each.reads) + len(each.requests) for each in self._rounds)
@@ -94,10 +110,25 @@ class ReadBarrier:
         )
         self._queued_reads, self._queued_requests = [], {}
 
+    def on_missing_slot(self, voter: Voter, number: int, slot: Slot) -> None:
+        """Record that a voter had not voted for ``slot`` when it answered heartbeat ``number``."""
+        self._missing_slots[voter] = max(self._missing_slots.get(voter, (0, 0)), (number, slot))
+
     def confirm(
-        self, voter: Voter, number: int, live: tuple[Configuration, ...]
+        self,
+        voter: Voter,
+        number: int,
+        live: tuple[Configuration, ...],
+        stuck_after: Slot | None = None,
     ) -> tuple[Slot, list[PendingRead | RemoteBarrierRequest]]:
         """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
+
+        Args:
+            voter: The sender of the response.
+            number: The number of the heartbeat.
+            live: The live configurations. The first is that of the first undecided slot.
+            stuck_after: The end of the decided prefix, if full disks may keep it from growing. A
+                round that requires a later slot then lasts until it can skip that slot.
 
         Returns:
             The slot that must be applied first, and the reads and barrier requests that are now
@@ -109,10 +140,23 @@ class ReadBarrier:
                 each.confirmed_voters.add(voter)
         confirmed_reads: list[PendingRead | RemoteBarrierRequest] = []
         while rounds and all(c.quorums.is_phase2(rounds[0].confirmed_voters) for c in live):
+            if stuck_after is not None and rounds[0].required_slot > stuck_after:
+                if self._may_be_chosen(stuck_after + 1, rounds[0].number, live[0]):
+                    break
+                rounds[0].required_slot = stuck_after
             oldest = rounds.popleft()
             required_slot = oldest.required_slot
             confirmed_reads += [*oldest.reads, *oldest.requests.values()]
         return required_slot, confirmed_reads
+
+    def _may_be_chosen(self, slot: Slot, number: int, configuration: Configuration) -> bool:
+        """Whether a quorum may have accepted ``slot`` before heartbeat ``number`` was sent."""
+        lacking = {
+            voter
+            for voter, (answered, missing) in self._missing_slots.items()
+            if answered >= number and missing == slot
+        }
+        return configuration.quorums.is_phase2(configuration.quorums.voters - lacking)
 
     def waiting_clients(self) -> list[ClientId]:
         """Return the clients whose reads wait for a round."""
@@ -127,11 +171,12 @@ class ReadBarrier:
             each.reads = [reader for reader in each.reads if reader[0] != client]
 
     def abandon(self) -> list[PendingRead]:
-        """Reset after losing leadership, and return all waiting reads.
+        """Drop all rounds, for example after losing leadership, and return the waiting reads.
 
         Barrier requests are dropped. Their senders retry with the next leader.
         """
         pending_reads = [read for each in self._rounds for read in each.reads] + self._queued_reads
         self._rounds.clear()
+        self._missing_slots.clear()
         self._queued_reads, self._queued_requests = [], {}
         return pending_reads

@@ -7,16 +7,20 @@
 - A bounded-staleness or follower read waits until the state is known to be fresh enough. See
   ``staleness``.
 
+A barrier can name a slot that is still in flight, and a failover or full disks can keep that slot
+from ever being decided. A read that waits for such a slot gets a new barrier, or is refused.
+
 Watches are polled after slots are applied. ``queries`` runs both.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Iterable
 
-from paxos.core.config import FEATURE_FOLLOWER_READS
+from paxos.core.config import FEATURE_DISK_REPORTS, FEATURE_FOLLOWER_READS
 from paxos.core.consensus.agreement import Agreement
-from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Send
 from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
@@ -27,6 +31,8 @@ from paxos.core.messages import (
     BarrierAnswer,
     BarrierRequest,
     FreshRead,
+    Heartbeat,
+    HeartbeatAnswer,
     Level,
     Read,
 )
@@ -90,7 +96,10 @@ class ReadHandler:
         self.staleness = StalenessTracker(elector.number, timing)
         self.queries = QueryRunner(executor, clients, lambda: self.staleness)
         self._serve_read, self._refuse = self.queries.serve, self.queries.refuse
-        self._barrier_ballot = BALLOT_ZERO  # of the last barrier response that released reads
+        self._timeout_s = timing.election_timeout_s
+        # The ballot and the slot of the last barrier response.
+        self._response_ballot, self._response_slot = BALLOT_ZERO, 0
+        self._blocked_since = math.inf  # since when full disks keep every round from completing
 
     # --- client requests ---
 
@@ -121,7 +130,11 @@ class ReadHandler:
         self._redirect(clients_to_redirect, now, out)
 
     def _leader(self, now: Instant) -> NodeId:
-        return self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
+        return self._leader_ballot(now).node
+
+    def _leader_ballot(self, now: Instant) -> Ballot:
+        proposer = self._proposer
+        return proposer.ballot if proposer.can_confirm_reads else self._elector.leader(now)
 
     def _is_fresh_enough(self, read: Read) -> bool:
         return read.level is Level.LOCAL or read.at_least <= self._executor.applied_through
@@ -169,12 +182,23 @@ class ReadHandler:
         self.barrier.begin(self._elector.number, self._agreement.barrier_slot)
         self.confirm(self._me, self._elector.number, now, out)
 
+    def on_heartbeat_response(
+        self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
+    ) -> None:
+        """Count a response to a heartbeat of this process. It must not preempt this ballot."""
+        if m.missing_slot:
+            self.barrier.on_missing_slot(sender, m.number, m.missing_slot)
+        self.confirm(sender, m.number, now, out)
+
     def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
         """Count a voter's confirmation of heartbeat ``number``. With a quorum, serve the reads."""
-        live = self._configurations.live(self._learner.decided_through)
-        required_slot, confirmed_reads = self.barrier.confirm(voter, number, live)
+        through = self._learner.decided_through
+        live = self._configurations.live(through)
+        stuck_after = None if self._proposer.leading else through
+        required_slot, confirmed_reads = self.barrier.confirm(voter, number, live, stuck_after)
         if not confirmed_reads:
             return
+        self._blocked_since = math.inf
         self._elector.on_reads_confirmed(now)
         for each in confirmed_reads:
             if isinstance(each, RemoteBarrierRequest):
@@ -193,7 +217,8 @@ class ReadHandler:
         """
         request = RemoteBarrierRequest(sender.node, m.number)
         through = self._learner.decided_through
-        if self._proposer.may_read(through) and all(
+        needs_round = self._is_stuck or not self._proposer.may_read(through)
+        if not needs_round and all(
             # The sender read its promised ballot after it recorded the request time, so that
             # promise confirms this node's leadership for this request. It does not do so for other
             # reads, which may have arrived later.
@@ -211,10 +236,89 @@ class ReadHandler:
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""
-        clients = [client for client, _ in self.barrier.abandon()]
+        self._blocked_since = math.inf
+        reads = self.barrier.abandon() + self._take_undecided(_is_leader_read)
+        clients = [client for client, _ in reads]
         for client in clients:
             self._clients.release_read(client)
         return clients
+
+    # --- slots that may never be decided ---
+
+    def missing_slot(self, heartbeat: Heartbeat) -> Slot:
+        """Return ``HeartbeatAnswer.missing_slot`` for the response to ``heartbeat``."""
+        slot = heartbeat.decided_through + 1
+        is_missing = (
+            self._agreement.disk_full
+            and heartbeat.ballot != BALLOT_ZERO
+            and self._configurations.latest.feature >= FEATURE_DISK_REPORTS
+            and not self._acceptor.may_have_voted(heartbeat.ballot, slot)
+        )
+        return slot if is_missing else 0
+
+    def on_read_only(self) -> None:
+        """Repeat the round of the reads that wait for a slot in flight, which it may now skip."""
+        for reader in self._take_undecided(_is_leader_read):
+            self.barrier.add(reader)
+
+    def check_follower_reads(self, now: Instant, out: list[Effect]) -> None:
+        """Get a new barrier for the follower reads whose slot may never arrive, or refuse them."""
+        if self._response_slot <= self._learner.decided_through:
+            return
+        leader = self._leader_ballot(now)
+        if self._agreement.disk_full and not self._proposer.can_confirm_reads:
+            self._refuse_undecided(f"cannot learn slot {self._response_slot}", now, out)
+        elif leader > self._response_ballot or self._is_stuck:
+            self.staleness.refresh()
+        elif leader == BALLOT_ZERO and self._describe_full_disks(now):
+            self._refuse_undecided("hears no leader", now, out)
+
+    def expire_rounds(self, now: Instant, out: list[Effect]) -> None:
+        """Refuse the reads that full disks have blocked for an election timeout."""
+        if not (self._is_stuck and self.barrier.is_round_active):
+            self._blocked_since = math.inf
+            return
+        self._blocked_since = min(self._blocked_since, now.monotonic)
+        if now.monotonic - self._blocked_since >= self._timeout_s:
+            self._blocked_since = math.inf
+            self._elector.on_reads_confirmed(now)  # stepping down would not help these reads
+            reads = [*self.barrier.abandon(), *self.staleness.abandon()]
+            self._refuse_all(reads, self._describe_stuck_slot(), now, out)
+            self._refuse_undecided(self._describe_stuck_slot(), now, out)
+
+    @property
+    def _is_stuck(self) -> bool:
+        """Whether this node only confirms reads, and its barrier names an undecided slot."""
+        proposer = self._proposer
+        is_read_only = proposer.can_confirm_reads and not proposer.leading
+        return is_read_only and self._agreement.barrier_slot > self._learner.decided_through
+
+    def _take_undecided(self, matches: Callable[[Read], bool]) -> list[tuple[ClientId, Read]]:
+        return self._clients.take_waiting_reads(self._learner.decided_through, matches)
+
+    def _refuse_undecided(self, problem: str, now: Instant, out: list[Effect]) -> None:
+        self._response_slot = 0  # no read waits for it any more
+        self._refuse_all(self._take_undecided(_is_follower_read), problem, now, out)
+
+    def _refuse_all(
+        self, reads: Iterable[tuple[ClientId, Read]], problem: str, now: Instant, out: list[Effect]
+    ) -> None:
+        reason = f"n{self._me.node} {problem}{self._describe_full_disks(now)}".encode()
+        for client, read in reads:
+            self._clients.release_read(client)
+            self._refuse(client, read.number, reason, out)
+
+    def _describe_stuck_slot(self) -> str:
+        slot = self._learner.decided_through + 1
+        return f"cannot decide slot {slot}, which a follower may have acknowledged"
+
+    def _describe_full_disks(self, now: Instant) -> str:
+        """Return the end of an error message that names the full disks, if there are any."""
+        nodes = [voter.node for voter, m in self._elector.reachable(now).items() if not m.sound]
+        if self._agreement.disk_full:
+            nodes.append(self._me.node)
+        names = ", ".join(f"n{node}" for node in sorted(nodes))
+        return f": the disk is full on {names}; free some space there" if names else ""
 
     # --- follower reads ---
 
@@ -229,24 +333,28 @@ class ReadHandler:
             promised, overlap = self._acceptor.promised, self.barrier.allows_overlap
             out.extend(self.staleness.request_barrier(leader, promised, now, overlap))
             return
-        problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
-        reason = f"n{self._me.node} {problem}".encode()
-        for client, read in self.staleness.abandon():
-            self._clients.release_read(client)
-            if may_request_barrier:
-                self._refuse(client, read.number, reason, out)
-            else:
+        reads = self.staleness.abandon()
+        if not may_request_barrier:
+            for client, _ in reads:
+                self._clients.release_read(client)
                 self._redirect([client], now, out)
+        elif self._is_stuck:
+            self._refuse_all(reads, self._describe_stuck_slot(), now, out)
+        else:
+            problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
+            self._refuse_all(reads, problem, now, out)
 
     def on_barrier_response(self, m: BarrierAnswer, out: list[Effect]) -> None:
         """Serve the reads that waited for this response, once its slot is applied."""
+        if not self.staleness.is_unanswered(m.number):
+            return
         slot = max(m.decided_through, m.shared_through)
-        reads = self.staleness.on_response(m.number, slot)
-        if reads and m.ballot != self._barrier_ballot:
-            # The previous leader's barrier may name a slot that was lost, and that an idle cluster
+        reads: list[tuple[ClientId, Read]] = [*self.staleness.on_response(m.number, slot)]
+        if slot < self._response_slot:
+            # An earlier barrier named a slot that was lost or skipped, and that an idle cluster
             # does not fill. This barrier was requested later, so it is valid for those reads too.
-            self._barrier_ballot = m.ballot
-            reads += self._clients.take_waiting_reads(TimedRead)
+            reads += self._clients.take_waiting_reads(slot, _is_follower_read)
+        self._response_ballot, self._response_slot = m.ballot, slot
         for client, read in reads:
             self._clients.await_slot(max(slot, read.at_least), client, read)
         self.serve_ready_reads(out)
@@ -292,3 +400,13 @@ class ReadHandler:
             self._refuse(client, number, b"this node runs no state machine", out)
         else:
             self._redirect([client], now, out)
+
+
+def _is_follower_read(read: Read) -> bool:
+    """Whether a read gets its barrier from a ``BarrierAnswer``, even if this node leads."""
+    return isinstance(read, TimedRead)
+
+
+def _is_leader_read(read: Read) -> bool:
+    """Whether a read gets its barrier directly from this node's rounds."""
+    return read.level is Level.LINEARIZABLE and not isinstance(read, TimedRead)

@@ -95,6 +95,7 @@ class QueryRunner:
 
     Attributes:
         host: Measures the queries, and runs the slow ones.
+        total_s: The time that queries and watches have taken in the event loop.
         backpressure: The requests that are deferred until their client reads its responses.
         on_slow_query: Called with the kind and duration of each slow query in the background.
     """
@@ -106,6 +107,7 @@ class QueryRunner:
         get_staleness: Callable[[], StalenessTracker],
     ) -> None:
         self.host = CodeHost()
+        self.total_s = 0.0
         self.backpressure = Backpressure()
         self.on_slow_query: Callable[[Kind, float], None] = lambda *_: None
         self._executor = executor
@@ -273,7 +275,9 @@ class QueryRunner:
             self._on_interrupted(machine, query, interruption)
             self._enqueue(self._waiting_for_copy, client, request, out)
             outcome = None
-        self._used_s += self.host.seconds() - started_at
+        seconds = self.host.seconds() - started_at
+        self._used_s += seconds
+        self.total_s += seconds
         if outcome is not None:
             slot = executor.applied_through
             self._respond(client, request, outcome, slot, self._age(request), out)

@@ -113,6 +113,14 @@ class StalenessTracker:
             self._needs_refresh = True
         return True
 
+    def refresh(self) -> None:
+        """Make ``needs_barrier`` true although no read is queued here."""
+        self._needs_refresh = True
+
+    def is_unanswered(self, number: int) -> bool:
+        """Whether request ``number`` was sent, and neither it nor a later one was answered."""
+        return number in self._request_times
+
     def wait(self, client: ClientId, read: TimedRead) -> None:
         """Queue a read for the response to the next barrier request."""
         self._pending_reads.append((self._request_number + 1, client, read))
