@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import re
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -68,6 +69,18 @@ async def test_leader_is_ready_and_exports_metrics(free_ports: list[int]) -> Non
     assert told["paxos_syncs_total"] == status["syncs"] > 0
     assert 0 < told["paxos_sync_seconds_total"] < 60
     assert told["process_cpu_seconds_total"] > 0
+
+
+async def test_blocked_event_loop_shows_in_the_metrics(free_ports: list[int]) -> None:
+    async with node(f"127.0.0.1:{free_ports[0]}") as running:
+        await running.client.submit("ledger", b"one")
+        time.sleep(0.5)  # noqa: ASYNC251 - the mistake under test
+        await running.client.submit("ledger", b"two")
+        text = (await get(free_ports[0], "/metrics")).text
+    (family,) = (f for f in text_string_to_metric_families(text) if f.name == "paxos_stall_seconds")
+    seconds = {sample.labels["cause"]: sample.value for sample in family.samples}
+    assert seconds["paused"] >= 0.4
+    assert seconds["command"] == seconds["query"] == 0
 
 
 async def test_node_without_a_quorum_is_healthy_but_not_ready(free_ports: list[int]) -> None:
