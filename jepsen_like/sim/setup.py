@@ -140,6 +140,10 @@ class ObservedMachine:
         """See ``paxos.CopiesForQueries``. The checkers do not see the copy."""
         return None if self.make_empty is None else partial(self._capture, self.make_empty)
 
+    @property
+    def _copy_for_rehearsal(self) -> Callable[[], Callable[[], StateMachine]] | None:
+        return self.copy_for_queries  # these copies are complete, and share nothing
+
     def _capture(self, make_empty: Callable[[], StateMachine]) -> Callable[[], StateMachine]:
         machine: StateMachine
         if isinstance(self._machine, Machine):

@@ -1071,9 +1071,14 @@ class Replica:
                 identity = self._clients.identities.get(client)
                 if identity is not None:
                     payload, key = identity.mark + payload, (session, identity.name)
+            work = submission.work
+            if work is not None and work.commands > 1 and not self.executor.session(session)[0]:
+                # Its session has expired, so no command runs. If it were split, a client before
+                # 0.9.0 would send the parts again in reverse order.
+                work = work._replace(kind=("", b""), commands=1)
             if first == CLOSE_REQUEST:
                 self.proposer.submit(_CLOSED_CLIENTS, payload)  # if it is full, the results expire
-            elif self.proposer.submit(client, payload, submission.is_urgent, submission.work):
+            elif self.proposer.submit(client, payload, submission.is_urgent, work):
                 if first:
                     self._clients.sessions.add(client, key)
                 else:

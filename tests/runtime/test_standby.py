@@ -165,7 +165,7 @@ def test_query_that_ends_while_it_is_being_interrupted_leaves_the_standby_usable
 
     def spin_until_inspected():
         while not is_inspected:
-            pass
+            sorted(range(100), key=str)
         return b""
 
     monkeypatch.setattr(thread_inspection, "_set_async_exception", set_exception_late)

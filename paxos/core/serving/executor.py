@@ -388,12 +388,13 @@ class Executor:
             self._authorizer.check_query(name, machine, query)
         return cast("CopiesForQueries", self.versions.machines[machine]).copy_for_queries()
 
-    def capture_for_rehearsal(self, machine: str) -> Callable[[], StateMachine]:
-        """Like ``capture``. A typed machine includes the tables that only commands use."""
-        source = cast("CopiesForQueries", self.versions.machines[machine])
-        capture: Callable[[], Callable[[], StateMachine]]
-        capture = getattr(source, "_copy_for_rehearsal", source.copy_for_queries)
-        return capture()
+    def rehearsal_capture(self, machine: str) -> Callable[[], Callable[[], StateMachine]] | None:
+        """Return the function that captures a typed machine for a rehearsal in the background.
+
+        A copy for queries will not do: it may be partial, or share what a migration would change.
+        """
+        source = self.versions.machines[machine]
+        return getattr(source, "_copy_for_rehearsal", None) if self.can_copy(machine) else None
 
     def failed_query(self, machine: str, error: BaseException) -> tuple[Status, bytes]:
         """Return the result of a query or watch that has raised an exception on a copy."""

@@ -4,7 +4,7 @@ A ``Rehearse`` entry makes every member migrate a copy at the same slot, hash th
 the digest to the leader. The entry changes no replicated state. A switch takes two rehearsals:
 
 1. The *full* rehearsal hashes the whole result while commands continue. It runs in the background
-   if the state machine can be copied for that, and otherwise hashes a few chunks at a time.
+   for a ``typed.State``, and otherwise hashes a few chunks at a time.
    Equal digests show that the members have the same migration, and can store its result.
 2. Those commands may have added data on which the migration fails. The leader therefore pauses new
    commands for the *final* rehearsal, which hashes only the start of the result, and writes the
@@ -105,8 +105,9 @@ class RehearsalCoordinator:
         self._local_rehearsals[name] = rehearsal
         self.deadline = self._now
         self._pause_count += bool(entry.agreed)
-        if not entry.agreed and self.host.has_threads and executor.can_copy(name):
-            self._start_job(rehearsal, at)
+        capture = executor.rehearsal_capture(name)
+        if not entry.agreed and self.host.has_threads and capture is not None:
+            self._start_job(rehearsal, capture, at)
             return
         machine, started_at = self._versions.machines[name], self.host.seconds()
 
@@ -125,9 +126,11 @@ class RehearsalCoordinator:
         if rehearsal is not None and rehearsal.job is not None:
             self.host.cancel(rehearsal.job)
 
-    def _start_job(self, rehearsal: _Rehearsal, at: Stamp) -> None:
+    def _start_job(
+        self, rehearsal: _Rehearsal, capture: Callable[[], Callable[[], StateMachine]], at: Stamp
+    ) -> None:
         try:
-            build = self._executor.capture_for_rehearsal(rehearsal.entry.machine)
+            build = capture()
         except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
             self._fail(rehearsal, error)
             return

@@ -297,3 +297,11 @@ def test_split_submission_is_applied_once_and_in_order():
     results = [r for *_, m in cluster.replies if isinstance(m, Results) for r in m.results]
     assert [(r.request, int(r.data)) for r in results] == [(n, n) for n in range(1, 101)] * 2
     assert cluster.replicas[cluster.leader].proposer.pending_bytes == 0
+
+
+def test_submission_of_an_expired_session_gets_one_response():
+    cluster = HostedCluster()
+    cluster.submit(cluster.leader, 1, Submit(cluster.session + 1, 1, 0, "c", (request("New"),) * 4))
+    cluster.run(0.2)
+    (response,) = (m for *_, m in cluster.replies if isinstance(m, Results))
+    assert len(response.results) == 4
