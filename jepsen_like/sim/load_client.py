@@ -36,8 +36,8 @@ BURST_COMMANDS_MAX = 400
 BURST_S_MAX = 1.2 * DEFAULT_TTL_S
 """A burst may outlast a lease, so a renewal must overtake it."""
 
-LONG_COMMAND_S_MAX = DEFAULT_TTL_S / 2 / SPEED_RATIO_MAX
-"""Half a lease on the slowest node, which is the documented limit."""
+LONG_WORK_S_MAX = DEFAULT_TTL_S / 2
+"""The documented limit on a command's time on the slowest node, plus a large value ahead of it."""
 
 LARGE_WRITES_MAX = 6
 
@@ -111,12 +111,17 @@ class LoadClient(WorkloadClient):
             durations = [rng.uniform(0.5, 1.5) * ms / 1000 for _ in range(count)]
             return [load_command(f"Work{ms}", self._next_number(), s, 0) for s in durations]
         if kind == "long commands":
-            seconds = rng.uniform(0.1, 1.0) * LONG_COMMAND_S_MAX
+            seconds = rng.uniform(0.1, 1.0) * self._long_command_s_max()
             return [load_command("Long", self._next_number(), seconds, 0)]
         if kind == "large writes":
             count, size = rng.randint(1, LARGE_WRITES_MAX), self._plan.large_value_bytes
             return [load_command("Large", self._next_number(), 0.0, size) for _ in range(count)]
         return []  # the other clients send the queries
+
+    def _long_command_s_max(self) -> float:
+        plan, size = self._plan, self._plan.large_value_bytes
+        transfer_s = size / plan.client_bytes_per_s + size / plan.link_bytes_per_s[0] if size else 0
+        return (LONG_WORK_S_MAX - transfer_s) / SPEED_RATIO_MAX
 
     def _on_load_done(self, turn: int, outcome: Outcome) -> None:
         self._count_finished(outcome)
