@@ -722,7 +722,9 @@ class Replica:
         if self.proposer.can_confirm_reads and self.elector.has_sent_heartbeat(m.number):
             self.reads.on_heartbeat_response(sender, m, now, out)
         self._compare_digests(sender, m, now, out)
-        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_peer_progress(
+            sender, m.decided_through, now, out, precedes_watermark=True
+        )
 
     def _compare_digests(
         self, sender: Voter, m: Heartbeat | HeartbeatAnswer, now: Instant, out: list[Effect]

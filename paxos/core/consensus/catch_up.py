@@ -43,12 +43,19 @@ class CatchUpTracker:
         self._messages_since_request = 0  # messages from that peer since the request
 
     def on_peer_progress(
-        self, sender: Voter, through: Slot, now: Instant, out: list[Effect]
+        self,
+        sender: Voter,
+        through: Slot,
+        now: Instant,
+        out: list[Effect],
+        *,
+        precedes_watermark: bool = False,
     ) -> None:
         """Request missing slots from a peer that knows the decisions up to ``through``.
 
         Another follower is not asked if this node has accepted the next slot from the current
-        leader, because the leader's watermark will decide it.
+        leader, because the leader's watermark will decide it. Neither is the leader, if its message
+        ``precedes_watermark``. A second copy of a large value would block a slow link for seconds.
         """
         if through <= self._learner.decided_through or sender == self._me:
             if sender == self._source_peer:
@@ -57,7 +64,8 @@ class CatchUpTracker:
             return
         leader = self._elector.leader(now)
         entry = self._acceptor.entry_at(self._learner.decided_through + 1)
-        if entry is not None and entry.ballot == leader and leader.node != sender.node:
+        expects_watermark = precedes_watermark or leader.node != sender.node
+        if entry is not None and entry.ballot == leader and expects_watermark:
             return
         threshold = PEER_SWITCH_THRESHOLD
         if sender == self._source_peer:

@@ -266,6 +266,21 @@ def test_large_catch_up_response_is_not_repeated_while_it_is_on_its_way():
 # --- a follower's backlog ---
 
 
+def test_follower_does_not_fetch_a_value_that_it_has_accepted():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.settle()
+    leader, follower = cluster.replicas[cluster.leader], cluster.replicas[cluster.follower]
+    assert leader.learner.decided_through > follower.learner.decided_through
+    # The leader's response to this heartbeat is sent before its watermark.
+    heartbeat = Heartbeat(follower.elector.number, BALLOT_ZERO, False, 0)
+    cluster.send(cluster.follower, cluster.leader, heartbeat)
+    cluster.settle(lambda each: not isinstance(each.message, CatchUp))
+    assert count(cluster.messages, CatchUp) == 0
+    cluster.run(0.2)
+    assert cluster.machine(cluster.follower).count == 1
+
+
 def fall_behind(cluster, slots, seconds, size=0):
     """Decide slots without the follower, and return them as a catch-up response."""
     leader = cluster.replicas[cluster.leader]
