@@ -88,9 +88,13 @@ class Submission:
 
 @dataclass(slots=True)
 class Submitted:
-    """All submissions received in one event loop iteration, so that they can share a batch."""
+    """All submissions received in one event loop iteration, so that they can share a batch.
+
+    ``has_slow_upload`` says that one of them took a second or more to arrive.
+    """
 
     submissions: list[Submission]
+    has_slow_upload: bool = False
 
     def __str__(self) -> str:
         return f"Submitted({len(self.submissions)})"

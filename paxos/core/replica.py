@@ -1055,6 +1055,8 @@ class Replica:
         if not self.proposer.leading:
             self._redirect([submission.client for submission in event.submissions], now, out)
             return
+        if event.has_slow_upload:
+            self.proposer.window.on_slow_upload(now.monotonic)
         has_acl = bool(self.executor.acl.grants)
         for submission in event.submissions:
             client, session, first = submission.client, submission.session, submission.first

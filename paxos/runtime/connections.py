@@ -76,6 +76,8 @@ IDLE_TIMEOUT_FACTOR = 10
 Replicas send heartbeats continuously, so this detects a network that silently drops packets.
 """
 
+SLOW_UPLOAD_S = 1.0
+
 CHECK_INTERVAL_S = 0.25
 """Minimum interval between checks for idle and handshake timeouts.
 
@@ -194,6 +196,7 @@ class Connection:
         "opened_at",
         "origin",
         "partial_at",
+        "partial_since",
         "received_at",
         "replied_at",
     )
@@ -214,6 +217,8 @@ class Connection:
         """When the last frame was received."""
         self.partial_at = -math.inf
         """When a read last ended inside a frame."""
+        self.partial_since = math.inf
+        """When a read first ended inside the current frame."""
         self.replied_at = now
         """When the last response was sent, for a client."""
         self.is_operator = False
@@ -312,6 +317,8 @@ class ConnectionManager:
         self._last_client_id = 0
         self._now = 0.0
         """When the current event loop iteration started."""
+        self.has_slow_upload = False
+        """Whether the last ``receive`` completed a frame that a client was sending for long."""
         self.events: list[ConnectionEvent] = []
         self._dropped_sends: dict[NodeId, int] = {}
         self._dial_errors: dict[NodeId, str] = {}
@@ -534,7 +541,7 @@ class ConnectionManager:
             The sender and the frames of each channel, in order. Handshake frames are consumed;
                 frames that arrived behind a handshake are returned.
         """
-        self._now = self._poller.now()
+        self._now, self.has_slow_upload = self._poller.now(), False
         return list(map(self._receive, channels))
 
     def _receive(self, channel: Channel) -> ReceivedFrames:
@@ -558,9 +565,14 @@ class ConnectionManager:
             connection.received_at = self._now
             if connection.origin is None:
                 frames = self._handshake_handler.process(connection, frames)
+            elif connection.partial_since < math.inf:
+                is_slow = self._now - connection.partial_since > SLOW_UPLOAD_S
+                self.has_slow_upload |= is_slow and not isinstance(connection.origin, Voter)
+                connection.partial_since = math.inf
         elif connection.origin:  # part of a frame
             self._receiving[channel] = connection
             connection.partial_at = self._now
+            connection.partial_since = min(connection.partial_since, self._now)
         return _new_received_frames((channel, connection.origin, frames))
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:

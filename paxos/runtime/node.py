@@ -979,7 +979,7 @@ class Node(StepOrder):
                 except codec.ProtocolError as error:
                     self._connections.reject(channel, str(error))
         if submissions:
-            self._handle(Submitted(submissions))
+            self._handle(Submitted(submissions, self._connections.has_slow_upload))
         if reads:
             self._handle(ReadsRequested(reads))
 

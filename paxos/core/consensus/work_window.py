@@ -57,6 +57,9 @@ LONG_WORK_S = 1.0
 APPLY_PAUSE_RATIO, TRANSFER_PAUSE_RATIO = 0.5, 0.1
 """The pause, relative to that time. A long command also drives clients away, which must return."""
 
+UPLOAD_PAUSE_S = 0.05
+"""The time for a few more packets on a slow link."""
+
 PAUSE_TIMEOUTS_MAX = 2
 """The longest pause, in election timeouts. A leader steps down after three without progress."""
 
@@ -199,6 +202,11 @@ class WorkWindow:
         if is_extended:
             self._pause(now, APPLY_PAUSE_RATIO * LONG_WORK_S)
         return is_extended
+
+    def on_slow_upload(self, now: float) -> None:
+        """Pause, so that a renewal right behind an upload need not wait for its replication too."""
+        if now > self.paused_until + UPLOAD_PAUSE_S:  # or many uploads would never end the pause
+            self._pause(now, UPLOAD_PAUSE_S)
 
     def _add_kind(self, kind: Kind) -> _Cost:
         if len(self._costs) >= KINDS_MAX:

@@ -293,6 +293,19 @@ def fall_behind(cluster, slots, seconds, size=0):
     return Decided(through + 1, values, leader.learner.decided_through)
 
 
+def test_only_a_leader_applies_before_the_end_of_the_iteration():
+    cluster = Cluster()
+    cluster.write()
+    cluster.settle()
+    follower, leader = cluster.replicas[cluster.follower], cluster.replicas[cluster.leader]
+    (busy, _) = leader.busy_messages()
+    follower.take(Received(cluster.identity[cluster.leader], busy.message), cluster.now)
+    follower.execute(cluster.now, early=True)
+    assert cluster.machine(cluster.follower).count == 0
+    follower.execute(cluster.now)
+    assert cluster.machine(cluster.follower).count == 1
+
+
 def test_follower_applies_its_backlog_in_growing_slices():
     cluster = Cluster()
     follower, host = cluster.replicas[cluster.follower], cluster.machine(cluster.follower).host

@@ -15,6 +15,7 @@ from paxos.core.consensus.work_window import (
     MEASUREMENT_TTL_S,
     WorkWindow,
 )
+from paxos.core.events import Submitted
 from paxos.core.messages import Proved, Results, Submit, UrgentSubmit
 from tests.core.slow_code import HostedCluster, request
 
@@ -297,6 +298,31 @@ def test_split_submission_is_applied_once_and_in_order():
     results = [r for *_, m in cluster.replies if isinstance(m, Results) for r in m.results]
     assert [(r.request, int(r.data)) for r in results] == [(n, n) for n in range(1, 101)] * 2
     assert cluster.replicas[cluster.leader].proposer.pending_bytes == 0
+
+
+def test_renewal_right_behind_a_slow_upload_is_replicated_first():
+    cluster = HostedCluster()
+
+    def receive(message, has_slow_upload):
+        submission = codec.read_submission(1, codec.encode(message))
+        cluster.handle(cluster.leader, Submitted([submission], has_slow_upload))
+
+    receive(Submit(cluster.session, 1, 0, "c", (LARGE,)), True)
+    cluster.advance(0.01)
+    receive(UrgentSubmit(cluster.session, 2, 0, "c", (request("Renew"),)), False)
+    cluster.run(0.2)
+    assert cluster.machine(cluster.leader).calls == ["Renew", "Put"]
+
+
+def test_continuous_slow_uploads_are_replicated():
+    leader = Leader(fast_machines=["c"])
+    leader.add(1, LARGE)
+    proposed = []
+    for _ in range(10):
+        leader.window.on_slow_upload(leader.now)
+        proposed += leader.propose()
+        leader.now += 0.02
+    assert proposed == [1]
 
 
 def test_submission_of_an_expired_session_gets_one_response():
