@@ -23,10 +23,11 @@ class Etcd:
 
     name = "etcd"
 
-    def __init__(self, _directory: Path) -> None:
+    def __init__(self, _directory: Path, hosts: Sequence[str] = (HOST,) * NODES) -> None:
         ports = free_ports(2 * NODES)
-        self.endpoints = [f"{HOST}:{port}" for port in ports[:NODES]]
-        self._peers = [f"http://{HOST}:{port}" for port in ports[NODES:]]
+        addresses = [f"{host}:{port}" for host, port in zip([*hosts, *hosts], ports, strict=True)]
+        self.endpoints = addresses[:NODES]
+        self._peers = [f"http://{address}" for address in addresses[NODES:]]
 
     @staticmethod
     def missing() -> list[str]:
@@ -64,14 +65,15 @@ class Etcd:
 
     def leads(self, node: int) -> bool | None:
         """Ask a node whether it leads; None if it knows no leader."""
-        status = self._status(node)
+        status = self.status(node)
         return status["leader"] == status["header"]["member_id"] if "leader" in status else None
 
     def applied(self, node: int) -> int | None:
         """Ask a node for the entry through which it has applied the log."""
-        return int(self._status(node)["raftAppliedIndex"])
+        return int(self.status(node)["raftAppliedIndex"])
 
-    def _status(self, node: int) -> Any:
+    def status(self, node: int) -> Any:
+        """Ask a node for its status."""
         url = f"http://{self.endpoints[node]}/v3/maintenance/status"
         with urllib.request.urlopen(url, b"{}", timeout=CALL_TIMEOUT_S) as answer:
             return json.load(answer)

@@ -33,7 +33,7 @@ PACKET_BYTES = 65_535
 DRAIN_S = 0.05
 """Time for the relay to deliver its last packets. A lost one stalls its connection for 200 ms."""
 
-CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+CLONE_NEWNS, CLONE_NEWUSER, CLONE_NEWNET = 0x20000, 0x10000000, 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 
 DETOUR = "priority 1 iif lo table 1"
@@ -46,6 +46,16 @@ CLIENT_PORTS = (61_000, 65_000)
 """The source ports of the clients at one site. They are above the default ephemeral ports."""
 
 
+def enter_namespaces(other_flags: int = 0) -> None:
+    """Become root in new user and network namespaces, and in those of other ``CLONE_`` flags."""
+    user, group = os.getuid(), os.getgid()
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET | other_flags):
+        raise OSError(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
+    Path("/proc/self/setgroups").write_text("deny")
+    Path("/proc/self/uid_map").write_text(f"0 {user} 1")
+    Path("/proc/self/gid_map").write_text(f"0 {group} 1")
+
+
 class Network:
     """Moves this process and its future children into a new network namespace.
 
@@ -54,12 +64,7 @@ class Network:
 
     def __init__(self) -> None:
         self._delay_s = multiprocessing.RawValue(ctypes.c_double)  # shared with the relay
-        user, group = os.getuid(), os.getgid()
-        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET):
-            raise OSError(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
-        Path("/proc/self/setgroups").write_text("deny")
-        Path("/proc/self/uid_map").write_text(f"0 {user} 1")
-        Path("/proc/self/gid_map").write_text(f"0 {group} 1")
+        enter_namespaces()
         self._device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         request = struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI)
         fcntl.ioctl(self._device, TUNSETIFF, request)
@@ -135,12 +140,12 @@ def _ip(arguments: str) -> None:
         raise ClusterFailed(f"ip {arguments}: {result.stderr.strip()}")
 
 
-def unavailable() -> str | None:
-    """Return why this machine cannot delay packets, or None if it can.
+def unavailable(check: str = "benchmarks.peers.network") -> str | None:
+    """Return why this machine fails the module ``check``, or None. The default delays packets.
 
     The check runs in a child process, because a failed attempt leaves a process without a network.
     """
-    command = [sys.executable, "-m", "benchmarks.peers.network"]
+    command = [sys.executable, "-m", check]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode == 0:
         return None

@@ -1,0 +1,81 @@
+"""The overload benchmark: its verdicts, and a run at a size where its figures mean little."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks.overload import links, report
+from benchmarks.overload.cluster import Incidents
+from benchmarks.overload.measurement import Measurement
+from benchmarks.overload.scenarios import SCENARIOS
+from benchmarks.peers import etcd, network
+
+SHORT_RUN = """
+import sys
+from benchmarks.overload import __main__, scenarios
+
+scenarios.BULK_S = 0
+__main__.main(sys.argv[1:])
+"""
+
+
+def row(group: str, cluster: str = "TCP", wait_s: float = 0.01, **figures) -> report.Row:
+    scenario = next(each for each in SCENARIOS if each.group == group)
+    return report.Row(scenario, cluster, Measurement(waits_s=[0.001, wait_s], **figures))
+
+
+@pytest.mark.parametrize(
+    ("group", "cluster", "incidents", "losses"),
+    [
+        ("commands", "TCP", Incidents(0, 0), 0),
+        ("commands", "TCP", Incidents(1, 0), 1),
+        ("commands", "TLS", Incidents(1, 1), 2),
+        ("failover", "TCP", Incidents(1, 0), 0),
+        ("failover", "TCP", Incidents(1, 1), 1),
+        ("bulk-2", "etcd", Incidents(1, 1), 0),
+    ],
+)
+def test_run_fails_if_our_cluster_loses_a_lock_or_a_healthy_leader(
+    group: str, cluster: str, incidents: Incidents, losses: int
+) -> None:
+    assert len(list(row(group, cluster, incidents=incidents).losses())) == losses
+
+
+def test_figure_beyond_its_target_is_reported_as_missed() -> None:
+    met = [
+        row("scans", wait_s=0.25),
+        row("failover", failover_s=0.29),
+        row("migration", wait_s=4.5, pause_ratio=1.5),
+        row("bulk-2", link_ratio=0.8),
+        row("bulk-2", "etcd", link_ratio=0.0),
+    ]
+    missed = [
+        row("scans", wait_s=0.26),
+        row("failover", failover_s=0.31),
+        row("migration", pause_ratio=1.6),
+        row("bulk-2", link_ratio=0.0),
+    ]
+    assert not [text for each in met for text in each.missed_targets()]
+    assert all(any(each.missed_targets()) for each in missed)
+
+
+@pytest.mark.slow
+def test_bulk_writes_are_counted_and_cannot_exceed_the_link(tmp_path: Path) -> None:
+    if reason := network.unavailable(links.__name__):
+        pytest.skip(reason)
+    arguments = ["--transports=tcp", "--scenarios=bulk-20", f"--directory={tmp_path}"]
+    command = [sys.executable, "-c", SHORT_RUN, *arguments]
+    # A busy machine can cause an election, so the exit status is not checked.
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+    lines = [line[2:-2].split(" | ") for line in ended.stdout.splitlines() if line.startswith("|")]
+    rows = [dict(zip(report.HEADS, cells, strict=True)) for cells in lines[2:]]
+    clusters = ["TCP", "etcd"] if shutil.which(etcd.SERVER) else ["TCP"]
+    assert [each["cluster"] for each in rows] == 2 * clusters, ended.stderr
+    for each in rows:
+        assert sum(int(each[outcome]) for outcome in ("done", "refused", "unknown")) == 10
+        assert 0 < float(each["rate / link"]) <= 1
