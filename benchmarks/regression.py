@@ -1,6 +1,6 @@
 """Writes per second at an embedded leader and follower, in turns with an earlier release.
 
-    python -m benchmarks.regression tests/golden/multipaxos-0.7.0-py3-none-any.whl
+    python -m benchmarks.regression tests/golden/multipaxos-0.8.0-py3-none-any.whl
 
 Each round bootstraps two clusters of three processes on loopback, each at the highest feature level
 of its code. They take short turns, because the speed of a shared host can halve within seconds.
@@ -28,7 +28,7 @@ from benchmarks.progress import log_progress
 from paxos.testing.processes import free_base_port, replica_processes
 
 RELEASE, TREE = "release", "this tree"
-LEVELS = (1, 16, 64, 256)
+LEVELS = (1, 16, 64, 256, 1024)
 """Numbers of writes in flight."""
 
 RATIO_MIN = 0.97
@@ -69,7 +69,7 @@ async def open_cluster(code: Path, directory: Path) -> AsyncIterator[Turn]:
 
 
 async def measure(
-    code: Mapping[str, Path], parent: Path | None, rounds: int, pairs: int
+    code: Mapping[str, Path], parent: Path | None, rounds: int, pairs: int, levels: Sequence[int]
 ) -> Samples:
     """Return the writes per second of every turn."""
     samples: Samples = {name: {} for name in code}
@@ -82,7 +82,7 @@ async def measure(
             for name in order:
                 directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
                 turns[name] = await stack.enter_async_context(open_cluster(code[name], directory))
-            for role, count in product(("leader", "follower"), LEVELS):
+            for role, count in product(("leader", "follower"), levels):
                 row = f"at the {role}, {count} in flight"
                 for name in order:
                     await turns[name](role, count)  # warm-up
@@ -114,13 +114,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("wheel", type=Path, help="the release's wheel, as in tests/golden")
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--pairs", type=int, default=10, help="of turns, per row and round")
+    parser.add_argument("--in-flight", type=int, nargs="+", default=LEVELS, metavar="N")
     parser.add_argument("--directory", type=Path, help="where to put the logs; not a tmpfs")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory() as unpacked:
         with zipfile.ZipFile(options.wheel) as wheel:
             wheel.extractall(unpacked)
         code = {RELEASE: Path(unpacked), TREE: WORKER.parents[1]}
-        samples = trio.run(measure, code, options.directory, options.rounds, options.pairs)
+        samples = trio.run(
+            measure, code, options.directory, options.rounds, options.pairs, options.in_flight
+        )
     print(table(samples))
     if slow := [row for row, ratio in ratios(samples).items() if ratio < RATIO_MIN]:
         raise SystemExit(f"the ratio is below {RATIO_MIN} {'; '.join(slow)}")
