@@ -368,6 +368,7 @@ async def open_cluster(
     rng: random.Random | None = None,
     with_edges: bool = False,
     gateways: int = 0,
+    frequent_snapshots: bool = False,
 ) -> AsyncIterator[LiveCluster]:
     """Bootstrap a cluster and run its nodes for the duration of the context.
 
@@ -385,6 +386,7 @@ async def open_cluster(
         rng: Randomness for network delay and loss.
         with_edges: Whether each site has an edge.
         gateways: Number of etcd gateways.
+        frequent_snapshots: Whether to keep the logs short. The direct network always does.
 
     Raises:
         NetworkUnsupported: This machine does not support the network type.
@@ -400,7 +402,7 @@ async def open_cluster(
     file = replace(file, timing=timing or file.timing)
     if program == "node":
         file = replace(file, limits=SMALL_LIMITS, serving=TEST_NODE_OPTIONS)
-    if network == "direct":
+    if frequent_snapshots or network == "direct":
         file = replace(file, limits=with_frequent_snapshots(file.limits))
     logs = directory / "logs"
     logs.mkdir(parents=True, exist_ok=True)

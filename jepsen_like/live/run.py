@@ -210,6 +210,7 @@ class Run:
                 sites=SITE_COUNT,
                 with_edges=plan.workload.asks == "edges",
                 gateways=plan.gateways,
+                frequent_snapshots=plan.workload.has_slow_commands,
             ) as cluster,
             trio.open_nursery() as nursery,
         ):

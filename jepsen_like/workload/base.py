@@ -100,6 +100,8 @@ class Workload:
             the last two, an operation's argument supplies ``max_age`` and ``edge``, and the
             response's ``age`` is added to its result.
         is_timed: Whether the checked property holds only if all clocks run at the correct rate.
+        has_slow_commands: Whether nodes need frequent snapshots, because a restart would otherwise
+            replay slow commands for longer than the time between two kills.
     """
 
     name: str
@@ -121,6 +123,7 @@ class Workload:
     lacking: Callable[[Sequence[Entry]], list[str]] = lacks_nothing
     asks: Literal["leader", "replicas", "edges"] = "leader"
     is_timed: bool = False
+    has_slow_commands: bool = False
 
 
 def was_done(entry: Entry) -> bool:

@@ -2,7 +2,7 @@
 
 Each workload combines a state machine, a checker model and an operation generator. Those defined
 here use the ``keyed`` protocol and the state machines in ``machines``. The imported ones use the
-configuration store or the task log.
+configuration store, the task log or a typed state machine.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from jepsen_like.workload.config import CONFIG_WORKLOAD, next_register_value
 from jepsen_like.workload.keyed import pack
 from jepsen_like.workload.locks import ELECTION_WORKLOAD, LEASE_WORKLOAD, LOCK_WORKLOAD
 from jepsen_like.workload.machines import CAS_MISMATCH_ERROR
+from jepsen_like.workload.slow import SLOW_WORKLOAD
 from jepsen_like.workload.staleness import EDGE_WORKLOAD, STALENESS_WORKLOAD
 from jepsen_like.workload.tasks import TASK_WORKLOAD
 
@@ -243,6 +244,7 @@ WORKLOADS: Mapping[str, Workload] = {
             update_state=_track_token,
             is_key_finished=_has_response,
         ),
+        SLOW_WORKLOAD,
         LOCK_WORKLOAD,
         LEASE_WORKLOAD,
         ELECTION_WORKLOAD,

@@ -138,6 +138,17 @@ def test_register_workload_under_kills_and_partitions_passes_and_is_recorded(
 
 
 @pytest.mark.slow
+def test_slow_workload_on_limited_links_passes_and_runs_reads_in_the_background(
+    tmp_path: Path,
+) -> None:
+    out = tmp_path / "out"
+    ended = run("--workload", "slow", "--nemesis", "kill,bandwidth", "--time", "16",
+                "--no-report", "--out", out, "--seed", "3")  # fmt: skip
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert any("in_background=True" in path.read_text() for path in (out / "logs").iterdir())
+
+
+@pytest.mark.slow
 def test_config_workload_records_and_checks_transactions(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "config", "--nemesis", "kill", "--time", "6", "--json",
