@@ -1,4 +1,6 @@
-"""An embedded replica with a writer and two readers: ``CONFIG NODE ROUTES HISTORY``.
+"""An embedded replica with a writer, two readers and slow commands.
+
+    embedded_program.py CONFIG NODE ROUTES HISTORY
 
 ``ROUTES`` is a JSON object with the URL to dial in place of each other node's. The program appends
 its operations to ``HISTORY`` until it is killed. It also runs on the latest release.
@@ -10,6 +12,7 @@ import os
 import random
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -21,6 +24,30 @@ from paxos.core.client.protocol import Client
 
 PROCESS_IDS = itertools.count(time.monotonic_ns())
 """Unique across restarts and nodes, as are the values, which are drawn from it too."""
+
+SLOW_COMMANDS_S = (0.03, 0.03, 0.3, 0.7)
+"""The longest exceeds the election timeout."""
+
+REPLAY_AGE_S = 3
+
+
+class Sleeper:
+    """A state machine without state, whose commands only take time."""
+
+    def apply(self, command, at):
+        seconds, sent_at = json.loads(command)
+        if time.monotonic() < sent_at + REPLAY_AGE_S:  # otherwise each restart would take longer
+            time.sleep(seconds)
+        return b""
+
+    def query(self, query):
+        return b""
+
+    def snapshot(self):
+        return []
+
+    def restore(self, chunks):
+        pass
 
 
 class RoutedTransport:
@@ -72,13 +99,26 @@ async def operate(client, operation):
         await trio.sleep(random.uniform(0, 0.03))  # its pace: nothing waits for this
 
 
+async def apply_slow_command(client, seconds):
+    while True:
+        with suppress(paxos.OutcomeUnknown, paxos.RequestRefused):
+            return await client.submit("sleeper", json.dumps([seconds, time.monotonic()]).encode())
+        await trio.sleep(0.1)
+
+
 async def main():
+    options = {"machines": {"sleeper": Sleeper}, "builtins": True, "transport_for": RoutedTransport}
     async with (
-        paxos.open_node(sys.argv[1], int(sys.argv[2]), transport_for=RoutedTransport) as node,
+        paxos.open_node(sys.argv[1], int(sys.argv[2]), **options) as node,
         trio.open_nursery() as nursery,
     ):
+        # The test waits for this node's writes, so every mix of releases applies a slow command.
+        await apply_slow_command(node.client, max(SLOW_COMMANDS_S))
         for operation in ("write", "read", "read"):
             nursery.start_soon(operate, node.client, operation)
+        while True:
+            await trio.sleep(random.uniform(2, 6))
+            await apply_slow_command(node.client, random.choice(SLOW_COMMANDS_S))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Embedded writers and readers on three distant replicas are linearizable under faults."""
+"""Embedded clients on three distant replicas are linearizable under faults and slow commands."""
 
 from __future__ import annotations
 
