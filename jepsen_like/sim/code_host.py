@@ -18,8 +18,7 @@ from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.world import World
 from paxos.core.errors import Interrupted
 from paxos.core.ids import ClientId
-from paxos.core.serving.host import BackgroundJob, CodeHost
-from paxos.runtime.standby import LATE_POLLS, POLL_INTERVAL_S
+from paxos.core.serving.host import LATE_POLLS, POLL_INTERVAL_S, BackgroundJob, CodeHost
 
 R = TypeVar("R")
 

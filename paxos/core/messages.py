@@ -267,10 +267,15 @@ class Busy:
 
     It is no vote, and confirms no read. A leader in user code sends its ballot and its watermark,
     so that the followers run a slow command at the same time. Otherwise both are zero.
+
+    ``machine`` and ``query_name`` name a query that the sender has failed to interrupt, if any. The
+    receiver runs such queries in the background, so that they do not block each leader in turn.
     """
 
     ballot: Ballot = BALLOT_ZERO
     decided_through: Slot = 0
+    machine: str = ""
+    query_name: bytes = b""
 
     def __str__(self) -> str:
         return f"Busy({self.ballot} decided={self.decided_through})"

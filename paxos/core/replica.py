@@ -380,8 +380,9 @@ class Replica:
 
     def busy_messages(self) -> list[Send]:
         """Return what the host should send while a call of user code overruns."""
-        through = self.learner.decided_through
-        busy = Busy(self.proposer.ballot, through) if self.proposer.leading else Busy()
+        busy = Busy(BALLOT_ZERO, 0, *self.queries.blocking_kind())
+        if self.proposer.leading:
+            busy.ballot, busy.decided_through = self.proposer.ballot, self.learner.decided_through
         return [Send(node, busy) for node in self._peers_accepting_busy]
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -684,6 +685,8 @@ class Replica:
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_busy(self, sender: Voter, m: Busy, now: Instant, out: list[Effect]) -> None:
+        if m.machine:
+            self.queries.on_blocking_kind((m.machine, m.query_name))
         if m.ballot == BALLOT_ZERO:
             self.elector.handle_busy(sender, m.ballot, now)
             if self.proposer.window.extend_pause(now.monotonic):

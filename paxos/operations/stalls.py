@@ -18,8 +18,8 @@ _TEXTS_AND_REMEDIES = {
     ),
     "query": (
         "in a query or watch",
-        "derive the state from typed.State, or give a hand-written machine copy_for_queries(), so"
-        " that slow queries run in the background; see docs/overload.md",
+        "it did not move to the background: remove sleeps, logging and long calls into compiled"
+        " code from it, and use a typed.State or copy_for_queries(); see docs/overload.md",
     ),
     "fsync": ("waiting for its disk", 'use a faster disk, or set sync = "thread"'),
     "gil": (
@@ -39,8 +39,9 @@ _TEXTS_AND_REMEDIES = {
 
 
 def check_stalls(documents: Sequence[Mapping[str, Any]]) -> Iterator[PreflightResult]:
-    """Yield each node's longest recent stall of each cause, if there is any."""
-    texts, problems = [], []
+    """Yield the longest recent stall of each cause, if any, and the problems of every node."""
+    longest: dict[str, tuple[float, str]] = {}
+    problems = []
     for document in documents:
         for cause, stalls in (document.get("stalls") or {}).items():
             if not stalls["recent_max_s"]:
@@ -48,8 +49,9 @@ def check_stalls(documents: Sequence[Mapping[str, Any]]) -> Iterator[PreflightRe
             activity, remedy = _TEXTS_AND_REMEDIES.get(cause, (f"({cause})", ""))
             call = f" ({stalls['call']})" if stalls["call"] else ""
             text = f"node {document['node']} spent {stalls['recent_max_s']:.1f} s {activity}{call}"
-            texts.append(text)
+            longest[cause] = max(longest.get(cause, (0.0, "")), (stalls["recent_max_s"], text))
             if stalls["recent_max_s"] >= STALL_PROBLEM_S:
                 problems.append(Diagnostic(text, remedy))
-    if texts:
-        yield PreflightResult("stalls", f"in the last 10 min, {'; '.join(texts)}", tuple(problems))
+    if longest:
+        texts = "; ".join(text for _, text in sorted(longest.values(), reverse=True))
+        yield PreflightResult("stalls", f"in the last 10 min, {texts}", tuple(problems))

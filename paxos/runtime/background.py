@@ -59,7 +59,7 @@ class BackgroundThreads:
         self._on_finished = on_finished
         self._lock = threading.Lock()
         self._threads: dict[BackgroundJob, threading.Thread] = {}
-        self._canceled: dict[BackgroundJob, None] = {}  # and not yet interrupted
+        self._canceled: dict[BackgroundJob, bool] = {}  # and whether each was interrupted
 
     @property
     def has_canceled_jobs(self) -> bool:
@@ -79,7 +79,7 @@ class BackgroundThreads:
 
     def cancel(self, job: BackgroundJob) -> None:
         """Let ``interrupt_canceled`` end a job."""
-        self._canceled[job] = None
+        self._canceled.setdefault(job, False)
 
     def cancel_all(self) -> None:
         """Cancel every job, and report no more of them."""
@@ -88,13 +88,15 @@ class BackgroundThreads:
             self.cancel(job)
 
     def interrupt_canceled(self) -> bool:
-        """Interrupt each canceled job once, if it is at a safe point. Return whether any is not."""
+        """Interrupt the canceled jobs that are at a safe point. Return whether any is running."""
         if self._canceled:
             with self._lock:
                 for job in list(self._canceled):
                     thread = self._threads.get(job)
-                    if thread is None or interrupt(thread.ident or 0):
+                    if thread is None:
                         del self._canceled[job]
+                    elif interrupt(thread.ident or 0, again=self._canceled[job]):
+                        self._canceled[job] = True
         return bool(self._canceled)
 
     def _forget(self, job: BackgroundJob) -> None:

@@ -5,33 +5,33 @@ only sends, and casts no vote. The loop cannot leave the call while the standby 
 two never use a connection at once.
 
 A call has overrun when two polls in a row find it. Unlike a clock, that does not blame the call for
-a pause of the whole process, such as a garbage collection.
+a pause of the whole process, such as a garbage collection. One poll suffices if it has waited long
+for the GIL without a full collection: compiled code, such as a regular expression, has held it.
 """
 
 from __future__ import annotations
 
+import gc
 import threading
 from collections import deque
 from collections.abc import Callable
-from time import monotonic, sleep
+from time import monotonic, process_time, sleep
 from typing import TypeVar
 
 from paxos.core.errors import Interrupted
 from paxos.core.ids import ClientId
-from paxos.core.serving.host import BackgroundJob, CodeHost
+from paxos.core.serving.host import LATE_POLLS, POLL_INTERVAL_S, BackgroundJob, CodeHost
 from paxos.runtime.background import BackgroundThreads
 from paxos.runtime.stalls import SlowCall
-from paxos.runtime.thread_inspection import interrupt, name_user_code, wait_until_released
+from paxos.runtime.thread_inspection import interrupt, name_running_code, wait_until_released
 
 R = TypeVar("R")
-
-POLL_INTERVAL_S = 0.02
 
 IDLE_POLLS_MAX = 50
 """After this many polls without a call, the thread sleeps until the next one begins."""
 
-LATE_POLLS = 10
-"""A query that is still running this many polls after it has overrun cannot be interrupted."""
+GIL_HELD_S = 0.2
+"""A call that has computed for this long between two polls has held the GIL."""
 
 HUNG_POLLS = 250
 """A call is reported while it is still running if it takes this many polls."""
@@ -77,7 +77,7 @@ class Standby(CodeHost):
         self._thread_id = 0
         self._client: ClientId | None = None  # None for commands
         self._overrun_polls = 0
-        self._name = ""
+        self._name, self._is_user_name = "", False
         threading.Thread(target=self._run, name="paxos standby", daemon=True).start()
 
     def close(self) -> None:
@@ -131,7 +131,7 @@ class Standby(CodeHost):
 
     def _record_overrun(self) -> None:
         self.slow_calls.append(self._describe_call())
-        self._overrun_polls, self._name = 0, ""
+        self._overrun_polls, self._name, self._is_user_name = 0, "", False
 
     def _describe_call(self) -> SlowCall:
         kind = "command" if self._client is None else "query"
@@ -151,33 +151,50 @@ class Standby(CodeHost):
     def _run(self) -> None:
         last_call = idle_polls = 0
         while self._background.interrupt_canceled() or not self._is_stopped:
-            self._wait(may_sleep=idle_polls > IDLE_POLLS_MAX, last_call=last_call)
+            self._sleep_until_next_call(may_sleep=idle_polls > IDLE_POLLS_MAX, last_call=last_call)
+            was_gil_held = self._wait_for_poll()
             is_same_call, last_call = self._calls == last_call, self._calls
             idle_polls = idle_polls + 1 if is_same_call and not self._is_in_call else 0
             # The lock is taken only for an overrun, so that the event loop does not wait for polls.
-            if self._is_running(last_call) and is_same_call:
+            if self._is_running(last_call) and (is_same_call or was_gil_held):
                 with self._lock:
                     if self._is_running(last_call):
-                        self._on_overrun()
+                        self._on_overrun(may_interrupt=not was_gil_held or self._overrun_polls > 0)
 
     def _is_running(self, call: int) -> bool:
         return self._is_in_call and self._calls == call
 
-    def _wait(self, *, may_sleep: bool, last_call: int) -> None:
+    def _sleep_until_next_call(self, *, may_sleep: bool, last_call: int) -> None:
         self._wakeup.clear()
         self._is_asleep = may_sleep  # set first: either this thread or the next call sees the other
         has_work = self._is_stopped or self._background.has_canceled_jobs
         if may_sleep and not has_work and self._calls == last_call:
             self._wakeup.wait()
         self._is_asleep = False
-        sleep(POLL_INTERVAL_S)
 
-    def _on_overrun(self) -> None:
-        self._name = self._name or name_user_code(self._thread_id)
-        if self._can_interrupt and not self._was_interrupted:
-            self._was_interrupted = interrupt(self._thread_id)
+    def _wait_for_poll(self) -> bool:
+        """Return whether the latest call has kept this thread waiting for the GIL."""
+        cpu_s, collections = process_time(), _count_full_collections()
+        sleep(POLL_INTERVAL_S)
+        return (
+            min(process_time() - cpu_s, monotonic() - self._started_at) > GIL_HELD_S
+            and _count_full_collections() == collections
+        )
+
+    def _on_overrun(self, *, may_interrupt: bool) -> None:
+        if not self._is_user_name:
+            name, self._is_user_name = name_running_code(self._thread_id)
+            self._name = name or self._name
         if self._overrun_polls % self._polls_per_announcement == 0:
             self._announce(self._client or 0)
         self._overrun_polls += 1
         if self._overrun_polls == HUNG_POLLS:
             self._on_hung(self._describe_call())
+        # A query that has held the GIL may be about to end, and would hold it again on a copy.
+        if self._can_interrupt and may_interrupt:
+            self._was_interrupted |= interrupt(self._thread_id, again=self._was_interrupted)
+
+
+def _count_full_collections() -> int:
+    count: int = gc.get_stats()[-1]["collections"]
+    return count

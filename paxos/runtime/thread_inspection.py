@@ -57,18 +57,24 @@ def _machine_frames(thread_id: int) -> list[FrameType]:
     return []
 
 
-def name_user_code(thread_id: int) -> str:
-    """Return the class and method that a thread runs for the core, or "" if there is none."""
+def name_running_code(thread_id: int) -> tuple[str, bool]:
+    """Return the method that a thread runs for the core, or "", and whether it is the user's."""
     frames = [each for each in _machine_frames(thread_id) if _package(each) != "paxos"]
-    frames = [each for each in frames if _package(each) not in _LIBRARY_PACKAGES] or frames
+    user_frames = [each for each in frames if _package(each) not in _LIBRARY_PACKAGES]
     # Not the class of ``self``: reading ``f_locals`` keeps objects alive, and so changes a command.
-    return frames[0].f_code.co_qualname if frames else ""
+    name = (user_frames or frames)[0].f_code.co_qualname if frames else ""
+    return name, bool(user_frames)
 
 
-def interrupt(thread_id: int) -> bool:
-    """Raise ``Interrupted`` in a thread that runs a state machine. Return False to try later."""
+def interrupt(thread_id: int, *, again: bool) -> bool:
+    """Raise ``Interrupted`` in a thread that runs a state machine. Return False to try later.
+
+    With ``again``, do so only if user code is still running, and so has caught the exception.
+    """
     frames = _machine_frames(thread_id)
     if not frames or _package(frames[0]) == "paxos":
+        return False
+    if again and all(_package(each) in _LIBRARY_PACKAGES for each in frames):
         return False
     if any(_package(f) in _UNSAFE_PACKAGES or f.f_code.co_name == "__del__" for f in frames):
         return False

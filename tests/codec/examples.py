@@ -207,7 +207,7 @@ MESSAGES_9: tuple[Message, ...] = (
 )
 """The messages and fields of feature level 9."""
 
-MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41))
+MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41, "shop", b"Report"))
 """The messages of feature level 10."""
 
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)

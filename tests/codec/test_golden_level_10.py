@@ -11,7 +11,10 @@ from paxos.core.messages import Busy, HeartbeatAnswer, StateDigest
 
 @pytest.mark.parametrize(
     ("message", "frame"),
-    [(Busy(), "36 92 920000 00"), (Busy(Ballot(3, 1), 41), "36 92 920301 29")],
+    [
+        (Busy(), "36 94 920000 00 a0 c400"),
+        (Busy(Ballot(3, 1), 41, "m", b"Q"), "36 94 920301 29 a16d c40151"),
+    ],
 )
 def test_message_bytes_are_unchanged(message, frame):
     assert codec.encode(message) == bytes.fromhex(frame)
@@ -19,7 +22,7 @@ def test_message_bytes_are_unchanged(message, frame):
 
 
 @pytest.mark.parametrize(
-    "frame", ["36 90", "36 91 920301", "36 92 920301 ff", "36 93 920301 29 00"]
+    "frame", ["36 90", "36 92 920301 29", "36 94 920301 ff a0 c400", "36 94 920301 29 a0 a0"]
 )
 def test_busy_with_invalid_fields_is_rejected(frame):
     with pytest.raises(codec.ProtocolError):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
+import re
 import sys
 import threading
 import time
@@ -110,8 +112,36 @@ def test_query_that_ignores_the_interruption_is_reported_as_late(host):
     assert caught.value.was_late
 
 
+def spin_and_catch():
+    for _ in range(3):
+        with contextlib.suppress(BaseException):
+            spin()
+    spin()
+
+
+def test_query_that_catches_interruptions_is_interrupted_again(host):
+    with pytest.raises(Interrupted):
+        host.query(spin_and_catch)
+    job = host.start(spin_and_catch)
+    host.standby.cancel(job)
+    assert host.finished.get(timeout=HANG_GUARD_S) is job
+
+
+def test_call_that_holds_the_gil_is_named(host, monkeypatch):
+    monkeypatch.setattr(standby_module, "GIL_HELD_S", 0.01)
+    monkeypatch.setattr(standby_module, "POLL_INTERVAL_S", 0.02)
+
+    def backtrack():
+        re.match("(a+)+b", "a" * 23)
+        time.sleep(0.001)  # lets the standby in, as the code that follows a match would
+        return b""
+
+    host.query(backtrack, can_interrupt=False)
+    assert [call[:2] for call in host.standby.slow_calls] == [("query", "Machine.query")]
+
+
 def test_query_without_a_safe_point_is_reported_as_late(host, monkeypatch):
-    monkeypatch.setattr(standby_module, "interrupt", lambda _: False)
+    monkeypatch.setattr(standby_module, "interrupt", lambda *_, **__: False)
     with pytest.raises(Interrupted) as caught:
         host.query(lambda: bytes(host.wait_for_announcements(3)))
     assert caught.value.was_late

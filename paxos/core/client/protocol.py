@@ -88,6 +88,7 @@ MACHINE_NAME_LENGTH_MAX = 255
 
 
 _QUEUED_REASON = "too many requests were queued ahead of it"
+_SLOW_READ_REASON = "the query is slow, or its replica is; see that replica's log"
 
 
 _URGENT_RESERVE_DIVISOR = 8
@@ -1001,7 +1002,10 @@ class Client:
 
     def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
         if isinstance(entry, _Query):
-            return Refused(entry.reason or f"no answer before the deadline: {self._delay_reason}")
+            reason = self._delay_reason
+            if self._state is _ConnectionState.UP and entry.token in self._in_flight_reads:
+                reason = _SLOW_READ_REASON
+            return Refused(entry.reason or f"no answer before the deadline: {reason}")
         if entry.frame or entry.maybe_applied:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
         reason = self._delay_reason

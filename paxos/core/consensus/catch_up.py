@@ -67,6 +67,8 @@ class CatchUpTracker:
         expects_watermark = precedes_watermark or leader.node != sender.node
         if entry is not None and entry.ballot == leader and expects_watermark:
             return
+        if leader.node != sender.node and self._elector.is_receiving_from_leader(now):
+            return  # the slot is probably among that data
         threshold = PEER_SWITCH_THRESHOLD
         if sender == self._source_peer:
             self._messages_since_request += 1

@@ -430,7 +430,7 @@ class Elector:
         if ballot == BALLOT_ZERO:
             self.liveness.on_busy(sender, now.monotonic)
         elif ballot == self._leader and self.liveness.excuses_leader(now.monotonic):
-            self._follow_leader(ballot, "is stuck in user code that this node has finished", now)
+            self._follow_leader(ballot, "is stuck in user code", now)
 
     def handle_receiving(self, sender: Voter, now: Instant) -> None:
         """Count data that is still arriving like the heartbeats that are queued behind it."""
@@ -438,6 +438,10 @@ class Elector:
         if sender.node == self._leader.node:
             self.liveness.on_leader_active(now.monotonic)
             self._follow_leader(self._leader, "has been silent", now)
+
+    def is_receiving_from_leader(self, now: Instant) -> bool:
+        """Whether the leader's data has recently been queued on a slow link to this node."""
+        return self._leader.node in self.liveness.busy_nodes(now.monotonic)
 
     def is_heartbeat_late(self, ballot: Ballot, now: Instant) -> bool:
         """Whether ``ballot`` is the leader's, and its heartbeat is overdue."""

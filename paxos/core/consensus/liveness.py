@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 
-from paxos.core.ids import Voter
+from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import HeartbeatAnswer
 
 
@@ -60,6 +60,10 @@ class Liveness:
     def is_busy(self, peer: Voter, now: float) -> bool:
         """Whether a peer was busy within the election timeout."""
         return self._busy_at.get(peer, -math.inf) > now - self._timeout_s
+
+    def busy_nodes(self, now: float) -> set[NodeId]:
+        """Return the nodes for which ``is_busy`` holds."""
+        return {peer.node for peer in self._busy_at if self.is_busy(peer, now)}
 
     def on_leader_active(self, now: float) -> None:
         """Record that the leader's event loop has run, which uses up its earlier excuses."""

@@ -219,7 +219,8 @@ class WorkWindow:
         if cost.measured_count and DISTANT_LATENCY_S < self._latency_min_s < math.inf:
             return 2**62
         if now < cost.measured_at + MEASUREMENT_TTL_S:
-            return COMMANDS_GROWTH_FACTOR * cost.measured_count
+            # A few commands say little about the next.
+            return min(4 * cost.measured_count, COMMANDS_GROWTH_FACTOR) * cost.measured_count
         return INITIAL_COMMANDS
 
     def release(self, charge: Charge) -> None:

@@ -18,6 +18,12 @@ R = TypeVar("R")
 SLICE_S = 0.02
 """The time per event loop iteration for queries and watches, and again for a follower's slots."""
 
+POLL_INTERVAL_S = 0.02
+"""How often a host checks whether a call of user code has overrun."""
+
+LATE_POLLS = 10
+"""A query that is still running this many polls after it has overrun cannot be interrupted."""
+
 
 @dataclass(slots=True, eq=False)
 class BackgroundJob:

@@ -89,7 +89,7 @@ def test_stall_of_all_nodes_causes_no_election():
 def test_leader_that_hangs_alone_is_replaced_although_it_is_busy():
     cluster = Cluster()
     assert 2 * TIMEOUT_S <= cluster.block_leader(10.0) <= 4 * TIMEOUT_S
-    reason = f"leader n{cluster.leader} is stuck in user code that this node has finished"
+    reason = f"leader n{cluster.leader} is stuck in user code"
     assert reason in cluster.reasons(True)
 
 
@@ -278,6 +278,15 @@ def test_follower_does_not_fetch_a_value_that_it_has_accepted():
     cluster.settle(lambda each: not isinstance(each.message, CatchUp))
     assert count(cluster.messages, CatchUp) == 0
     cluster.run(0.2)
+    assert cluster.machine(cluster.follower).count == 1
+
+
+def test_follower_does_not_fetch_a_value_that_is_still_arriving():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.run_on_slow_links(3.0, [(cluster.leader, cluster.follower)])
+    assert [cluster.machine(node).count for node in (cluster.other, cluster.follower)] == [1, 0]
+    cluster.run(1.0)  # it was lost after all
     assert cluster.machine(cluster.follower).count == 1
 
 

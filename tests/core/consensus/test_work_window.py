@@ -68,10 +68,10 @@ class Leader:
         return counts
 
 
-def test_burst_of_fast_commands_reaches_full_speed_in_three_round_trips():
+def test_burst_of_fast_commands_reaches_full_speed_in_four_round_trips():
     leader = Leader()
     leader.add(1, *[request("Add")] * 2000)
-    assert leader.rounds(command_s=1e-5)[:3] == [2, 32, 512]
+    assert leader.rounds(command_s=1e-5)[:3] == [2, 16, 256]
     leader.add(1, *[request("Add")] * 2000)
     assert leader.rounds(command_s=1e-5) == [2000]
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.acl import Grant
-from paxos.core.events import ClientGone, ReadsRequested, WatchCancelled, WatchRequested
+from paxos.core.events import ClientGone, ReadsRequested, Received, WatchCancelled, WatchRequested
 from paxos.core.limits import Limits
 from paxos.core.messages import FreshRead, Level, Read, ReadAnswer, Status, Submit, Watch
 from paxos.core.serving.host import CodeHost
 from paxos.core.serving.keepalives import Keepalives
-from paxos.core.serving.reads.queries import BACKGROUND_QUERIES_MAX, FULL_POLL_WATCHES_MAX
+from paxos.core.serving.reads.queries import (
+    BACKGROUND_QUERIES_MAX,
+    BLOCKING_FAST_RUNS,
+    FULL_POLL_WATCHES_MAX,
+)
 from paxos.core.state_machine import request_name
 from tests.core.slow_code import CopyableCounter, Counter, HostedCluster, request
 
@@ -205,15 +209,37 @@ def test_kind_goes_to_the_background_directly_until_one_request_is_fast():
     assert list(cluster.results()) == [1, 2, 3, 4]
 
 
-def test_kind_that_ignored_the_interruption_never_runs_in_the_event_loop_again():
+def test_kind_that_ignored_the_interruption_stays_in_the_background_for_many_fast_runs():
     cluster = Cluster()
     cluster.host.is_late = True
     assert cluster.replica.queries.query_directly("c", SLOW, "") is None
-    for number in (1, 2):
-        cluster.read(request("Report"), first=number)
+    assert cluster.replica.queries.query_directly("c", request("Get"), "") == (Status.DONE, b"0")
+    fast = request("Report")
+    for number, query in enumerate([fast, SLOW, *[fast] * BLOCKING_FAST_RUNS], 1):
+        cluster.read(query, first=number)
         assert number not in cluster.results()
         cluster.finish()
-    assert cluster.replica.queries.query_directly("c", request("Get"), "") == (Status.DONE, b"0")
+    assert cluster.replica.queries.query_directly("c", fast, "") == (Status.DONE, b"0")
+
+
+@pytest.mark.parametrize(
+    ("machine", "seconds", "is_learned"),
+    [(CopyableCounter, 1.0, True), (CopyableCounter, 0.1, False), (Counter, 1.0, False)],
+)
+def test_peers_learn_of_a_query_while_it_blocks_a_node(machine, seconds, is_learned):
+    cluster, sends = Cluster(machine), []
+
+    def block(_):
+        cluster.host.time += seconds
+        sends.extend(cluster.replica.busy_messages())
+
+    cluster.host.spend = block
+    cluster.read(SLOW)
+    for send in sends:
+        cluster.handle(send.to, Received(cluster.identity[cluster.leader], send.message))
+    queries = cluster.replicas[cluster.follower].queries
+    assert (queries.query_directly("c", request("Report"), "") is None) == is_learned
+    assert queries.query_directly("c", request("Get"), "") is not None
 
 
 def test_machine_without_copies_is_never_interrupted():

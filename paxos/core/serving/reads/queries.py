@@ -3,7 +3,8 @@
 They get one slice of each event loop iteration. What does not fit waits for the next, and the
 clients take turns. One that overruns is interrupted, and runs again in the background on a copy of
 the state, if its state machine can make one. Requests of its kind then go there directly, until one
-of them is fast.
+of them is fast. A kind that cannot be interrupted is *blocking*: it stays there for much longer, on
+the peers too.
 
 A read may be served from any later state than the one that it waited for, so neither delay affects
 its consistency. The copy, its slot, its staleness and the caller's permission are taken together.
@@ -32,6 +33,12 @@ from paxos.core.state_machine import request_name
 
 BACKGROUND_QUERIES_MAX = 2
 """How many queries run in the background at once. Each needs a copy, and competes for the GIL."""
+
+BLOCKING_S = 0.25
+"""A query that is still in the event loop after this long has not been interrupted."""
+
+BLOCKING_FAST_RUNS = 100
+"""A blocking kind returns after this many fast runs. Its one slow run may have lacked the CPU."""
 
 FULL_POLL_WATCHES_MAX = 32
 """Up to this many pending watches are all polled when one of them may have an event.
@@ -117,8 +124,9 @@ class QueryRunner:
         self._postponed = _RequestQueue()
         self._waiting_for_copy = _RequestQueue()
         self._running: dict[BackgroundJob, _BackgroundQuery] = {}
-        # The kinds that go to the background directly, and whether they always will.
-        self._slow_kinds: dict[Kind, bool] = {}
+        # The kinds that go to the background directly, and how many fast runs end that.
+        self._slow_kinds: dict[Kind, int] = {}
+        self._current: tuple[str, bytes, float] | None = None  # a machine, a query and its start
         # The watches that only a copy has seen. The state machine cannot report changes for them.
         self._unindexed_watches: list[tuple[ClientId, Watch]] = []
         self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
@@ -171,9 +179,9 @@ class QueryRunner:
         if self._slow_kinds and (machine, request_name(query)) in self._slow_kinds:
             return None
         try:
-            return self._call(0, machine, partial(self._executor.query, machine, query, name))
-        except Interrupted as interruption:
-            self._on_interrupted(machine, query, interruption)
+            call = partial(self._executor.query, machine, query, name)
+            return self._call(0, machine, query, call)
+        except Interrupted:
             return None
 
     def refuse(self, client: ClientId, number: int, reason: bytes, out: list[Effect]) -> None:
@@ -270,9 +278,8 @@ class QueryRunner:
         )
         started_at = self.host.seconds()
         try:
-            outcome = self._call(client, machine, call)
-        except Interrupted as interruption:
-            self._on_interrupted(machine, query, interruption)
+            outcome = self._call(client, machine, query, call)
+        except Interrupted:
             self._enqueue(self._waiting_for_copy, client, request, out)
             outcome = None
         seconds = self.host.seconds() - started_at
@@ -282,12 +289,29 @@ class QueryRunner:
             slot = executor.applied_through
             self._respond(client, request, outcome, slot, self._age(request), out)
 
-    def _call(self, client: ClientId, machine: str, call: Callable[[], _Outcome]) -> _Outcome:
-        return self.host.run_query(call, client, self._executor.can_copy(machine))
+    def _call(
+        self, client: ClientId, machine: str, query: bytes, call: Callable[[], _Outcome]
+    ) -> _Outcome:
+        self._current = (machine, query, self.host.seconds())
+        try:
+            return self.host.run_query(call, client, self._executor.can_copy(machine))
+        except Interrupted as interruption:
+            if interruption.was_late:
+                self.on_blocking_kind((machine, request_name(query)))
+            raise
+        finally:
+            self._current = None
 
-    def _on_interrupted(self, machine: str, query: bytes, interruption: Interrupted) -> None:
-        if interruption.was_late:  # so its kind must never run in the event loop again
-            self._slow_kinds[machine, request_name(query)] = True
+    def blocking_kind(self) -> Kind:
+        """Return the kind of the query that is blocking the event loop, or empty names."""
+        if self._current is None or self.host.seconds() < self._current[2] + BLOCKING_S:
+            return "", b""
+        return self._current[0], request_name(self._current[1])
+
+    def on_blocking_kind(self, kind: Kind) -> None:
+        """Keep a kind of query out of the event loop, because it has blocked some node."""
+        if self._executor.can_copy(kind[0]):
+            self._slow_kinds[kind] = BLOCKING_FAST_RUNS
 
     def _age(self, request: Request) -> int:
         if not isinstance(request, TimedRead):
@@ -344,11 +368,14 @@ class QueryRunner:
         query = self._running.pop(job)
         client, request = query.client, query.request
         kind = (request.machine, request_name(request.query))
+        fast_runs = self._slow_kinds.get(kind, 0)
         if query.seconds >= SLICE_S:
-            self._slow_kinds.setdefault(kind, False)
+            self._slow_kinds[kind] = BLOCKING_FAST_RUNS if fast_runs > 1 else 1
             self.on_slow_query(kind, query.seconds)
-        elif not query.is_canceled and not self._slow_kinds.get(kind, True):
-            del self._slow_kinds[kind]
+        elif fast_runs and not query.is_canceled:
+            self._slow_kinds[kind] -= 1
+            if fast_runs == 1:
+                del self._slow_kinds[kind]
         if query.is_canceled:
             return
         self._release(client, request)
