@@ -20,7 +20,6 @@ from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS_MACHINE, numbered
-from paxos.client.leases import RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION
 from paxos.core.client.events import Done, Outcome
 from paxos.core.client.urgency import UrgentCommand
 from paxos.core.ids import Slot
@@ -29,7 +28,7 @@ from statemachines.edge_config.lease_requests import (
     grant_command,
     renew_command,
 )
-from statemachines.recipes import DEFAULT_TTL_S
+from statemachines.recipes import DEFAULT_TTL_S, RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION
 
 BURST_COMMAND_MS = (3, 30, 100)
 BURST_COMMANDS_MAX = 400

@@ -11,8 +11,8 @@ import random
 from dataclasses import dataclass, replace
 
 from jepsen_like.sim.rng import stream
-from paxos.cluster.model import ALPHA
 from paxos.core.config import (
+    ALPHA,
     FEATURE,
     FEATURE_BASELINE,
     FEATURE_FOLLOWER_READS,

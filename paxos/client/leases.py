@@ -23,16 +23,11 @@ from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
+from statemachines.recipes import RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION
 from statemachines.recipes.protocols import Cleanup, Renewed
 from statemachines.recipes.protocols import KeptLease as LeaseProtocol
 
 CallSoon = Callable[[Callable[[], object]], None]
-
-RENEWALS_PER_TTL = 3
-"""The number of renewals per lease duration."""
-
-TRUSTED_TTL_FRACTION = 0.9
-"""The fraction of a lease's duration that its holder relies on, allowing for 10% clock drift."""
 
 RETRY_DELAY_S = 0.2
 """The delay before a failed request is retried."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 import transports
-from paxos.core.config import FEATURE, Configuration, Configurations, Member, Part
+from paxos.core.config import ALPHA, FEATURE, Configuration, Configurations, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId, Voter
@@ -19,9 +19,6 @@ from paxos.storage.base import Identity
 from transports.tls_only import is_encrypted, to_tls_url
 
 FILE_NAME = "cluster.toml"
-
-ALPHA = 64
-"""The default number of slots in flight: enough to pipeline writes across a WAN round trip."""
 
 FOUNDERS_MAX = 9
 """Maximum number of nodes at bootstrap.

@@ -104,6 +104,9 @@ FEATURE_DISK_REPORTS = 10
 FEATURE = 10
 """The highest feature level that this release supports."""
 
+ALPHA = 64
+"""The default number of slots in flight: enough to pipeline writes across a WAN round trip."""
+
 NODES_MAX = 99
 """The maximum number of members. It limits message sizes and is not a recommended cluster size."""
 
