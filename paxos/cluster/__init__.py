@@ -11,7 +11,6 @@ and further peers to contact at startup.
 
 from paxos.cluster.bootstrap import bootstrap_cluster, create_data_directory, found
 from paxos.cluster.model import (
-    ALPHA,
     FILE_NAME,
     FOUNDERS_MAX,
     FRAME_SLACK,
@@ -27,6 +26,7 @@ from paxos.cluster.model import (
 )
 from paxos.cluster.reader import load, parse
 from paxos.cluster.writer import dump, with_tls, write_durably
+from paxos.core.config import ALPHA
 
 __all__ = [
     "ALPHA",

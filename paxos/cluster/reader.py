@@ -14,7 +14,6 @@ from urllib.parse import urlsplit
 
 import transports
 from paxos.cluster.model import (
-    ALPHA,
     FILE_NAME,
     FOUNDERS_MAX,
     FRAME_SLACK,
@@ -28,7 +27,7 @@ from paxos.cluster.model import (
     StorageKind,
 )
 from paxos.codec import SNAPSHOT_CHUNK_BYTES_MAX
-from paxos.core.config import FEATURE, FEATURE_BASELINE, FEATURE_MEMBERSHIP
+from paxos.core.config import ALPHA, FEATURE, FEATURE_BASELINE, FEATURE_MEMBERSHIP
 from paxos.core.config import NODES_MAX as MEMBERS_MAX
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing

@@ -961,9 +961,13 @@ class Client:
         response_deadline = self._response_deadline()
         idle_deadline = self._idle_deadline(response_deadline)
         if now >= idle_deadline and not self._stall_grace.extend(idle_deadline, now):
-            if self._state is _ConnectionState.UP and now >= response_deadline:
+            is_response_late = self._state is _ConnectionState.UP and now >= response_deadline
+            if is_response_late:
                 self._back_off_timeout()
             self._fail_over(now)
+            if is_response_late:
+                # If its peers still follow it after so long, it is busy, and worth waiting for.
+                self._avoid_failed_until = now
         if self._state is _ConnectionState.UP:
             idle, has_no_watches = response_deadline == math.inf, not self._watches
             self._send(now, out)
@@ -1116,8 +1120,12 @@ class Client:
         if self._needs_resend:
             self._needs_resend = False
             for session in self._sessions.values():
-                requests_to_resend = [r for r in session.sent.values() if not r.frame]
-                self._transmit(session, requests_to_resend, out)
+                # Renewals go first, or they would wait for the same uploads a second time.
+                lost = [r for r in session.sent.values() if not r.frame]
+                urgent = [r for r in lost if r.kind is UrgentSubmit]
+                others = [r for r in lost if r.kind is not UrgentSubmit]
+                self._transmit(session, urgent, out)
+                self._transmit(session, others, out)
         token_limit = (
             min(self._first_unflushed_token, self._command_hold_tokens[0])
             if self._command_hold_tokens

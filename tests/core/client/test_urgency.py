@@ -124,3 +124,11 @@ def test_deferred_watch_is_resumed_ahead_of_a_backlog_of_reads():
     for request in (*reads, watch):
         backpressure.defer(1, request)
     assert backpressure.resume(1, 0) + backpressure.resume(1, 0) == [watch, *reads]
+
+
+def test_renewal_is_resent_before_the_uploads_that_preceded_it():
+    s = client_with_session()
+    s.submit(BULK, BULK, UrgentCommand(b"renew"))
+    assert sent(s.flush()) == b"bbR"
+    s.handle(Disconnected(A))
+    assert sent(s.handle(Connected(B))) == b"Rbb"
