@@ -113,14 +113,20 @@ class StandbyChannel(Protocol):
     can cause an election.
     """
 
-    def send_from_standby(self, frames: Iterable[bytes]) -> None:
+    def send_from_standby(self, frames: Iterable[bytes]) -> bool:
         """Send the buffered data and then ``frames``, as far as possible without blocking.
 
         Another thread calls this, and only while the event loop is blocked in a call that does not
         use the channel. The frames are within the size limit. The rest stays buffered, and is sent
         by the next call or once the event loop resumes. It never raises: the poller reports a
         failure. It must not wake the poller otherwise, because that counts as the peer's liveness.
+
+        Returns:
+            False if this or an earlier send has found the connection closed.
         """
+
+    def abort(self) -> None:
+        """Close the connection at once, so that the sends of a peer that does not read fail."""
 
 
 @runtime_checkable

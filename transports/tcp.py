@@ -118,7 +118,7 @@ class TcpChannel:
             self._unsent_bytes = len(data) - sent
             self._poller.want_writable(self._sock, True)
 
-    def send_from_standby(self, frames: Iterable[bytes]) -> None:
+    def send_from_standby(self, frames: Iterable[bytes]) -> bool:
         """See ``paxos.transport.StandbyChannel``."""
         with contextlib.suppress(ChannelClosed):  # the poller returns the channel, which reports it
             self.send_nowait(frames)
@@ -126,6 +126,11 @@ class TcpChannel:
         while 0 < self._unsent_bytes < unsent_bytes:  # one flush sends a limited number of buffers
             unsent_bytes = self._unsent_bytes
             self._flush()
+        return not self._close_reason
+
+    def abort(self) -> None:
+        """See ``paxos.transport.StandbyChannel``."""
+        self.close()
 
     def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
         return encode_frames(frames, frame_bytes_max)

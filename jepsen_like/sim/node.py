@@ -652,7 +652,9 @@ class SimNode(SimHost):
             for send in (*deferred, busy):
                 self._buffer_message(send)
             outgoing[busy.to] = self._peer_outboxes.pop(busy.to)
-        return partial(self._send, outgoing, [Reply(client, STILL_WORKING)])
+        # A leader inside commands holds all its clients; see ``paxos.runtime.held_clients``.
+        clients = list(self._client_links) if self.leading and not client else [client]
+        return partial(self._send, outgoing, [Reply(each, STILL_WORKING) for each in clients])
 
     def on_code_finished(self) -> None:
         """Run the rest of the iteration, and start the next."""

@@ -214,6 +214,8 @@ class Replica:
     Attributes:
         role_changes: The latest campaigns (True) and step-downs (False), each with its ballot and
             reason. The host removes and logs them.
+        replaced_peers: Former leaders that are still inside user code, and cannot read that they
+            were replaced. The host removes them, and tells them by closing their connections.
 
     Raises:
         MachineIncompatible: The code cannot run a state machine as the log requires.
@@ -300,6 +302,7 @@ class Replica:
         ]
         self._retransmissions = RetransmissionFilter(me.node, self.agreement, self.elector, timing)
         self._peers_accepting_busy: dict[NodeId, None] = {}
+        self.replaced_peers: set[NodeId] = set()
         self.role_changes: deque[tuple[bool, Ballot, str]] = deque(maxlen=16)
         self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
@@ -693,6 +696,8 @@ class Replica:
                 self.elector.on_progress(now)  # waiting on purpose is no reason to step down
         elif m.ballot.node == sender.node:
             self.elector.handle_busy(sender, m.ballot, now)
+            if m.ballot < self._leader_ballot(now):
+                self.replaced_peers.add(sender.node)
             decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
             if decisions is not None:
                 self._queue_decisions(decisions, now, out)

@@ -59,7 +59,7 @@ class BackgroundThreads:
         self._on_finished = on_finished
         self._lock = threading.Lock()
         self._threads: dict[BackgroundJob, threading.Thread] = {}
-        self._canceled: dict[BackgroundJob, bool] = {}  # and whether each was interrupted
+        self._canceled: dict[BackgroundJob, None] = {}
 
     @property
     def has_canceled_jobs(self) -> bool:
@@ -79,7 +79,7 @@ class BackgroundThreads:
 
     def cancel(self, job: BackgroundJob) -> None:
         """Let ``interrupt_canceled`` end a job."""
-        self._canceled.setdefault(job, False)
+        self._canceled[job] = None
 
     def cancel_all(self) -> None:
         """Cancel every job, and report no more of them."""
@@ -95,8 +95,8 @@ class BackgroundThreads:
                     thread = self._threads.get(job)
                     if thread is None:
                         del self._canceled[job]
-                    elif interrupt(thread.ident or 0, again=self._canceled[job]):
-                        self._canceled[job] = True
+                    else:  # again and again, because a query may catch the exception
+                        interrupt(thread.ident or 0)
         return bool(self._canceled)
 
     def _forget(self, job: BackgroundJob) -> None:

@@ -22,9 +22,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
+from paxos import codec
 from paxos.core.config import FEATURE, FEATURE_BASELINE
 from paxos.core.ids import ClientId, NodeId, Voter
-from paxos.core.messages import NO_LOG_END, LogEnd
+from paxos.core.messages import NO_LOG_END, ClientAnswer, LogEnd
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net import handshake
@@ -624,11 +625,21 @@ class ConnectionManager:
         is_full = connection.channel.unsent_bytes > self._options.peer_unsent_bytes_max
         return None if is_full else channel
 
-    def reply_from_standby(self, client: ClientId, frames: Sequence[bytes]) -> None:
+    def reply_from_standby(self, client: ClientId, message: ClientAnswer) -> None:
         """Like ``reply``, in the standby thread. Does nothing if the channel cannot do that."""
         connection = self._clients.get(client)
+        # The admin clients of older releases reject a response that they did not ask for.
+        if connection is None or connection.is_operator:
+            return
+        if isinstance(connection.channel, StandbyChannel):
+            connection.channel.send_from_standby([codec.encode(message)])
+
+    def abort(self, node: NodeId, reason: str) -> None:
+        """Close a peer's connection without waiting for the peer, which is then dialed again."""
+        connection = self._peers.get(node)
         if connection is not None and isinstance(connection.channel, StandbyChannel):
-            connection.channel.send_from_standby(frames)
+            connection.channel.abort()
+            self._drop_connection(connection, reason)
 
     def send(self, to: NodeId, frames: Sequence[bytes]) -> bool:
         """Send frames to a peer: all of them, or none if its send buffer is over the limit.

@@ -108,6 +108,7 @@ from paxos.runtime.connections import (
 )
 from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.forwarder import Forwarder
+from paxos.runtime.held_clients import HeldClients
 from paxos.runtime.large_answers import (
     LARGE_RESPONSE_BYTES,
     POLL_INTERVAL_S,
@@ -332,6 +333,7 @@ class Node(StepOrder):
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
         self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
         self._clients: set[ClientId] = set()  # connected clients
+        self._held_clients = HeldClients(self._clients, self._connections.reply_from_standby)
         self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
         # Frames received for the current iteration.
         self._received_frames: Sequence[ReceivedFrames] = ()
@@ -749,14 +751,20 @@ class Node(StepOrder):
         self._replica.set_host(self._standby)
         self._replica.queries.on_slow_query = self._log_background_query
 
-    def _announce_busy(self, client: ClientId) -> None:
+    def _announce_busy(self, client: ClientId | None, started_at: float) -> None:
         """Send ``Busy`` after the buffered messages. This runs in the standby thread."""
-        for busy in self._replica.busy_messages():
+        announcements, closed_count = self._replica.busy_messages(), 0
+        for busy in announcements:
             if (channel := self._connections.standby_channel(busy.to)) is not None:
                 sends = (*self._thrifty_router.release(busy.to), busy)
                 frames = self._peer_outbox.pop(busy.to, [])
-                channel.send_from_standby(frames + [codec.encode(each.message) for each in sends])
-        self._connections.reply_from_standby(client, [codec.encode(STILL_WORKING)])
+                frames += [codec.encode(each.message) for each in sends]
+                closed_count += not channel.send_from_standby(frames)
+        if client is not None:
+            self._connections.reply_from_standby(client, STILL_WORKING)
+        elif self._replica.proposer.leading and len(announcements) == len(self._peers):
+            # A peer of an older release would replace this leader without telling it.
+            self._held_clients.step(started_at, is_replaced=2 * closed_count > len(announcements))
 
     def _read_clocks(self) -> Instant:
         return new_instant((self._monotonic(), self._wall_clock_us(), read_suspended_us()))
@@ -832,6 +840,8 @@ class Node(StepOrder):
             self._handle(DeadlinePassed(self._writer.log_end))
             self._disk_space.check()
             self._log_leader_change()
+            while self._replica.replaced_peers:  # see ``held_clients``
+                self._connections.abort(self._replica.replaced_peers.pop(), "stuck in user code")
             self._log_version_changes()
             self._command_error_logger.log_timer_errors(self._replica.executor.timer_errors())
             credentials = listener_credentials.get(self.url)

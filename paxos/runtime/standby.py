@@ -42,7 +42,7 @@ class Standby(CodeHost):
 
     Args:
         announce: Called in the standby thread while a call overruns, with the client whose query it
-            is, or 0.
+            is, or None for commands, and the time at which it began.
         announce_interval_s: How often to call it.
         on_job_finished: Called in a job's thread.
         on_hung: Called in the standby thread, once for a call that seems to hang.
@@ -56,7 +56,7 @@ class Standby(CodeHost):
 
     def __init__(
         self,
-        announce: Callable[[ClientId], None],
+        announce: Callable[[ClientId | None, float], None],
         announce_interval_s: float,
         on_job_finished: Callable[[BackgroundJob], None],
         on_hung: Callable[[SlowCall], None],
@@ -186,13 +186,14 @@ class Standby(CodeHost):
             name, self._is_user_name = name_running_code(self._thread_id)
             self._name = name or self._name
         if self._overrun_polls % self._polls_per_announcement == 0:
-            self._announce(self._client or 0)
+            self._announce(self._client, self._started_at)
         self._overrun_polls += 1
         if self._overrun_polls == HUNG_POLLS:
             self._on_hung(self._describe_call())
         # A query that has held the GIL may be about to end, and would hold it again on a copy.
-        if self._can_interrupt and may_interrupt:
-            self._was_interrupted |= interrupt(self._thread_id, again=self._was_interrupted)
+        # Only once: a second exception could abort the cleanup of the live state after the first.
+        if self._can_interrupt and may_interrupt and not self._was_interrupted:
+            self._was_interrupted = interrupt(self._thread_id)
 
 
 def _count_full_collections() -> int:

@@ -66,15 +66,10 @@ def name_running_code(thread_id: int) -> tuple[str, bool]:
     return name, bool(user_frames)
 
 
-def interrupt(thread_id: int, *, again: bool) -> bool:
-    """Raise ``Interrupted`` in a thread that runs a state machine. Return False to try later.
-
-    With ``again``, do so only if user code is still running, and so has caught the exception.
-    """
+def interrupt(thread_id: int) -> bool:
+    """Raise ``Interrupted`` in a thread that runs a state machine. Return False to try later."""
     frames = _machine_frames(thread_id)
     if not frames or _package(frames[0]) == "paxos":
-        return False
-    if again and all(_package(each) in _LIBRARY_PACKAGES for each in frames):
         return False
     if any(_package(f) in _UNSAFE_PACKAGES or f.f_code.co_name == "__del__" for f in frames):
         return False

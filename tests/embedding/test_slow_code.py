@@ -12,7 +12,9 @@ import pytest
 
 import paxos
 from paxos import typed
+from paxos.core.client.protocol import Client
 from paxos.core.errors import Interrupted
+from paxos.runtime import held_clients
 from paxos.testing.processes import free_base_port
 from tests.waiting import HANG_GUARD_S
 
@@ -20,6 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 signals = SimpleQueue()
 release = threading.Event()
+first_to_apply = threading.Semaphore(0)
 
 
 @dataclass
@@ -39,6 +42,13 @@ class Block(typed.Command[Total, None]):
     def apply(self, state, at):
         signals.put("blocked")
         release.wait(HANG_GUARD_S)
+
+
+@dataclass(frozen=True)
+class BlockFirstNode(typed.Command[Total, None]):
+    def apply(self, state, at):
+        if first_to_apply.acquire(blocking=False):
+            release.wait(HANG_GUARD_S)
 
 
 def compute_until_released():
@@ -80,7 +90,7 @@ def nodes(request, tmp_path):
     """Three nodes, the leader first."""
     port = free_base_port(3)
     urls = [f"{request.param}://127.0.0.1:{port + n}" for n in range(3)]
-    requests = (Add, Block, Report, Reached)
+    requests = (Add, Block, BlockFirstNode, Report, Reached)
     machines = {"m": lambda: typed.Machine(Total, *requests, check_determinism=False)}
 
     def start(n):
@@ -112,6 +122,26 @@ def test_slow_query_ends_with_its_timeout(nodes):
     with pytest.raises(paxos.RequestRefused):
         typed.BlockingClient(nodes[0].client, "m").read(Report(), timeout=1.0)
     assert [next_signal(), next_signal()] == ["started", "interrupted"]
+
+
+def test_client_stays_with_a_leader_that_is_inside_a_long_command(nodes, monkeypatch):
+    with paxos.blocking.open_client([node.url for node in nodes]) as client:
+        app = typed.BlockingClient(client, "m")
+        app.submit(Add(), timeout=HANG_GUARD_S)
+        failovers = []
+        monkeypatch.setattr(Client, "_fail_over", lambda *arguments: failovers.append(arguments))
+        threading.Timer(3.5, release.set).start()  # well after the client's response timeout
+        app.submit(Block(), timeout=HANG_GUARD_S)
+        assert failovers == []
+
+
+def test_client_leaves_a_leader_that_hangs_alone(nodes, monkeypatch):
+    monkeypatch.setattr(held_clients, "HOLD_S_MAX", 2 * HANG_GUARD_S)
+    first_to_apply.release()
+    with paxos.blocking.open_client([node.url for node in nodes]) as client:
+        app = typed.BlockingClient(client, "m")
+        app.submit(BlockFirstNode(), timeout=HANG_GUARD_S / 2)
+        assert app.submit(Add(), timeout=HANG_GUARD_S / 2) == 2
 
 
 def test_followers_run_a_slow_command_while_the_leader_is_inside_it(nodes):

@@ -33,7 +33,9 @@ class Host:
 
     def __init__(self):
         self.announced, self.finished, self.hung = SimpleQueue(), SimpleQueue(), SimpleQueue()
-        self.standby = Standby(self.announced.put, 0.02, self.finished.put, self.hung.put)
+        self.standby = Standby(
+            lambda client, _: self.announced.put(client), 0.02, self.finished.put, self.hung.put
+        )
         self.executor = Executor({"m": Machine()}, codec.unpack_batch, 10, 10)
 
     def query(self, body, *, can_interrupt=True):
@@ -72,7 +74,7 @@ def spin():
 
 def test_overrunning_command_is_announced_and_never_interrupted(host):
     host.standby.begin_apply()
-    assert host.wait_for_announcements(2) == [0, 0]
+    assert host.wait_for_announcements(2) == [None, None]
     host.standby.end_apply()
     assert [call.kind for call in host.standby.slow_calls] == ["command"]
 
@@ -119,9 +121,21 @@ def spin_and_catch():
     spin()
 
 
-def test_query_that_catches_interruptions_is_interrupted_again(host):
+def test_cleanup_of_the_live_state_is_not_interrupted_again(host):
+    cleanup = []
+
+    def clean_up_slowly():
+        try:
+            spin()
+        finally:
+            cleanup.append(host.wait_for_announcements(4))
+
     with pytest.raises(Interrupted):
-        host.query(spin_and_catch)
+        host.query(clean_up_slowly)
+    assert cleanup
+
+
+def test_job_that_catches_interruptions_is_interrupted_again(host):
     job = host.start(spin_and_catch)
     host.standby.cancel(job)
     assert host.finished.get(timeout=HANG_GUARD_S) is job
@@ -141,7 +155,7 @@ def test_call_that_holds_the_gil_is_named(host, monkeypatch):
 
 
 def test_query_without_a_safe_point_is_reported_as_late(host, monkeypatch):
-    monkeypatch.setattr(standby_module, "interrupt", lambda *_, **__: False)
+    monkeypatch.setattr(standby_module, "interrupt", lambda _: False)
     with pytest.raises(Interrupted) as caught:
         host.query(lambda: bytes(host.wait_for_announcements(3)))
     assert caught.value.was_late

@@ -65,6 +65,9 @@ class Remote:
                 while self.frames[-1:] != [b"close"]:
                     frames = await end.some()
                     self.frames += frames
+                    if b"abort" in frames:
+                        end.channel.abort()
+                        break
                     if b"ping" in frames:
                         end.channel.send_nowait([b"pong"])
         self.stopped.set()
@@ -89,7 +92,7 @@ async def connected(scheme, side, directory):
 def in_standby(function, *arguments):
     """Call ``function`` in another thread, and block the event loop meanwhile."""
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(function, *arguments).result()
+        return pool.submit(function, *arguments).result()
 
 
 async def fill(channel):
@@ -174,6 +177,16 @@ async def test_standby_leaves_a_lost_connection_for_the_poller_to_report(
         assert (await end.rest())[0] == []
         in_standby(end.channel.send_from_standby, [b"busy"])
         assert end.channel.unsent_bytes == 0
+
+
+@each_scheme
+async def test_standby_notices_an_abort_without_reading(scheme, side, tmp_path, monkeypatch):
+    monkeypatch.setattr(channel_module, "CLOSE_TIMEOUT_S", HANG_GUARD_S)
+    async with connected(scheme, side, tmp_path) as (end, remote):
+        assert in_standby(end.channel.send_from_standby, [b"busy"])
+        remote.reading.set()
+        in_standby(end.channel.send_from_standby, [b"abort"])
+        wait_until(lambda: not in_standby(end.channel.send_from_standby, [b"busy"]))
 
 
 @pytest.mark.parametrize("scheme", ["ws", "wss"])

@@ -89,10 +89,16 @@ class WebSocketChannel:
             raise ChannelClosed(f"{self.remote}: {self._close_reason or 'not yet connected'}")
         self._sender.send(frames)
 
-    def send_from_standby(self, frames: Iterable[bytes]) -> None:
+    def send_from_standby(self, frames: Iterable[bytes]) -> bool:
         """See ``paxos.transport.StandbyChannel``."""
         if self._sender is not None:
             self._sender.send_from_standby(() if self._close_reason else frames)
+        return not (self._close_reason or self._stream.is_broken)
+
+    def abort(self) -> None:
+        """See ``paxos.transport.StandbyChannel``. It skips the closing handshake."""
+        self._stream.abort()
+        self.close()
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``."""

@@ -34,7 +34,8 @@ class BufferedStream(trio.abc.Stream):
         self._send_buffer: deque[memoryview] = deque()
         self._written_bytes = 0
         self._sent_bytes = 0
-        self._is_broken = False
+        self.is_broken = False
+        """Whether sending has ended."""
         self._drain_lock = trio.Lock()  # only one task may wait for a socket to become writable
 
     @property
@@ -44,7 +45,7 @@ class BufferedStream(trio.abc.Stream):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Append ``data`` to the send buffer. After ``abort``, discard it."""
-        if not self._is_broken:
+        if not self.is_broken:
             self._send_buffer.append(memoryview(bytes(data)))
             self._written_bytes += len(data)
 
@@ -88,7 +89,7 @@ class BufferedStream(trio.abc.Stream):
         """See ``trio.abc.SendStream``."""
         self.write(data)  # before any checkpoint, or a later TLS record could overtake this one
         await self.drain()
-        if self._is_broken:
+        if self.is_broken:
             raise trio.BrokenResourceError("the connection has ended")
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -115,6 +116,6 @@ class BufferedStream(trio.abc.Stream):
         await self._stream.aclose()
 
     def _discard(self) -> None:
-        self._is_broken = True
+        self.is_broken = True
         self._send_buffer.clear()
         self._sent_bytes = self._written_bytes

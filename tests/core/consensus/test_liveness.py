@@ -93,6 +93,14 @@ def test_leader_that_hangs_alone_is_replaced_although_it_is_busy():
     assert reason in cluster.reasons(True)
 
 
+def test_host_is_asked_to_disconnect_a_busy_leader_once_it_is_replaced():
+    cluster = Cluster()
+    cluster.block_leader(10.0)
+    for node, replica in cluster.replicas.items():
+        cluster.send(cluster.leader, node, Busy(cluster.ballot, 0))
+        assert replica.replaced_peers == {cluster.leader}
+
+
 def test_busy_leader_is_excused_for_twice_the_time_of_its_command_here():
     cluster = Cluster()
     cluster.write(seconds=2.0)
