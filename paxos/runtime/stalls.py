@@ -116,7 +116,7 @@ class StallMonitor:
         """Log a slow command or query, at most once per minute for each name."""
         if call.seconds >= STALL_MIN_S:
             self._log_limiter.warn(
-                f"slow {call.kind}",
+                "slow command" if call.kind == "command" else "slow query",
                 call.name or "the library's own code",
                 now,
                 for_s=round(call.seconds, 3),

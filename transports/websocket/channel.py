@@ -51,6 +51,8 @@ class WebSocketChannel:
         self._received_bytes = 0
         self._sender: MessageSender | None = None
         """None until the upgrade is complete."""
+        self._early_frames: list[bytes] = []
+        """Frames that were sent before that, such as a token."""
         self._close_reason = ""
         """Why the channel was closed, or empty while it is open."""
         self._has_invalid_frame = False
@@ -85,9 +87,12 @@ class WebSocketChannel:
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``Channel.send_nowait``. The frames are queued for the sender task."""
-        if self._close_reason or self._sender is None:
-            raise ChannelClosed(f"{self.remote}: {self._close_reason or 'not yet connected'}")
-        self._sender.send(frames)
+        if self._close_reason:
+            raise ChannelClosed(f"{self.remote}: {self._close_reason}")
+        if self._sender is None:
+            self._early_frames.extend(frames)
+        else:
+            self._sender.send(frames)
 
     def send_from_standby(self, frames: Iterable[bytes]) -> bool:
         """See ``paxos.transport.StandbyChannel``."""
@@ -138,6 +143,9 @@ class WebSocketChannel:
         )
         if self._close_reason:  # the peer's certificate was revoked during the upgrade
             self._sender.finish()
+        elif self._early_frames:
+            self._sender.send(self._early_frames)
+        self._early_frames = []
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
