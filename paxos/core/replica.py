@@ -374,7 +374,7 @@ class Replica:
     @property
     def has_backlog(self) -> bool:
         """Whether ``execute`` has left slots or queries for the next event loop iteration."""
-        return bool(self._unapplied_slots) or self.queries.has_backlog
+        return bool(self._unapplied_slots) or (self.queries.is_active and self.queries.has_backlog)
 
     @property
     def unapplied_count(self) -> int:
@@ -484,11 +484,14 @@ class Replica:
         """
         out: list[Effect] = []
         if self._unapplied_slots and (not early or self.proposer.phase is Phase.LEADING):
-            self._apply_ready(now, out)
+            if self._apply(now):
+                self._on_slots_decided(now, out)
             self.snapshots.flush(out)
         if not early:
-            self._backlog.end_slice()
-            self.queries.end_slice(out)
+            if self._backlog.used_s:
+                self._backlog.end_slice()
+            if self.queries.is_active:
+                self.queries.end_slice(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
     def _apply_ready(self, now: Instant, out: list[Effect], *, completely: bool = False) -> None:

@@ -36,11 +36,11 @@ from paxos.core.messages import (
 # inline comprehensions and make one or two fewer Python calls.
 CALL_BUDGETS = {
     # path, machine: {commands: (Python calls, C calls)}
-    ("leader", MINIMAL): {1: (284, 196), 8: (292, 212), 40: (324, 277)},
-    ("leader", CONFIG): {1: (293, 207), 8: (329, 276), 40: (489, 565)},
-    ("follower", MINIMAL): {1: (146, 87), 8: (154, 103), 40: (186, 167)},
-    ("follower", CONFIG): {1: (156, 99), 8: (191, 166), 40: (351, 454)},
-    ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
+    ("leader", MINIMAL): {1: (314, 222), 8: (335, 250), 40: (369, 318)},
+    ("leader", CONFIG): {1: (323, 232), 8: (371, 310), 40: (531, 599)},
+    ("follower", MINIMAL): {1: (153, 98), 8: (161, 114), 40: (193, 178)},
+    ("follower", CONFIG): {1: (162, 108), 8: (198, 177), 40: (358, 465)},
+    ("client", "any"): {1: (53, 45), 8: (74, 87), 40: (170, 280)},
 }
 BUDGET_TOLERANCE = 1.03
 GROWTH = 1.1

@@ -262,14 +262,18 @@ class WorkWindow:
         if seconds > LONG_WORK_S:  # ``now`` was read before the commands
             self._pause(now + seconds, APPLY_PAUSE_RATIO * seconds)
             self._followers_due_at = now + 2 * seconds
-        factor, seconds = 0.0, max(0.0, seconds - APPLY_OVERHEAD_S)
-        if seconds and unmeasured:
-            factor = seconds / sum(count * _weight(cost) for cost, count in unmeasured.items())
+        seconds -= APPLY_OVERHEAD_S
+        weights = 0.0
+        if seconds > 0:
+            weights = sum(count * _weight(cost) for cost, count in unmeasured.items())
         for cost, count in unmeasured.items():
-            # A new kind may have taken all the time, even beside a kind that is known to be slow.
-            measured_s = seconds / count if _is_new(cost) else factor and factor * _weight(cost)
             # A cost rises at once and falls gradually, because only too low a cost is harmful.
-            cost.seconds = max(measured_s, cost.seconds / 2)
+            if weights:
+                # A new kind may have taken all the time, even beside one that is known to be slow.
+                share = 1 / count if _is_new(cost) else _weight(cost) / weights
+                cost.seconds = max(share * seconds, cost.seconds / 2)
+            else:
+                cost.seconds /= 2
             cost.unmeasured_count -= count
             if count >= cost.measured_count or now > cost.measured_at + MEASUREMENT_TTL_S / 2:
                 cost.measured_count, cost.measured_at = count, now

@@ -8,6 +8,7 @@ delays its votes, and slows the leader down if the quorum needs it.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 
@@ -33,6 +34,7 @@ class Backlog:
         slots: The slots and their values. Treat it as read-only.
         size: The bytes of those values.
         total_s: The time that all slots have taken to apply.
+        used_s: The used part of the current slice. If it is not 0, ``end_slice`` has work.
     """
 
     def __init__(self, apply: Callable[[Slot, Value], None]) -> None:
@@ -41,8 +43,9 @@ class Backlog:
         self.size = 0
         self.total_s = 0.0
         self._apply = apply
-        self._used_s = 0.0  # of the current slice
+        self.used_s = 0.0
         self._lag_s = 0.0  # the time of all earlier slices since the backlog was last empty
+        self._slice_s = SLICE_S
 
     def extend(self, ready: Iterable[tuple[Slot, Value]]) -> None:
         """Append newly decided slots."""
@@ -53,22 +56,25 @@ class Backlog:
     def apply(self, may_lag: bool) -> float:
         """Apply all slots, or with ``may_lag`` those that fit in the slice. Return the seconds."""
         slots, host, seconds = self.slots, self.host, 0.0
-        left_s = min(max(SLICE_S, SLICE_GROWTH * self._lag_s), SLICE_MAX_S) - self._used_s
+        left_s = self._slice_s - self.used_s if may_lag else math.inf
         started_at = host.seconds()
         host.begin_apply()
         try:
-            while slots and (seconds < left_s or not may_lag):
+            while slots and seconds < left_s:
                 slot, value = slots.popleft()
                 self.size -= len(value.commands)
                 self._apply(slot, value)
                 seconds = host.seconds() - started_at
         finally:
             host.end_apply()
-        self._used_s += seconds
+        if may_lag or self._lag_s:
+            self.used_s += seconds
         self.total_s += seconds
         return seconds
 
     def end_slice(self) -> None:
         """End the event loop iteration."""
-        self._lag_s = self._lag_s + self._used_s if self.slots else 0.0
-        self._used_s = 0.0
+        self._lag_s = self._lag_s + self.used_s if self.slots else 0.0
+        self._slice_s, self.used_s = SLICE_S, 0.0
+        if SLICE_GROWTH * self._lag_s > SLICE_S:
+            self._slice_s = min(SLICE_GROWTH * self._lag_s, SLICE_MAX_S)

@@ -102,6 +102,7 @@ class QueryRunner:
 
     Attributes:
         host: Measures the queries, and runs the slow ones.
+        is_active: If false, ``has_backlog`` is false too, and ``end_slice`` has nothing to do.
         total_s: The time that queries and watches have taken in the event loop.
         backpressure: The requests that are deferred until their client reads its responses.
         on_slow_query: Called with the kind and duration of each slow query in the background.
@@ -114,6 +115,7 @@ class QueryRunner:
         get_staleness: Callable[[], StalenessTracker],
     ) -> None:
         self.host = CodeHost()
+        self.is_active = False
         self.total_s = 0.0
         self.backpressure = Backpressure()
         self.on_slow_query: Callable[[Kind, float], None] = lambda *_: None
@@ -151,6 +153,7 @@ class QueryRunner:
         self._used_s = 0.0
         if self._waiting_for_copy.queues and len(self._running) < BACKGROUND_QUERIES_MAX:
             self._start_background_query(out)  # only one, because the capture takes time too
+        self.is_active = bool(self._postponed.queues or self._waiting_for_copy.queues)
 
     def cancel(self, client: ClientId, number: int | None = None) -> None:
         """Drop one read or watch of a client, or all of them, and interrupt it if it is running."""
@@ -240,6 +243,7 @@ class QueryRunner:
     def _enqueue(
         self, queue: _RequestQueue, client: ClientId, request: Request, out: list[Effect]
     ) -> None:
+        self.is_active = True
         if isinstance(request, Read) and not self._clients.admit_read(client):
             self.refuse(client, request.number, b"too many reads of this client wait", out)
         elif (replaced := queue.add(client, request)) is not None:
@@ -283,6 +287,7 @@ class QueryRunner:
             self._enqueue(self._waiting_for_copy, client, request, out)
             outcome = None
         seconds = self.host.seconds() - started_at
+        self.is_active = True
         self._used_s += seconds
         self.total_s += seconds
         if outcome is not None:
