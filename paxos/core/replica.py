@@ -860,7 +860,8 @@ class Replica:
             self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
             self.elector.on_progress(now)
-            self.proposer.pending.on_applied(self._unmeasured_s, now.monotonic)
+            commands_run = self.executor.commands_run
+            self.proposer.pending.on_applied(self._unmeasured_s, commands_run, now.monotonic)
             self._unmeasured_s = 0.0
             self.proposer.schedule_watermark(through, now)
             if self.activation.is_needed and self._batches.is_activating:

@@ -171,9 +171,9 @@ class ProposalQueue:
         if now >= self._pacing_deadline:
             self._pacing_deadline = math.inf
 
-    def on_applied(self, seconds: float, now: float) -> None:
+    def on_applied(self, seconds: float, commands_run: int, now: float) -> None:
         """Record how long applying the decided batches took, which may make room in the window."""
-        self._window.measure_commands(seconds, now)
+        self._window.measure_commands(seconds, commands_run, now)
         if self._is_blocked:
             self._is_blocked, self._pacing_deadline = False, now
 

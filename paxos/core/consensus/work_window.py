@@ -126,6 +126,7 @@ class WorkWindow:
         self._delay_target_s = max(DELAY_TARGET_MIN_S, timing.election_timeout_s / 2)
         self._pause_max_s = PAUSE_TIMEOUTS_MAX * timing.election_timeout_s
         self._costs: dict[Kind, _Cost] = {}
+        self._commands_run = 0
         self.reset()
 
     def reset(self) -> None:
@@ -256,8 +257,13 @@ class WorkWindow:
             self._bytes = max(fitting_bytes, MIN_BYTES if is_late else window_bytes)
             self._bytes_expiry = now + MEASUREMENT_TTL_S
 
-    def measure_commands(self, seconds: float, now: float) -> None:
-        """Record that applying the commands decided since the last call took ``seconds``."""
+    def measure_commands(self, seconds: float, commands_run: int, now: float) -> None:
+        """Record that applying the commands decided since the last call took ``seconds``.
+
+        ``commands_run`` is the executor's total. It skips retries and commands that their client
+        has given up, and those must not make their kind seem fast.
+        """
+        run_count, self._commands_run = commands_run - self._commands_run, commands_run
         unmeasured, self._unmeasured = self._unmeasured, {}
         if seconds > LONG_WORK_S:  # ``now`` was read before the commands
             self._pause(now + seconds, APPLY_PAUSE_RATIO * seconds)
@@ -268,12 +274,13 @@ class WorkWindow:
             weights = sum(count * _weight(cost) for cost, count in unmeasured.items())
         for cost, count in unmeasured.items():
             # A cost rises at once and falls gradually, because only too low a cost is harmful.
+            floor_s = cost.seconds / 2 if 2 * run_count > count else cost.seconds
             if weights:
                 # A new kind may have taken all the time, even beside one that is known to be slow.
                 share = 1 / count if _is_new(cost) else _weight(cost) / weights
-                cost.seconds = max(share * seconds, cost.seconds / 2)
+                cost.seconds = max(share * seconds, floor_s)
             else:
-                cost.seconds /= 2
+                cost.seconds = floor_s
             cost.unmeasured_count -= count
             if count >= cost.measured_count or now > cost.measured_at + MEASUREMENT_TTL_S / 2:
                 cost.measured_count, cost.measured_at = count, now

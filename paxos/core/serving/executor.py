@@ -163,6 +163,7 @@ class Executor:
         self._unpack_batch = unpack
         self._sessions_max = sessions_max
         self._session_requests_max = session_requests_max
+        self.commands_run = 0  # by this process, without the retries and the refused ones
         self._sessions = SessionTable(sessions_max)
         self._authorizer = Authorizer(self._machines, self._sessions)
         self.acl = self._authorizer.acl
@@ -357,6 +358,7 @@ class Executor:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.results_for(submission.session, name).append(failed)
             name = ""
+        self.commands_run += position
         return applied
 
     def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:

@@ -27,7 +27,7 @@ class Leader:
 
     def __init__(self, fast_machines=()):
         self.window, self.now, self.in_flight = WorkWindow(), 0.0, []
-        self.window.fast_machines = fast_machines
+        self.window.fast_machines, self.commands_run = fast_machines, 0
         self.queue = ProposalQueue(1024 * 1024, self.window)
 
     def add(self, client, *commands, kind=Submit):
@@ -53,7 +53,9 @@ class Leader:
         while self.in_flight:
             self.queue.on_decided(self.in_flight.pop(0))
         self.queue.tick(self.now)
-        self.queue.on_applied(apply_s, self.now)  # a replica reads its clock before it applies
+        self.commands_run += 1_000_000  # none was skipped
+        # A replica reads its clock before it applies.
+        self.queue.on_applied(apply_s, self.commands_run, self.now)
         self.now += apply_s
 
     def rounds(self, latency_s=0.004, command_s=0.0, bytes_per_s=1e12):
@@ -323,6 +325,20 @@ def test_continuous_slow_uploads_are_replicated():
         proposed += leader.propose()
         leader.now += 0.02
     assert proposed == [1]
+
+
+def test_skipped_commands_do_not_make_their_kind_seem_fast():
+    cluster, commands = HostedCluster(), (request("Work", 0.03),) * 100
+    leader, largest_count = cluster.replicas[cluster.leader], 0
+    for first in (1, 1, 1, 101):  # two retries, and then new commands
+        cluster.submit(cluster.leader, 1, Submit(cluster.session, first, 0, "c", commands))
+        while leader.proposer.has_work:
+            count = cluster.machine(cluster.leader).count
+            cluster.advance(0.001)
+            cluster.deliver()
+            largest_count = max(largest_count, cluster.machine(cluster.leader).count - count)
+    assert cluster.machine(cluster.leader).count == 200
+    assert largest_count * 0.03 <= DELAY_TARGET_MIN_S
 
 
 def test_submission_of_an_expired_session_gets_one_response():
