@@ -30,6 +30,7 @@ from paxos.core.messages import (
     FreshRead,
     GaveResults,
     Heartbeat,
+    HeartbeatAnswer,
     Message,
     Rehearsed,
     SubscribeResults,
@@ -109,6 +110,8 @@ def _message_before(message: Message) -> Message:
     match message:
         case Heartbeat():
             return replace(message, log_end=NO_LOG_END)
+        case HeartbeatAnswer():
+            return replace(message, missing_slot=0, fsync_ms=0)
         case Accept():
             return replace(message, value=_plain(message.value))
         case Decided():
