@@ -209,6 +209,16 @@ def test_kind_goes_to_the_background_directly_until_one_request_is_fast():
     assert list(cluster.results()) == [1, 2, 3, 4]
 
 
+def test_canceled_run_does_not_count_as_a_fast_one():
+    cluster = Cluster()
+    cluster.read(SLOW)
+    cluster.finish()
+    cluster.read(request("Report"), first=2)
+    cluster.cancel(2)
+    cluster.finish()
+    assert cluster.replica.queries.query_directly("c", request("Report"), "") is None
+
+
 def test_kind_that_ignored_the_interruption_stays_in_the_background_for_many_fast_runs():
     cluster = Cluster()
     cluster.host.is_late = True
