@@ -609,12 +609,17 @@ class ConnectionManager:
         return events
 
     def take_receiving(self) -> list[Voter | ClientId]:
-        """Return the senders of the frames that have arrived in part since the last call."""
+        """Return the senders of the frames that have arrived in part since the last call.
+
+        Admin clients are left out, because those of older releases reject a keepalive.
+        """
         receiving, self._receiving = self._receiving, {}
         return [
             connection.origin
             for channel, connection in receiving.items()
-            if channel in self._connections and connection.origin is not None
+            if channel in self._connections
+            and connection.origin is not None
+            and not connection.is_operator
         ]
 
     def standby_channel(self, node: NodeId) -> StandbyChannel | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
@@ -14,9 +15,11 @@ import pytest
 import trio
 
 import paxos
-from paxos import service
+from paxos import codec, service
 from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import ClusterFile, NodeEntry, bootstrap_cluster
+from paxos.core.config import FEATURE_MEMBERSHIP
+from paxos.core.messages import STILL_WORKING
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.operations.live import LiveCluster
@@ -26,6 +29,7 @@ from tests.waiting import HANG_GUARD_S
 from transports.framing import encode_frames
 
 PENDING_MAX = 4
+CLIENT = Hello("", Kind.CLIENT)
 
 
 @asynccontextmanager
@@ -44,15 +48,34 @@ async def one_node(
         yield file, url
 
 
-def connect_and_handshake(stack: ExitStack, url: str) -> socket.socket:
+def connect_and_handshake(stack: ExitStack, url: str, hello: Hello = CLIENT) -> socket.socket:
     """Return a client connection after its handshake. Call this in a thread."""
     parts = urlsplit(url)
     sock = stack.enter_context(
         socket.create_connection((parts.hostname, parts.port), timeout=HANG_GUARD_S)
     )
-    sock.sendall(encode_frames([handshake.encode(Hello("", Kind.CLIENT))]))
+    sock.sendall(encode_frames([handshake.encode(hello)]))
     assert sock.recv(65536)
     return sock
+
+
+async def test_a_slow_upload_gets_keepalives_unless_the_client_is_an_admin(
+    short_lived_path: Path,
+) -> None:
+    """The admin clients of release 0.8.0 reject a response that they did not ask for."""
+    async with one_node(short_lived_path, NodeOptions()) as (_, url):
+        with ExitStack() as stack:
+            hellos = replace(CLIENT, feature=FEATURE_MEMBERSHIP), CLIENT
+            admin, client = [
+                await trio.to_thread.run_sync(connect_and_handshake, stack, url, hello)
+                for hello in hellos
+            ]
+            for part in b"\xc6" + (1000).to_bytes(4, "big"), b"x":
+                admin.sendall(part)
+                client.sendall(part)
+                keepalive = await trio.to_thread.run_sync(client.recv, 65536)
+                assert keepalive == encode_frames([codec.encode(STILL_WORKING)])
+            assert not select.select([admin], [], [], 0)[0]
 
 
 @pytest.mark.slow
