@@ -636,8 +636,7 @@ class Replica:
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_accept(self, sender: Voter, m: Accept, now: Instant, out: list[Effect]) -> None:
-        if self._backlog.size > self._limits.pending_bytes_max:
-            self._count_dropped_message("too far behind to accept more")
+        if self._drop_if_far_behind():
             return
         if self.elector.is_heartbeat_late(m.ballot, now):
             self._on_receiving(Receiving(sender), now, out)
@@ -693,19 +692,19 @@ class Replica:
     def _on_busy(self, sender: Voter, m: Busy, now: Instant, out: list[Effect]) -> None:
         if m.machine:
             self.queries.on_blocking_kind((m.machine, m.query_name))
-        if m.ballot == BALLOT_ZERO:
-            self.elector.handle_busy(sender, m.ballot, now)
+        if m.ballot != BALLOT_ZERO and m.ballot.node != sender.node:
+            self._count_dropped_message("a ballot of another node")
+            return
+        self.elector.handle_busy(sender, m.ballot, now)
+        if m.ballot == BALLOT_ZERO:  # from a follower
             if self.proposer.window.extend_pause(now.monotonic):
                 self.elector.on_progress(now)  # waiting on purpose is no reason to step down
-        elif m.ballot.node == sender.node:
-            self.elector.handle_busy(sender, m.ballot, now)
-            if m.ballot < self._leader_ballot(now):
-                self.replaced_peers.add(sender.node)
-            decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
-            if decisions is not None:
-                self._queue_decisions(decisions, now, out)
-        else:
-            self._count_dropped_message("a ballot of another node")
+            return
+        if m.ballot < self._leader_ballot(now):
+            self.replaced_peers.add(sender.node)
+        decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
+        if decisions is not None:
+            self._queue_decisions(decisions, now, out)
 
     def _on_receiving(self, event: Receiving, now: Instant, out: list[Effect]) -> None:
         """Tell a peer that its data is arriving, because its heartbeats get no response."""
@@ -755,8 +754,7 @@ class Replica:
             self.snapshots.offer(sender, m.after, out)
 
     def _on_decided(self, sender: Voter, m: Decided, now: Instant, out: list[Effect]) -> None:
-        if self._backlog.size > self._limits.pending_bytes_max:
-            self._count_dropped_message("too far behind to accept more")
+        if self._drop_if_far_behind():
             return
         decisions = self.agreement.on_decided(m)
         if decisions is None:
@@ -1238,6 +1236,13 @@ class Replica:
 
     def _user_code_s(self) -> float:
         return self._backlog.total_s + self.queries.total_s
+
+    def _drop_if_far_behind(self) -> bool:
+        """Return whether a message with values is dropped, to bound the unapplied slots."""
+        if self._backlog.size <= self._limits.pending_bytes_max:
+            return False
+        self._count_dropped_message("too far behind to accept more")
+        return True
 
     def _count_dropped_message(self, reason: str) -> None:
         self._drop_counts[reason] += 1

@@ -24,6 +24,9 @@ POLL_INTERVAL_S = 0.02
 LATE_POLLS = 10
 """A query that is still running this many polls after it has overrun cannot be interrupted."""
 
+BLOCKING_S = SLICE_S + (LATE_POLLS + 1) * POLL_INTERVAL_S
+"""The same limit, in seconds from the start of the query."""
+
 
 @dataclass(slots=True, eq=False)
 class BackgroundJob:

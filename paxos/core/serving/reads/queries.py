@@ -27,15 +27,12 @@ from paxos.core.serving import hooks
 from paxos.core.serving.backpressure import SMALL_RESPONSE_BYTES_MAX, Backpressure
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.host import SLICE_S, BackgroundJob, CodeHost
+from paxos.core.serving.host import BLOCKING_S, SLICE_S, BackgroundJob, CodeHost
 from paxos.core.serving.reads.staleness import StalenessTracker, TimedRead
 from paxos.core.state_machine import request_name
 
 BACKGROUND_QUERIES_MAX = 2
 """How many queries run in the background at once. Each needs a copy, and competes for the GIL."""
-
-BLOCKING_S = 0.25
-"""A query that is still in the event loop after this long has not been interrupted."""
 
 BLOCKING_FAST_RUNS = 100
 """A blocking kind returns after this many fast runs. Its one slow run may have lacked the CPU."""
