@@ -101,6 +101,11 @@ FEATURE_BUSY = 10
 """The feature level of the first release whose nodes accept ``Busy``."""
 FEATURE_DISK_REPORTS = 10
 """The feature level at which heartbeat responses report a slow disk, and what a full one lacks."""
+FEATURE_EFFECTS = 10
+"""The feature level at which replicas compare what each typed command has changed."""
+FEATURE_TYPED_RULES = 10
+"""The feature level at which typed commands get ordered sets and exact time zones, and cannot call
+a task."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

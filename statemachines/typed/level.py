@@ -1,0 +1,39 @@
+"""The feature level whose rules apply to the typed call that this thread is running.
+
+Clients, queries and unit tests always follow the current rules. A replica that applies a slot of a
+lower level must do exactly what the release of that level did, or a replay would give other results
+than clients have seen. ``statemachines.typed.older_levels`` lowers the level for such a call.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from paxos.core.config import FEATURE
+
+
+class _ThreadLevel(threading.local):
+    # Not a context variable, because each call of a ``State`` starts with an empty context.
+    value = FEATURE
+
+
+_level = _ThreadLevel()
+
+
+def level_in_force() -> int:
+    """Return the feature level of the running call. Levels below 9 are reported as 8."""
+    return _level.value
+
+
+class LoweredLevel:
+    """A context manager in which ``level_in_force`` returns ``level``. It adds no stack frame."""
+
+    def __init__(self, level: int) -> None:
+        self._level = level
+
+    def __enter__(self) -> None:
+        self._outer_level, _level.value = _level.value, self._level
+
+    def __exit__(self, *_: Any) -> None:
+        _level.value = self._outer_level
