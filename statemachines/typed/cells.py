@@ -238,14 +238,16 @@ class DictCell(Cell):
         if self._factory is not None:
             check_factory(value, self._factory)
         table = value._values if isinstance(value, SortedMap) else value
-        if not isinstance(table, Table) or table.annotation != self.field.annotation:
+        if not isinstance(table, Table) or table._annotation != self.field.annotation:
             return self._encode_items(
                 dict(value.items()), dict.fromkeys(value, True), {}, {}, owners
             )
-        stored = table.stored.copy()  # for example in a migration, which need not decode it
-        for key in table.removed:
+        stored = table._stored.copy()  # for example in a migration, which need not decode it
+        for key in table._removed:
             del stored[key]
-        stored.update(self._encode_items(table, table.touched, table.stored, table.removed, owners))
+        stored.update(
+            self._encode_items(table, table._touched, table._stored, table._removed, owners)
+        )
         return stored
 
     def _encode_items(
@@ -283,26 +285,26 @@ class DictCell(Cell):
         if value is not self._opened:
             return self.install, self.encode(value, owners)
         table = self.table
-        changes = self._encode_items(table, table.touched, self.stored, table.removed, owners)
-        return (self._commit, (changes, table.removed)) if changes or table.removed else None
+        changes = self._encode_items(table, table._touched, self.stored, table._removed, owners)
+        return (self._commit, (changes, table._removed)) if changes or table._removed else None
 
     def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
-        self.table.commit(change[0])
+        self.table._commit(change[0])
 
     def close(self) -> None:
         """End the call."""
         table, stored = self.table, self.stored
-        if table.touched:
-            for key in table.touched:
+        if table._touched:
+            for key in table._touched:
                 if key in stored:
-                    table.show_stored(key)
+                    table._show_stored(key)
                 else:
                     dict.pop(table, key, None)
-            table.touched.clear()
+            table._touched.clear()
         # Only a rebuild puts a deleted key back in its place.
-        if table.removed or len(table) != len(stored):
-            table.removed = {}
-            table.reset()
+        if table._removed or len(table) != len(stored):
+            table._removed = {}
+            table._reset()
 
 
 class _StoredSortedMap(SortedMap[Any, Any]):
@@ -311,7 +313,7 @@ class _StoredSortedMap(SortedMap[Any, Any]):
     _values: Table
 
     def __init__(self, table: Table, copy_key: Convert) -> None:
-        self._values, self._index, self._copy_key = table, KeyIndex(sorted(table.stored)), copy_key
+        self._values, self._index, self._copy_key = table, KeyIndex(sorted(table._stored)), copy_key
         self._added_keys: dict[Any, None] = {}
         self._removed_keys: list[Any] = []
 
@@ -320,23 +322,23 @@ class _StoredSortedMap(SortedMap[Any, Any]):
         return SortedMap
 
     def _add_key(self, key: Any) -> None:
-        self._values.check_writing()
+        self._values._check_writing()
         try:
             key = self._copy_key(key)  # a key of another type could corrupt the order
         except Mismatch as error:
-            fail_call(f"{self._values.path}[{key!r}]: {error}")
+            fail_call(f"{self._values._path}[{key!r}]: {error}")
         super()._add_key(key)
         self._added_keys[key] = None
 
     def _remove_key(self, key: Any) -> None:
-        key = next(self._index.scan(self._values.find_key(key)))  # 1.0 deletes the key 1
+        key = next(self._index.scan(self._values._find_key(key)))  # 1.0 deletes the key 1
         super()._remove_key(key)
         if key in self._added_keys:
             del self._added_keys[key]
         else:
             self._removed_keys.append(key)
 
-    def end_call(self, *, is_committed: bool) -> None:
+    def _end_call(self, *, is_committed: bool) -> None:
         """Keep or undo the changes of the index."""
         if not is_committed:
             for key in self._added_keys:
@@ -357,14 +359,14 @@ class SortedCell(DictCell):
 
     def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
         super()._commit(change)
-        self._opened.end_call(is_committed=True)
+        self._opened._end_call(is_committed=True)
 
     def close(self) -> None:
         """End the call."""
-        self._opened.end_call(is_committed=False)
+        self._opened._end_call(is_committed=False)
         # The order of this table is never seen, so it needs no rebuild.
-        self.table.touched |= dict.fromkeys(self.table.removed, False)
-        self.table.removed = {}
+        self.table._touched |= dict.fromkeys(self.table._removed, False)
+        self.table._removed = {}
         super().close()
 
 

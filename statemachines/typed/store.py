@@ -206,7 +206,7 @@ class ObjectStore:
         """Return the attributes that the call may have changed."""
         attributes, idle_values, used = self._attributes, self._idle_values, {}
         for name, table, value in self._tables:
-            if table.touched or table.removed or len(table) != len(table.stored):
+            if table._touched or table._removed or len(table) != len(table._stored):
                 used[name] = value
         if len(attributes) != len(idle_values) or True in map(
             is_not, attributes.values(), idle_values

@@ -15,7 +15,9 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, ClassVar, NoReturn, Self
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.encoding import Mismatch
+from statemachines.typed.level import level_in_force
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError, read_only_error
 
@@ -77,65 +79,68 @@ _PLACEHOLDER = _Placeholder()
 class _TableType(type):
     """Makes a table's class equal the built-in one, for libraries that look up ``type(value)``."""
 
-    builtin: type
+    _builtin: type
 
     def __eq__(cls, other: object) -> bool:
-        return other is cls or other is cls.builtin
+        return other is cls or other is cls._builtin
 
     def __hash__(cls) -> int:
-        return hash(cls.builtin)
+        return hash(cls._builtin)
 
 
 class Table(dict[Any, Any], metaclass=_TableType):
-    """A top-level dictionary. Its attributes are for its cell.
+    """A top-level dictionary.
+
+    Its cell and its store use the attributes and methods that ``dict`` lacks. They are private all
+    the same, because a template's ``counts.removed`` prefers an attribute to the item.
 
     Attributes:
-        path: Names the field in errors.
-        annotation: The field's annotation.
-        access: Whether a command is running.
-        load: Decodes a stored value. None if the stored form is the value.
-        fix_key: Converts the time zones in a key, if its type can have any.
-        stored: The committed items in their stored form. A call does not change them.
-        touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
+        _path: Names the field in errors.
+        _annotation: The field's annotation.
+        _access: Whether a command is running.
+        _load: Decodes a stored value. None if the stored form is the value.
+        _fix_key: Converts the time zones in a key, if its type can have any.
+        _stored: The committed items in their stored form. A call does not change them.
+        _touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
             their order in the dictionary.
-        removed: The keys of ``stored`` that the call has deleted. It may have added them again.
+        _removed: The keys of ``_stored`` that the call has deleted. It may have added them again.
     """
 
-    builtin: ClassVar[type] = dict
-    path: str
-    annotation: Any
-    access: Access
-    load: Convert | None
-    fix_key: Convert | None
-    stored: dict[Any, Any]
-    touched: dict[Any, bool]
-    removed: dict[Any, None]
+    _builtin: ClassVar[type] = dict
+    _path: str
+    _annotation: Any
+    _access: Access
+    _load: Convert | None
+    _fix_key: Convert | None
+    _stored: dict[Any, Any]
+    _touched: dict[Any, bool]
+    _removed: dict[Any, None]
     _key_changes: int
 
     def __new__(cls, *arguments: Any, **items: Any) -> Any:
         """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
-        return cls.builtin(*arguments, **items)
+        return cls._builtin(*arguments, **items)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
-        return self.builtin
+        return self._builtin
 
-    def reset(self) -> None:
+    def _reset(self) -> None:
         """Make the dictionary show exactly the stored items, in their order."""
         dict.clear(self)
-        dict.update(self, dict.fromkeys(self.stored, _PLACEHOLDER) if self.load else self.stored)
+        dict.update(self, dict.fromkeys(self._stored, _PLACEHOLDER) if self._load else self._stored)
 
-    def show_stored(self, key: Any) -> None:
+    def _show_stored(self, key: Any) -> None:
         """Make the dictionary show one stored item."""
-        dict.__setitem__(self, key, _PLACEHOLDER if self.load else self.stored[key])
+        dict.__setitem__(self, key, _PLACEHOLDER if self._load else self._stored[key])
 
-    def commit(self, changes: dict[Any, Any]) -> None:
+    def _commit(self, changes: dict[Any, Any]) -> None:
         """Store the call's deletions, and the stored form of its added and changed items."""
-        stored, touched, is_decoding = self.stored, self.touched, self.load is not None
-        if self.removed:
-            for key in self.removed:
+        stored, touched, is_decoding = self._stored, self._touched, self._load is not None
+        if self._removed:
+            for key in self._removed:
                 del stored[key]
-            self.removed = {}
+            self._removed = {}
         for key, value in changes.items():
             if key not in stored:  # the dictionary must have the stored key, not the caller's
                 dict.__delitem__(self, key)
@@ -144,63 +149,63 @@ class Table(dict[Any, Any], metaclass=_TableType):
         if len(changes) == len(touched):  # otherwise some values were only loaded
             touched.clear()
 
-    def find_key(self, key: Any) -> Any:
+    def _find_key(self, key: Any) -> Any:
         """Return the key under which an item is or would be stored.
 
         A ``datetime`` in the repeated hour of its zone equals none in any other zone, not even its
         own stored form.
         """
-        if self.fix_key is not None:
+        if self._fix_key is not None:
             with suppress(Mismatch):  # the commit reports it, if the key is still there
-                return key if (fixed := self.fix_key(key)) == key else fixed
+                return key if (fixed := self._fix_key(key)) == key else fixed
         return key
 
-    def check_writing(self) -> None:
+    def _check_writing(self) -> None:
         """Fail the call unless it may change the state."""
-        if not self.access.is_writing:
-            fail_call(str(read_only_error(self.path)))
+        if not self._access.is_writing:
+            fail_call(str(read_only_error(self._path)))
 
     # --- items ---
 
     def __contains__(self, key: object) -> bool:
-        return dict.__contains__(self, self.find_key(key) if self.fix_key else key)
+        return dict.__contains__(self, self._find_key(key) if self._fix_key else key)
 
     def __getitem__(self, key: Any) -> Any:
-        if self.fix_key:
-            key = self.find_key(key)
+        if self._fix_key:
+            key = self._find_key(key)
         value = dict.__getitem__(self, key)
         if value is _PLACEHOLDER:
-            require_call(self.path)
-            assert self.load is not None
-            value = self.load(self.stored[key])
-            self.touched[key] = False
+            require_call(self._path)
+            assert self._load is not None
+            value = self._load(self._stored[key])
+            self._touched[key] = False
             dict.__setitem__(self, key, value)
         return value
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        if self.fix_key:
-            key = self.find_key(key)
-        if not self.access.is_writing:
-            self.check_writing()
+        if self._fix_key:
+            key = self._find_key(key)
+        if not self._access.is_writing:
+            self._check_writing()
         if not dict.__contains__(self, key):
             self._key_changes += 1
-        self.touched[key] = True
+        self._touched[key] = True
         dict.__setitem__(self, key, value)
 
     def __delitem__(self, key: Any) -> None:
-        if self.fix_key:
-            key = self.find_key(key)
-        if not self.access.is_writing:
-            self.check_writing()
+        if self._fix_key:
+            key = self._find_key(key)
+        if not self._access.is_writing:
+            self._check_writing()
         dict.__delitem__(self, key)
         self._key_changes += 1
-        self.touched.pop(key, None)
-        if key in self.stored:
-            self.removed[key] = None
+        self._touched.pop(key, None)
+        if key in self._stored:
+            self._removed[key] = None
 
     def get(self, key: Any, default: Any = None, /) -> Any:
         """Like ``dict.get``."""
-        if self.load is None and self.fix_key is None:
+        if self._load is None and self._fix_key is None:
             return dict.get(self, key, default)
         return self[key] if key in self else default  # noqa: SIM401 - this is ``get``
 
@@ -227,9 +232,9 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def clear(self) -> None:
         """Like ``dict.clear``."""
-        self.check_writing()
+        self._check_writing()
         self._key_changes += bool(self)
-        self.touched, self.removed = {}, dict.fromkeys(self.stored)
+        self._touched, self._removed = {}, dict.fromkeys(self._stored)
         dict.clear(self)
 
     def update(self, other: Any = (), /, **items: Any) -> None:
@@ -255,18 +260,18 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def __iter__(self) -> Iterator[Any]:
         # With this override, ``dict(table)``, ``copy`` and ``|`` also call ``__getitem__``.
-        return self.guard(dict.__iter__(self))
+        return self._guard(dict.__iter__(self))
 
     def __reversed__(self) -> Iterator[Any]:
-        return self.guard(dict.__reversed__(self))
+        return self._guard(dict.__reversed__(self))
 
-    def guard(self, items: Iterator[Any]) -> Iterator[Any]:
+    def _guard(self, items: Iterator[Any]) -> Iterator[Any]:
         """Return an iterator that stops the loop once a key is added or deleted.
 
         If the size stays the same, a ``dict`` continues, and what it yields depends on its memory
         layout. That differs between a running replica and a restored one.
         """
-        if not self.access.is_writing:
+        if not self._access.is_writing:
             return items
         return self._iterate(items, self._key_changes, len(self))
 
@@ -280,7 +285,7 @@ class Table(dict[Any, Any], metaclass=_TableType):
                 return
         if size != len(self):
             raise RuntimeError("dictionary changed size during iteration")
-        fail_call(f"the keys of {self.path} changed during a loop over it: loop over list(...)")
+        fail_call(f"the keys of {self._path} changed during a loop over it: loop over list(...)")
 
     def keys(self) -> Any:
         """Like ``dict.keys``."""
@@ -293,6 +298,24 @@ class Table(dict[Any, Any], metaclass=_TableType):
     def items(self) -> Any:
         """Like ``dict.items``."""
         return _Items(self)
+
+
+def _make_level_9_attribute(name: str) -> property:
+    """Return an attribute that was public at feature level 9, where a command may have found it."""
+
+    def get(table: Table) -> Any:
+        if level_in_force() >= FEATURE_TYPED_RULES:
+            raise AttributeError(f"{table._builtin.__name__!r} object has no attribute {name!r}")
+        return getattr(table, f"_{name}")
+
+    return property(get)
+
+
+for _name in (
+    *("access", "annotation", "builtin", "check_writing", "commit", "find_key", "fix_key", "guard"),
+    *("load", "path", "removed", "reset", "show_stored", "stored", "touched"),
+):
+    setattr(Table, _name, _make_level_9_attribute(_name))
 
 
 class _DecodingTable(Table):
@@ -309,21 +332,21 @@ class _DecodingTable(Table):
 
 
 class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
-    builtin = defaultdict
+    _builtin = defaultdict
 
     def __missing__(self, key: Any) -> Any:
-        require_call(self.path)
+        require_call(self._path)
         assert self.default_factory is not None
         value = self.default_factory()
         # Not an assignment, because a query may read a missing key.
         self._key_changes += 1
-        self.touched[key] = False
+        self._touched[key] = False
         dict.__setitem__(self, key, value)
         return value
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "default_factory":
-            fail_call(f"the default_factory of {self.path} cannot be changed: it is not stored")
+            fail_call(f"the default_factory of {self._path} cannot be changed: it is not stored")
         object.__setattr__(self, name, value)
 
 
@@ -336,9 +359,9 @@ def make_table(stored: dict[Any, Any], factory: Any, **attributes: Any) -> Table
         table = defaultdict.__new__(_DefaultTable)
         defaultdict.__init__(table, factory)
     for name, value in attributes.items():
-        setattr(table, name, value)
-    table.stored, table.touched, table.removed, table._key_changes = stored, {}, {}, 0
-    table.reset()
+        setattr(table, f"_{name}", value)
+    table._stored, table._touched, table._removed, table._key_changes = stored, {}, {}, 0
+    table._reset()
     return table
 
 
@@ -360,8 +383,8 @@ class _Values(ValuesView[Any]):
 
     def __iter__(self) -> Iterator[Any]:
         table = self._mapping
-        if table.load is None:
-            return table.guard(iter(dict.values(table)))
+        if table._load is None:
+            return table._guard(iter(dict.values(table)))
         return map(table.__getitem__, table)
 
     def __reversed__(self) -> Iterator[Any]:
@@ -376,8 +399,8 @@ class _Items(ItemsView[Any, Any]):
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
         table = self._mapping
-        if table.load is None:
-            return table.guard(iter(dict.items(table)))
+        if table._load is None:
+            return table._guard(iter(dict.items(table)))
         return ((key, table[key]) for key in table)
 
     def __reversed__(self) -> Iterator[tuple[Any, Any]]:
