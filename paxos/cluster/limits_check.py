@@ -1,9 +1,10 @@
 """A start-up check that new limits of a built-in state machine do not change what its log did.
 
-The limits are constructor arguments, so the log does not have them. A replay with a lower limit
-would drop acknowledged writes, and one with a higher limit would apply rejected ones. The data
-directory therefore keeps the limits of the last start. If they change, the log is replayed with
-both, and the results and states must be equal.
+The slots below feature level 10 run with the limits that the constructor was given. A replay with a
+lower limit would drop acknowledged writes, and one with a higher limit would apply rejected ones.
+The data directory therefore keeps the limits of the last start. If they change, the log is replayed
+with both, and the results and states must be equal. Later slots always pass, because they run with
+the limits in the log; see ``paxos.core.serving.versions``.
 """
 
 from __future__ import annotations
@@ -70,7 +71,8 @@ def check_limits(directory: Path, run: NodeRun, machines: Mapping[str, StateMach
             " nothing was changed. Use the previous limits; `--machine` and [machines] in"
             " cluster.toml can name a function that sets them. If it was the last start that had"
             f" the wrong limits, take no snapshot, and delete {directory / LIMITS_FILE_NAME}."
-            " To change limits on purpose, see docs/storage.md"
+            " To change limits on purpose, first run `paxos upgrade` and `paxos snapshot` with the"
+            " previous ones"
         )
 
 
@@ -88,7 +90,7 @@ def record_limits(directory: Path, machines: Mapping[str, StateMachine]) -> None
 def _limits_of(machines: Mapping[str, StateMachine]) -> LimitsByMachine:
     # A subclass with its own constructor cannot be created with other limits.
     return {
-        name: asdict(cast("Any", each)._limits)
+        name: asdict(cast("Any", each)._configured_limits)
         for name, each in machines.items()
         if type(each).__init__ in (EdgeConfig.__init__, TaskLog.__init__)
     }
@@ -119,14 +121,14 @@ def _replay(
     with scratch_machines(others) as trial_machines:
         for name, values in limits.items():
             machine: Any = machines[name]
-            trial_machines[name] = type(machine)(replace(machine._limits, **values))
+            trial_machines[name] = type(machine)(replace(machine._configured_limits, **values))
         comparison = ReplayComparison(history, run, trial_machines, RecordedEntries())
         comparison.replay(history.latest)
     digests = [comparison.executor.results_digest]
     for name in limits:
         # A snapshot omits quotas that equal the limits, so both states are read with the new ones.
         machine = machines[name]
-        reloaded = type(machine)(machine._limits)
+        reloaded = type(machine)(machine._configured_limits)
         restore(name, reloaded, list(read_snapshot(trial_machines[name])))
         digests.append(chunks_digest(read_snapshot(reloaded)))
     return digests

@@ -101,6 +101,8 @@ FEATURE_BUSY = 10
 """The feature level of the first release whose nodes accept ``Busy``."""
 FEATURE_DISK_REPORTS = 10
 """The feature level at which heartbeat responses report a slow disk, and what a full one lacks."""
+FEATURE_MACHINE_LIMITS = 10
+"""The feature level at which the roster holds the limits of the built-in state machines."""
 FEATURE_EFFECTS = 10
 """The feature level at which replicas compare what each typed command has changed."""
 FEATURE_TYPED_RULES = 10

@@ -167,7 +167,7 @@ TEXT: Final = "text/plain"
 
 @dataclass(frozen=True, slots=True)
 class EdgeConfigLimits:
-    """Limits of the configuration store. They must be identical on every node of a cluster.
+    """Limits of the configuration store. Give every node of a cluster the same ones.
 
     Attributes:
         key_bytes_max: The size of a key in UTF-8.

@@ -17,6 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
@@ -27,6 +28,7 @@ from msgpack import Packer
 from paxos.core.config import FEATURE_COMPACTED_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.limits import decode_limits, encode_limits
 from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.reader_history import RETENTION_FACTOR
 from statemachines.common.snapshot_records import encode_chunks, read_records
@@ -89,19 +91,15 @@ class EdgeConfig:
     """The configuration store's state machine. See ``statemachines.edge_config.client``.
 
     Args:
-        limits: The store's limits, which must be identical on every node of a cluster.
+        limits: The store's limits. They take effect once every member of the cluster has them.
     """
 
     _has_fast_commands = True  # see ``WorkWindow.fast_machines``
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-        self._limits = limits
-        any_key_limits = fmt.any_key_limits(limits)
-        self._limits_by_format = {
-            FORMAT: limits,
-            FORMAT_ANY_KEY: any_key_limits,
-            FORMAT_WITH_LEASES: any_key_limits,
-        }
+        self._limits = self._configured_limits = limits
+        self._limits_by_format = _limits_by_format(limits)
+        self._trusted_key_length = sys.maxsize  # a stored path up to this length is still valid
         self._store = MvccStore(limits.keep_revisions)
         self._leases = LeaseTable()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
@@ -296,6 +294,31 @@ class EdgeConfig:
         self._store, self._leases, self._quota = other._store, other._leases, other._quota
         self._watches = WatchIndex()
 
+    def _describe_limits(self) -> bytes:
+        """Return the limits of the constructor; see ``paxos.core.serving.versions.HasLimits``."""
+        return encode_limits(self._configured_limits)
+
+    def _adopt_limits(self, limits: bytes) -> None:
+        new = decode_limits(EdgeConfigLimits, limits) if limits else self._configured_limits
+        self._limits, self._limits_by_format = new, _limits_by_format(new)
+        # A key may have been stored under a higher limit, and replicas drop deleted keys at
+        # different times. So a longer key is validated again. A character has up to 4 bytes.
+        self._trusted_key_length = (
+            min(new.key_bytes_max // 4, new.any_key_length_max) if limits else sys.maxsize
+        )
+        quota = Quota(new.state_bytes_max, new.history_bytes_max)
+        if self._quota == self._default_quota:
+            self._quota = quota
+        self._default_quota = quota
+
+    def _update_retention(self, replaced: bytes) -> None:
+        store = self._store
+        if (
+            not replaced
+            or store.keep_revisions == decode_limits(EdgeConfigLimits, replaced).keep_revisions
+        ):
+            store.keep_revisions = self._limits.keep_revisions  # the next write trims the history
+
     def _snapshot_records(self) -> Iterator[Fields | bytes]:
         table_records = chain(self._quota.records(self._default_quota), self._leases.records())
         deletions = self._deletion_records()  # there are some only if all members read batches
@@ -449,7 +472,12 @@ class EdgeConfig:
     def _check_put(self, key: Any, value: Any, content_type: Any, limits: EdgeConfigLimits) -> str:
         store = self._store
         # A stored path was validated when it was first written.
-        if type(key) is not str or key not in store.latest or key in store.non_path_keys:
+        if (
+            type(key) is not str
+            or key not in store.latest
+            or key in store.non_path_keys
+            or key[self._trusted_key_length :]  # it is longer; a slice spares each put a call
+        ):
             fmt.check_key(key, limits)
         fmt.check_value(value, limits)
         return fmt.check_content_type(content_type, self._limits)
@@ -869,6 +897,11 @@ class EdgeConfig:
         charged_bytes = max(1, store.history_bytes - store.quota_exempt_revision()[1])
         retained_count = store.revision - store.oldest
         return min(store.keep_revisions, retained_count * history_bytes_max // charged_bytes)
+
+
+def _limits_by_format(limits: EdgeConfigLimits) -> dict[int, EdgeConfigLimits]:
+    any_key_limits = fmt.any_key_limits(limits)
+    return {FORMAT: limits, FORMAT_ANY_KEY: any_key_limits, FORMAT_WITH_LEASES: any_key_limits}
 
 
 def _progress_notification(revision: int, *, is_kv_watch: bool) -> Fields:

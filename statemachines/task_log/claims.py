@@ -56,7 +56,7 @@ class TaskClaims:
         self._nodes = nodes
         self._transitions = transitions
         self._clock = clock
-        self._limits = limits
+        self.limits = limits
 
     def claim(
         self, worker: WorkerState, count: int, lease: int, *, is_loss_free: bool
@@ -64,9 +64,9 @@ class TaskClaims:
         """Claim up to ``count`` tasks that fit the node's free capacity."""
         transitions = self._transitions
         claims: list[Task] = []
-        bytes_left = self._limits.answer_bytes_max
+        bytes_left = self.limits.answer_bytes_max
         # Allow a limited number of extra iterations for tasks that have missed their deadline.
-        for _ in range(count + self._limits.steps_max):
+        for _ in range(count + self.limits.steps_max):
             first = (
                 transitions.next_task(worker)
                 if len(claims) < count and transitions.has_claim_budget
@@ -123,7 +123,7 @@ class TaskClaims:
     def unseen_rows(self, worker: WorkerState, seen: int) -> list[Fields]:
         """Return the claims with a token above ``seen``, as far as they fit into a response."""
         rows: list[Fields] = []
-        bytes_left = self._limits.answer_bytes_max
+        bytes_left = self.limits.answer_bytes_max
         for task in self._unseen(worker, seen):
             bytes_left -= len(task.spec.payload) + len(task.spec.details)
             if rows and bytes_left < 0:
@@ -166,7 +166,7 @@ class TaskClaims:
             task = self._store.find(name)
             if task is None or self._transitions.is_past_deadline(task):
                 continue
-            if task.state == BLOCKED and len(pending) < self._limits.scan_max:
+            if task.state == BLOCKED and len(pending) < self.limits.scan_max:
                 pending += task.missing
             elif (
                 task.state == READY

@@ -532,7 +532,7 @@ class Stats(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TaskLogLimits:
-    """Limits of the task log. They must be identical on every node of a cluster.
+    """Limits of the task log. Give every node of a cluster the same ones.
 
     Attributes:
         payload_bytes_max: The size of a payload or result.

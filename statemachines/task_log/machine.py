@@ -24,6 +24,7 @@ from paxos.core.config import FEATURE_QUOTAS, FEATURE_SCHEDULER, FEATURE_TASK_IS
 from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.limits import decode_limits, encode_limits
 from statemachines.common.quota import QUOTA, QUOTA_EXCEEDED_PREFIX, Quota, Usage
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.task_log import format as fmt
@@ -58,7 +59,7 @@ class TaskLog:
     """The task log's state machine. See ``statemachines.task_log.client``.
 
     Args:
-        limits: The task log's limits, which must be identical on every node of a cluster.
+        limits: The task log's limits. They take effect once every member of the cluster has them.
 
     Raises:
         ValueError: A limit exceeds what a snapshot record can hold.
@@ -73,7 +74,7 @@ class TaskLog:
         self._redacts_node_names = False  # from the caller of the current command
         if max(limits.depends_on_max, limits.labels_max) > _RECORD_ITEMS_MAX:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
-        self._limits = limits
+        self._limits = self._configured_limits = limits
         self._pack: Callable[[object], bytes] = Packer().pack
         self._commands: dict[int, Callable[[Fields], Fields]] = {
             fmt.SUBMIT: self._submit,
@@ -256,6 +257,27 @@ class TaskLog:
         self._clock, self._nodes, self._store = other._clock, other._nodes, other._store
         self._transitions, self._claims = other._transitions, other._claims
         self._queries = other._queries
+
+    def _describe_limits(self) -> bytes:
+        """Return the limits of the constructor; see ``paxos.core.serving.versions.HasLimits``."""
+        return encode_limits(self._configured_limits)
+
+    def _adopt_limits(self, limits: bytes) -> None:
+        new = decode_limits(TaskLogLimits, limits) if limits else self._configured_limits
+        self._limits = self._transitions.limits = self._claims.limits = self._queries.limits = new
+        store, quota = self._store, Quota(new.state_bytes_max, new.history_bytes_max)
+        store.keep_changes = new.keep_changes
+        if store.quota == store.default_quota:
+            store.quota = quota
+        store.default_quota = quota
+
+    def _update_retention(self, replaced: bytes) -> None:
+        store = self._store
+        if (
+            not replaced
+            or store.keep_finished == decode_limits(TaskLogLimits, replaced).keep_finished
+        ):
+            store.keep_finished = self._limits.keep_finished
 
     def skip_numbers(self, least: int) -> None:
         """Continue revisions, and therefore tokens, from a later number; see ``Numbered``.

@@ -67,7 +67,7 @@ class TaskQueries:
         self._nodes = nodes
         self._transitions = transitions
         self._clock = clock
-        self._limits = limits
+        self.limits = limits
         self._claims = claims
         self._watches = WatchIndex()
         # The watch of each idle worker, by node name. It is polled again only after a change to
@@ -115,9 +115,9 @@ class TaskQueries:
         validation.check_count(after, "the revision")
         validation.check_count(limit, "the limit", 1)
         items: list[Fields] = []
-        items_max = min(limit, self._limits.answer_items_max)
-        bytes_left = self._limits.answer_bytes_max
-        scan_budget = self._limits.scan_max
+        items_max = min(limit, self.limits.answer_items_max)
+        bytes_left = self.limits.answer_bytes_max
+        scan_budget = self.limits.scan_max
         for task in self._store.scan(state, kind, node, after):
             if len(items) == items_max or scan_budget == 0:
                 return FORMAT, self._store.revision, items, after
@@ -162,8 +162,8 @@ class TaskQueries:
     def backlog(self) -> list[fmt.Backlog]:
         """Return the groups of ready tasks, oldest first, up to the size of one response."""
         rows = sorted(self._store.ready_pool.backlog(), key=lambda row: row.since)
-        bytes_left, results = self._limits.answer_bytes_max, []
-        for row in rows[: self._limits.answer_items_max]:
+        bytes_left, results = self.limits.answer_bytes_max, []
+        for row in rows[: self.limits.answer_items_max]:
             results.append(row._replace(since=row.since + self._clock.offset))
             bytes_left -= sum(len(name) + len(value) for name, value in row.labels)
             if bytes_left < 0:
@@ -238,7 +238,7 @@ class TaskQueries:
     def before_compaction(self) -> None:
         """Retain the changes that are about to be compacted and that a watch here has not read."""
         self.match_changes_to_watches()
-        store, readers, keep_changes = self._store, self._reader_history, self._limits.keep_changes
+        store, readers, keep_changes = self._store, self._reader_history, self.limits.keep_changes
         if self._clock.now >= readers.period_end_us:
             readers.end_pin_period(self._clock.now)
         if not readers.pins:
@@ -259,7 +259,7 @@ class TaskQueries:
         """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
         self.match_changes_to_watches()
         self._wake_for_new_queues()
-        return self._watches.take_dirty_queries(self._limits.keep_changes // 4)
+        return self._watches.take_dirty_queries(self.limits.keep_changes // 4)
 
     def _wake(self, name: str) -> None:
         if (query := self._idle_watches.pop(name, None)) is not None:
@@ -365,7 +365,7 @@ class TaskQueries:
         self, scope: int, name: str, revisions: Iterable[int]
     ) -> tuple[list[TaskChange | NodeChange], int]:
         """Return the matching changes that fit into a response, and the revision that it covers."""
-        store, limits = self._store, self._limits
+        store, limits = self._store, self.limits
         results: list[TaskChange | NodeChange] = []
         bytes_left = limits.answer_bytes_max
         for count, revision in enumerate(revisions):
@@ -385,7 +385,7 @@ class TaskQueries:
         """Return a progress notification once an idle watch lags by half the retained history."""
         store = self._store
         lag = store.revision - after
-        if after < store.oldest or lag >= max(1, self._limits.keep_changes // 2):
+        if after < store.oldest or lag >= max(1, self.limits.keep_changes // 2):
             return FORMAT, store.revision, ()
         return None
 

@@ -55,7 +55,7 @@ class TaskStore:
         keep_age: How long to retain a finished task, in microseconds; 0 for no limit. Commands
             assign it.
         quota: The current quota. Commands assign it.
-        default_quota: The initial quota.
+        default_quota: The quota in the limits, which applies until a command sets another.
         state_bytes: The ``task_bytes`` of all unfinished tasks.
         kind_bytes: The same by kind.
         relayed: The last sequence number from each outbox, by (source, kind).
@@ -66,7 +66,7 @@ class TaskStore:
         self, nodes: NodeTable, keep_changes: int, keep_finished: int, quota: Quota
     ) -> None:
         self._nodes = nodes
-        self._retained_changes_max = keep_changes
+        self.keep_changes = keep_changes
         self.keep_finished = keep_finished
         self.keep_age = 0
         self.quota = self.default_quota = quota
@@ -157,11 +157,11 @@ class TaskStore:
     @property
     def needs_compaction(self) -> bool:
         """Whether more than ``keep_changes`` changes are retained."""
-        return self.revision - self.oldest > self._retained_changes_max
+        return self.revision - self.oldest > self.keep_changes
 
     def compact_changes(self) -> None:
         """Discard the oldest changes, down to ``keep_changes``."""
-        oldest = self.revision - self._retained_changes_max
+        oldest = self.revision - self.keep_changes
         for revision in range(self.oldest + 1, oldest + 1):
             del self.changes[revision]
         self.oldest = max(self.oldest, oldest)

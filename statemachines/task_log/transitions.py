@@ -89,7 +89,7 @@ class TaskTransitions:
         self._store = store
         self._nodes = nodes
         self._clock = clock
-        self._limits = limits
+        self.limits = limits
         self._steps_left = 0  # the follow-ups that the current command may still run
         self._evaluations_left = 0  # the nodes that the current command may still evaluate
         self.placement_cursor: tuple[int, int] | None = None
@@ -113,7 +113,7 @@ class TaskTransitions:
     def reset_budgets(self, steps: int) -> None:
         """Reset the budgets for a command that may run ``steps`` follow-ups."""
         self._steps_left = steps
-        self._evaluations_left = self._limits.evaluations_max
+        self._evaluations_left = self.limits.evaluations_max
 
     def run_deferred_work(self) -> bool:
         """Run due timers and follow-ups within the budget. Return True if none remain."""
@@ -268,7 +268,7 @@ class TaskTransitions:
             return False
         spec = self.schedules.advance(
             lambda kind: (
-                len(store) >= self._limits.tasks_max
+                len(store) >= self.limits.tasks_max
                 or store.state_bytes >= store.quota.state_bytes
                 or self.has_used_its_share(kind)
             ),
@@ -578,7 +578,7 @@ class TaskTransitions:
 
     def reassign_displaced_tasks(self, worker: WorkerState) -> None:
         """Reconsider the tasks that expected to start at once on a node that is now full."""
-        for _, created in list(islice(worker.reservations.scan(), self._limits.claim_tasks_max)):
+        for _, created in list(islice(worker.reservations.scan(), self.limits.claim_tasks_max)):
             task = self._store.get_by_revision(created)
             if not task.why[1] and not worker.has_capacity(task.spec.demand):
                 self._reevaluate_reservation(task)

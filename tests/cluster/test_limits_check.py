@@ -1,16 +1,18 @@
-"""New limits of a built-in state machine never change what the log did."""
+"""Below feature level 10, new limits of a built-in state machine never change what the log did."""
 
 import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
 import paxos
 from paxos import typed
-from paxos.cluster import bootstrap_cluster
+from paxos.cluster import ClusterFile, bootstrap_cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.core.config import FEATURE_MACHINE_LIMITS
 from paxos.operations import disaster_recovery
 from paxos.tasks import task
 from paxos.testing.processes import free_base_port
@@ -21,7 +23,9 @@ LONG = "x" * 500
 
 
 @pytest.fixture(params=["segments", "sqlite"])
-def file(request, tmp_path):
+def file(request, tmp_path, monkeypatch):
+    older_cluster = partial(ClusterFile, feature=FEATURE_MACHINE_LIMITS - 1)
+    monkeypatch.setattr("paxos.cluster.bootstrap.ClusterFile", older_cluster)
     port = free_base_port(1)
     return bootstrap_cluster(
         tmp_path / "c", replicas=1, machines=DEFAULT_MACHINES, storage=request.param, base_port=port

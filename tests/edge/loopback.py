@@ -26,8 +26,8 @@ class Cluster:
         self.url = ANY_PORT
 
     @asynccontextmanager
-    async def up(self) -> AsyncIterator[paxos.Client]:
-        async with service.open_node(self.file, 1, url=self.url) as node:
+    async def up(self, **options: Any) -> AsyncIterator[paxos.Client]:
+        async with service.open_node(self.file, 1, url=self.url, **options) as node:
             self.url = node.url
             async with service.open_client([self.url]) as client:
                 yield client

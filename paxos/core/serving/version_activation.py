@@ -10,6 +10,8 @@ state machines and are not asked.
 - The schema is what the members have in common. It widens only when every member has reported. It
   narrows when a member returns with code that lacks a command, which makes a rollback possible.
 - A state machine is added when every member has reported it; see ``paxos.core.serving.roster``.
+- The limits of a built-in state machine change when every member has reported the same new ones.
+  The first limits in a log are the leader's, because no node may use its own for long.
 
 In a running cluster, the leader pauses new commands while an entry is due, and writes the entry
 once it has applied all earlier slots. No command can then overtake the entry that would reject it.
@@ -25,7 +27,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from paxos.core.config import FEATURE_MACHINE_ROSTER, FEATURE_REHEARSALS, FEATURE_VERSIONS, Part
+from paxos.core.config import (
+    FEATURE_MACHINE_LIMITS,
+    FEATURE_MACHINE_ROSTER,
+    FEATURE_REHEARSALS,
+    FEATURE_VERSIONS,
+    Part,
+)
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Send
@@ -49,6 +57,8 @@ class _SupportReport:
     machines: Mapping[str, Support]
     names: list[str]
     """All state machines in the peer's code. Empty if it has not listed them."""
+    limits: Mapping[str, bytes]
+    """The limits in the peer's code. Empty below feature level 10."""
     slot: Slot
     """This node's decided prefix when the report arrived."""
     received_at: float
@@ -114,6 +124,7 @@ class VersionActivator:
         self._supported_versions = tuple(self._versions.supported.values())
         self.is_needed = bool(self._supported_versions)
         self._machine_names: list[str] = []  # see ``maintain_roster``
+        self._configured_limits: dict[str, bytes] = {}  # likewise
         self._reports: dict[Voter, _SupportReport] = {}
         self._recheck_at = -math.inf
         self._timeout_s = timeout_s
@@ -136,6 +147,7 @@ class VersionActivator:
         A host that does not call this on every node must give all nodes the same state machines.
         """
         self._machine_names = list(self._versions.machines)
+        self._configured_limits = self._versions.configured_limits
         self.refresh()
 
     def refresh(self) -> None:
@@ -143,6 +155,7 @@ class VersionActivator:
         has_work = (
             self._needs_roster
             or self._unstarted_machines()
+            or (self._configured_limits != self._versions.limits and self._roster_limits())
             or self._agreement.proposer.batches.is_activating
         )
         self.is_needed = bool(self._supported_versions or has_work)
@@ -153,6 +166,9 @@ class VersionActivator:
 
     def _roster_names(self) -> list[str]:
         return self._machine_names if self._feature_level >= FEATURE_MACHINE_ROSTER else []
+
+    def _roster_limits(self) -> dict[str, bytes]:
+        return self._configured_limits if self._feature_level >= FEATURE_MACHINE_LIMITS else {}
 
     def _unstarted_machines(self) -> list[str]:
         return [name for name in self._machine_names if name not in self._versions.running]
@@ -165,7 +181,8 @@ class VersionActivator:
         ]
 
     def _build_report(self, wants_reply: bool) -> Supports:
-        roster_report = (roster.make_report(self._machine_names),) if self._roster_names() else ()
+        names = self._roster_names()
+        roster_report = (roster.make_report(names, self._roster_limits()),) if names else ()
         return Supports(wants_reply, self._supported_versions + roster_report)
 
     def next_deadline(self) -> float:
@@ -233,14 +250,19 @@ class VersionActivator:
         local_support = (self._versions.supported, self._roster_names())
         return report is not None and (report.machines, report.names) != local_support
 
+    def _is_report_different(self, peer: Voter) -> bool:
+        return self._has_different_code(peer) or self._reports[peer].limits != self._roster_limits()
+
     def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
         machines = {support.machine: support for support in m.machines}
-        names = roster.decode_roster(machines.pop(ROSTER_NAME)) if ROSTER_NAME in machines else []
+        listed = machines.pop(ROSTER_NAME, _default_support(ROSTER_NAME))
+        names, limits = roster.decode_roster(listed), roster.decode_roster_limits(listed)
         previous = self._reports.get(peer)
-        if previous is None or (previous.machines, previous.names) != (machines, names):
+        code = (machines, names, limits)
+        if previous is None or (previous.machines, previous.names, previous.limits) != code:
             through = self._agreement.learner.decided_through
-            self._reports[peer] = _SupportReport(machines, names, through, now.monotonic)
+            self._reports[peer] = _SupportReport(*code, through, now.monotonic)
         if m.wants_answer:
             out.append(Send(peer.node, self._build_report(wants_reply=False)))
 
@@ -265,7 +287,7 @@ class VersionActivator:
         reachable = self._elector.reachable(now)
         for voter in self._peers():
             is_report_due = voter not in self._reports or (
-                is_recheck_due and self._has_different_code(voter)
+                is_recheck_due and self._is_report_different(voter)
             )
             if voter in reachable and is_report_due:
                 out.append(Send(voter.node, self._build_report(wants_reply=True)))
@@ -310,7 +332,7 @@ class VersionActivator:
         names, entries = list(self._versions.running), []
         if self._needs_roster:
             names = [name for name in names if all(name in r.names for r in reports if r.names)]
-            entries.append(roster.make_entry(0, names))
+            entries.append(roster.make_entry(0, names, self._roster_limits()))
         initial = (self._initial_entry(name, reports) for name in names)
         return entries + [each for each in initial if each and (each.version > 1 or each.schema)]
 
@@ -332,7 +354,7 @@ class VersionActivator:
         return None if schema is None else Activate(name, 0, version, schema)
 
     def _roster_change(self, reports: list[_SupportReport], is_complete: bool) -> list[Activate]:
-        """Return the entries that record the roster of an upgraded cluster, or add to it."""
+        """Return the entries that record the roster of an upgraded cluster, or change it."""
         added = []
         if is_complete and not self._agreement.configurations.latest.holds_versions:
             machines_on_all_members = (
@@ -345,10 +367,15 @@ class VersionActivator:
                 for name in machines_on_all_members
                 if (entry := self._initial_entry(name, reports))
             ]
-        if not added and not self._needs_roster:
-            return []
         names = [*self._versions.running, *(entry.machine for entry in added)]
-        return [roster.make_entry(self._versions.next_epoch(ROSTER_NAME), names), *added]
+        limits = dict(self._versions.limits)
+        for name, configured in self._roster_limits().items():
+            is_agreed = is_complete and all(each.limits.get(name) == configured for each in reports)
+            if name in names and (is_agreed or name not in limits):
+                limits[name] = configured
+        if not added and not self._needs_roster and limits == self._versions.limits:
+            return []
+        return [roster.make_entry(self._versions.next_epoch(ROSTER_NAME), names, limits), *added]
 
     def _plan_entries(
         self,

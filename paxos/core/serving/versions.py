@@ -12,6 +12,8 @@ rules:
    and stops before it applies anything differently from its peers.
 4. A state machine that is added later starts at the version that the same batch names; see
    ``paxos.core.serving.roster``.
+5. A built-in state machine runs with the limits in the roster, whatever its constructor was given.
+   Only while the roster has none, as below feature level 10, do the constructor's limits apply.
 """
 
 from __future__ import annotations
@@ -19,13 +21,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.serving.hooks import as_exception, raise_if_fatal, read_snapshot
-from paxos.core.serving.roster import ROSTER_NAME, decode_roster
+from paxos.core.serving.roster import ROSTER_NAME, decode_roster, decode_roster_limits
 from paxos.core.state_machine import (
     MIGRATION_CHECK_BYTES,
     HasSchema,
@@ -52,6 +54,33 @@ _SLOT_STRUCT = struct.Struct(">Q")
 
 _VERSION_STRUCT = struct.Struct(">Q")
 _MSGPACK_BIN_HEADER = struct.Struct(">BI")
+
+
+@runtime_checkable
+class HasLimits(Protocol):
+    """The internal interface of built-in state machines, whose limits affect their results.
+
+    Encoded limits are UTF-8, and otherwise opaque to the core.
+    """
+
+    def _describe_limits(self) -> bytes:
+        """Return the limits that the constructor was given."""
+
+    def _adopt_limits(self, limits: bytes) -> None:
+        """Enforce ``limits``, or those of the constructor if it is empty.
+
+        Raises:
+            MachineIncompatible: This code cannot read them.
+        """
+
+    def _update_retention(self, replaced: bytes) -> None:
+        """Copy the retention limit into the state, unless a command has set another retention.
+
+        This changes replicated state, so it runs only at the slot that changes the limits.
+
+        Args:
+            replaced: The previous limits, or empty if the state machine starts at this slot.
+        """
 
 
 class ActiveVersion(NamedTuple):
@@ -107,6 +136,8 @@ class VersionRegistry:
         on_roster_changed: Called when ``running`` has been replaced.
         supported: What the code supports, for each typed or versioned state machine.
         active: The activation in force, for each state machine that has had one.
+        configured_limits: The limits in this node's code, for each built-in state machine.
+        limits: The limits in force, for each state machine that has them in the roster.
         on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
         rehearsal_digests: The slot and digest of each migration that this process has finally
             rehearsed.
@@ -136,6 +167,11 @@ class VersionRegistry:
                 f" {SCHEMA_BYTES_MAX}: delete the code of versions that are no longer in force"
             )
         self.active: dict[str, ActiveVersion] = {}
+        self._limited_machines = {n: m for n, m in machines.items() if isinstance(m, HasLimits)}
+        self.configured_limits = {
+            name: machine._describe_limits() for name, machine in self._limited_machines.items()
+        }
+        self.limits: dict[str, bytes] = {}
         self.on_rehearse: Callable[[Rehearse], None] | None = None
         self.rehearsal_digests: dict[str, tuple[Slot, bytes]] = {}
         self.prepared_migrations: dict[str, PreparedMigration] = {}
@@ -163,6 +199,7 @@ class VersionRegistry:
         entries = _initial_entries(submissions)
         if ROSTER_NAME in entries:
             self.active.setdefault(ROSTER_NAME, ActiveVersion(entries[ROSTER_NAME], at.slot))
+            self._read_limits()
             self.sync_roster(at.slot, has_started=False)
         self._start_machines(self.running, entries, at)
 
@@ -173,6 +210,9 @@ class VersionRegistry:
             if name in entries:
                 self.active.setdefault(name, ActiveVersion(entries[name], at.slot))
             self.adopt(name, at.slot)
+            if name in self.limits and name in self._limited_machines:
+                # A snapshot that precedes the first batch has the retention of its node's code.
+                self._limited_machines[name]._update_retention(b"")
             if name in self.supported and name not in self._typed_machines:
                 # A new hand-written instance is at its oldest version.
                 self._migrate(name, self.supported[name].oldest, at)
@@ -223,6 +263,7 @@ class VersionRegistry:
         if name == ROSTER_NAME:
             added = [each for each in decode_roster(entry) if each not in self.running]
             self.sync_roster(at.slot, has_started=True)
+            self._change_limits(at.slot)
             self._start_machines(added, _initial_entries(batch), at)
             return
         self._check_version_range(name, at.slot)
@@ -236,6 +277,24 @@ class VersionRegistry:
         self.adopt(name, at.slot)
         if self.verify_migrations and entry.digest and not was_rehearsed:
             self._verify_migration(entry, at.slot)
+
+    def _read_limits(self) -> None:
+        active = self.active.get(ROSTER_NAME)
+        self.limits = {} if active is None else decode_roster_limits(active.entry)
+
+    def _change_limits(self, slot: Slot) -> None:
+        replaced = self.limits
+        self._read_limits()
+        for name, machine in self._limited_machines.items():
+            self._adopt_limits(name, slot)
+            if name in replaced:
+                machine._update_retention(replaced[name])
+
+    def _adopt_limits(self, name: str, slot: Slot) -> None:
+        try:
+            self._limited_machines[name]._adopt_limits(self.limits.get(name, b""))
+        except MachineIncompatible as error:
+            raise make_incompatibility_error(name, slot, str(error)) from None
 
     def apply_rehearsed_activation(self, submissions: Iterable[object], at: Stamp) -> None:
         """Apply a rehearsed activation, before its batch advances the time and fires timers.
@@ -270,6 +329,8 @@ class VersionRegistry:
             MachineIncompatible: The code cannot run it.
         """
         self._check_version_range(name, slot)
+        if name in self._limited_machines:
+            self._adopt_limits(name, slot)
         active = self.active.get(name)
         schema = b"" if active is None else active.entry.schema
         if name in self._typed_machines:
@@ -327,6 +388,7 @@ class VersionRegistry:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the activations. Call ``sync_roster`` and ``adopt`` afterwards."""
         self.active = {each.entry.machine: each for each in _decode_active_versions(chunks)}
+        self._read_limits()
         changes = (each.slot for each in self.active.values() if each.entry.epoch)
         self.changed_at = max(changes, default=0)
 

@@ -85,3 +85,14 @@ class Fleet(SteppedCluster):
         raised = Configuration(latest.version + 1, latest.quorums, latest.members, FEATURE)
         self.send_admin(self.leader, Reconfigure(1, raised))
         self.run(2.0)
+
+
+class RosterFleet(Fleet):
+    """A fleet that keeps a roster. The code of a node is its classes by name."""
+
+    def start_replica(self, node):
+        self.machine[node] = {name: make() for name, make in self.code[node].items()}
+        self._machines = lambda: self.machine[node]
+        replica = SteppedCluster.start(self, node)
+        replica.activation.maintain_roster()
+        return replica

@@ -17,7 +17,6 @@ from paxos.core.serving import roster
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
-from paxos.testing.stepped import SteppedCluster
 from tests.core.serving import deployments
 from tests.core.serving.versioned_machines import Broken, Notes, Notes2, Notes3, Only3, letters
 
@@ -29,16 +28,7 @@ ACTIVE_CONFIGURATIONS = (
 )
 
 
-class Fleet(deployments.Fleet):
-    """The code of a node is its classes by name."""
-
-    def start_replica(self, node):
-        self.machine[node] = {name: make() for name, make in self.code[node].items()}
-        self._machines = lambda: self.machine[node]
-        replica = SteppedCluster.start(self, node)
-        replica.activation.maintain_roster()
-        return replica
-
+class Fleet(deployments.RosterFleet):
     def audit(self, command):
         return self.write(command, machine="audit")
 
