@@ -22,6 +22,7 @@ from paxos.codec.fields import (
     value_to_wire,
 )
 from paxos.codec.packer import packer
+from paxos.core.config import FEATURE_EFFECTS
 from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
@@ -54,6 +55,13 @@ It is also used for a membership change that names its requester.
 
 RECORD_VERSION_CHAINED_TIME = 4
 """The format of records whose value has ``follows``."""
+
+
+RECORD_VERSION_LEVEL_10 = 5
+"""The format of records with a membership change to feature level 10.
+
+It has no new field. Its number stops an earlier release, which would replay by other rules.
+"""
 
 
 _RECORD_SPECS: dict[int, CodecSpec] = {
@@ -96,6 +104,8 @@ def _decode_record_value(payload: bytes, raw: WireValue) -> Value:
 
 
 def _record_version(value: Value) -> int:
+    if value.change is not None and value.change.configuration.feature >= FEATURE_EFFECTS:
+        return RECORD_VERSION_LEVEL_10
     if value.follows is not None:
         return RECORD_VERSION_CHAINED_TIME
     if value.calendar is not None:
@@ -139,6 +149,8 @@ _RECORD_DECODERS: dict[int, Callable[[bytes], Record]] = {
     0x34: _decode_decided_record,
     0x43: _decode_accepted_record,
     0x44: _decode_decided_record,
+    0x53: _decode_accepted_record,
+    0x54: _decode_decided_record,
 }
 
 

@@ -4,8 +4,8 @@ Equal snapshots encode to equal bytes. Data that is corrupt, truncated, duplicat
 two snapshots is detected before iteration over the parts ends. At most one chunk is held in memory
 at a time.
 
-A snapshot starts with 8 bytes of magic and version (``SNAPSHOT_VERSION``, or 2 if the header has a
-calendar time), followed by records. Each record consists of:
+A snapshot starts with 8 bytes of magic and version (one of the ``SNAPSHOT_VERSION`` constants),
+followed by records. Each record consists of:
 
 - its kind (1 byte);
 - the length of its body (4 bytes);
@@ -22,6 +22,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 
 from paxos.codec import ProtocolError, decode_configurations, encode_configurations
+from paxos.core.config import FEATURE_EFFECTS
 from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 
@@ -31,6 +32,12 @@ SNAPSHOT_VERSION = 1
 SNAPSHOT_VERSION_CALENDAR = 2
 """The format of snapshots whose header has a calendar time."""
 
+SNAPSHOT_VERSION_LEVEL_10 = 3
+"""The format of snapshots at feature level 10. It stops an earlier release, as for log records.
+
+It is format 2, except that the calendar time is ``_NO_CALENDAR`` if there is none yet.
+"""
+
 PIECE_BYTES_MAX = 128 * 1024
 """Maximum size of each byte string that ``encode`` yields.
 
@@ -38,7 +45,8 @@ All but the last are at least half this size.
 """
 
 _MAGIC = b"paxsnap"
-_SUPPORTED_VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)
+_SUPPORTED_VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR, SNAPSHOT_VERSION_LEVEL_10)
+_NO_CALENDAR = 2**64 - 1
 _RECORD_HEADER_STRUCT = struct.Struct(">BII")  # kind, body length, running checksum
 _RECORD_PREFIX_STRUCT = struct.Struct(">BI")
 _HEADER_STRUCT = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
@@ -58,8 +66,7 @@ class SnapshotInvalid(PaxosError):
 
 def encode(snapshot: Snapshot) -> Iterator[bytes]:
     """Yield the encoded snapshot in pieces, reading its parts lazily."""
-    has_calendar = snapshot.head.calendar is not None
-    magic = _MAGIC + bytes([SNAPSHOT_VERSION_CALENDAR if has_calendar else SNAPSHOT_VERSION])
+    magic = _MAGIC + bytes([_format_version(snapshot.head)])
     writer = _Writer(magic)
     pending = bytearray(magic)
     section: str | None = None
@@ -139,10 +146,18 @@ def verify(pieces: Iterable[bytes]) -> SnapshotHead:
     return head
 
 
+def _format_version(head: SnapshotHead) -> int:
+    if any(each.configuration.feature >= FEATURE_EFFECTS for each in head.governing):
+        return SNAPSHOT_VERSION_LEVEL_10
+    return SNAPSHOT_VERSION if head.calendar is None else SNAPSHOT_VERSION_CALENDAR
+
+
 def _encode_header(head: SnapshotHead) -> bytes:
     digest = head.results_digest
     numbers = _HEADER_STRUCT.pack(head.through, head.time, head.log_bytes, len(digest))
-    calendar = b"" if head.calendar is None else _CALENDAR_TIME_STRUCT.pack(head.calendar)
+    calendar = _CALENDAR_TIME_STRUCT.pack(_NO_CALENDAR if head.calendar is None else head.calendar)
+    if _format_version(head) == SNAPSHOT_VERSION:
+        calendar = b""
     return numbers + digest + calendar + encode_configurations(head.governing)
 
 
@@ -151,8 +166,8 @@ def _decode_header(body: bytes, version: int) -> SnapshotHead:
         through, time, log_bytes, length = _HEADER_STRUCT.unpack_from(body)
         timeline_offset = _HEADER_STRUCT.size + length
         digest = body[_HEADER_STRUCT.size : timeline_offset]
-        calendar: int | None = None
-        if version == SNAPSHOT_VERSION_CALENDAR:
+        calendar = _NO_CALENDAR
+        if version != SNAPSHOT_VERSION:
             (calendar,) = _CALENDAR_TIME_STRUCT.unpack_from(body, timeline_offset)
             timeline_offset += _CALENDAR_TIME_STRUCT.size
     except struct.error:
@@ -161,7 +176,8 @@ def _decode_header(body: bytes, version: int) -> SnapshotHead:
         timeline = decode_configurations(body[timeline_offset:])
     except ProtocolError as error:
         raise SnapshotInvalid(f"the snapshot's header cannot be read: {error}") from error
-    return SnapshotHead(through, time, log_bytes, digest, timeline, calendar)
+    known_calendar = None if calendar == _NO_CALENDAR else calendar
+    return SnapshotHead(through, time, log_bytes, digest, timeline, known_calendar)
 
 
 class _Writer:
@@ -202,7 +218,7 @@ class _Reader:
         if magic[:-1] != _MAGIC:
             raise SnapshotInvalid("not a snapshot: the magic bytes are missing")
         if magic[-1] not in _SUPPORTED_VERSIONS:
-            supported = " and ".join(map(str, _SUPPORTED_VERSIONS))
+            supported = ", ".join(map(str, _SUPPORTED_VERSIONS))
             raise SnapshotInvalid(
                 f"the snapshot has format {magic[-1]}; this release reads {supported}"
             )

@@ -108,6 +108,9 @@ FEATURE_EFFECTS = 10
 FEATURE_TYPED_RULES = 10
 """The feature level at which typed commands get ordered sets and exact time zones, and cannot call
 a task."""
+FEATURE_KEY_QUOTA = 10
+"""The feature level at which idempotency keys have a quota, and outlast a renamed record or a lost
+permission."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

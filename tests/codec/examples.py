@@ -210,6 +210,13 @@ MESSAGES_9: tuple[Message, ...] = (
 MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41, "shop", b"Report"))
 """The messages of feature level 10."""
 
+LEVEL_10 = Configuration(5, Quorums.majority([Voter(1, 101)]), feature=10)
+RECORDS_10: tuple[Record, ...] = (
+    AcceptedRecord(_BALLOT, 42, Value(None, b"", Change(LEVEL_10))),
+    DecidedRecord(42, Value(None, b"", Change(LEVEL_10))),
+)
+"""Records of format 5, with a change to feature level 10."""
+
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
 

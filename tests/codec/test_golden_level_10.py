@@ -5,8 +5,12 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
+from paxos.codec import snapshot
+from paxos.core.config import Governing
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.messages import Busy, HeartbeatAnswer, StateDigest
+from paxos.core.snapshot import Snapshot, SnapshotHead
+from tests.codec.examples import LEVEL_10, RECORDS_10
 
 
 @pytest.mark.parametrize(
@@ -59,3 +63,18 @@ def test_disk_report_bytes_are_unchanged(tail, frame):
 def test_disk_report_with_invalid_fields_is_rejected(frame):
     with pytest.raises(codec.ProtocolError):
         codec.decode(bytes.fromhex(frame))
+
+
+def test_change_to_level_10_is_in_a_record_format_that_release_0_8_refuses():
+    frames = [codec.encode_record(record) for record in RECORDS_10]
+    assert [frame[0] for frame in frames] == [0x53, 0x54]
+    assert tuple(map(codec.decode_record, frames)) == RECORDS_10
+
+
+@pytest.mark.parametrize("calendar", [None, 5])
+def test_snapshot_at_level_10_is_in_a_format_that_release_0_8_refuses(calendar):
+    head = SnapshotHead(7, 3, 4096, b"", (Governing(1, LEVEL_10),), calendar)
+    data = b"".join(snapshot.encode(Snapshot(head, tuple)))
+    assert data.startswith(b"paxsnap\x03")
+    assert data[42:50] == (b"\xff" * 8 if calendar is None else calendar.to_bytes(8))
+    assert snapshot.verify([data]) == head

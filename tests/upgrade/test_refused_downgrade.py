@@ -101,19 +101,25 @@ def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
     trio.run(downgrade)
 
 
-def test_release_0_8_can_rejoin_until_the_level_is_raised_and_is_then_rejected_by_peers(
-    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+@pytest.mark.parametrize("storage", release.STORAGES)
+@pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
+def test_release_0_8_can_rejoin_until_the_level_is_raised_and_then_refuses_the_directory(
+    tmp_path: Path, unpacked: Callable[[release.Release], Path], storage: str, has_compacted: bool
 ) -> None:
-    """Level 10 changes no stored format, so 0.8.0 can still open the log."""
     rolling = bootstrap_with_old_release(
-        tmp_path, unpacked(release.V0_8), "segments", feature=release.V0_8.features[-1]
+        tmp_path,
+        unpacked(release.V0_8),
+        storage,
+        feature=release.V0_8.features[-1],
+        entries=FEW_ENTRIES if has_compacted else NEVER,
     )
     rolling.new.update(NODES)
 
     async def downgrade() -> None:
         async with running(rolling, NODES):
             await rolling.step(60)
-            await rolling.wait_statuses(compacted, "all nodes have compacted")
+            if has_compacted:
+                await rolling.wait_statuses(compacted, "all nodes have compacted")
             for change_release in (rolling.go_back, rolling.upgrade):
                 for node in NODES:
                     await change_release(node)
@@ -122,8 +128,11 @@ def test_release_0_8_can_rejoin_until_the_level_is_raised_and_is_then_rejected_b
             await raise_feature(rolling)
             await rolling.step(60)
             await rolling.wait_raised()
-            assert await rolling.processes.stop(2) == 0
-            await assert_old_release_is_rejected(rolling, 2)
+            if has_compacted:
+                await rolling.step(200)  # until no log segment has the change
+            refusal = " ".join((await start_old_release(rolling, 2)).split())
+            print(refusal)
+            assert "the version that wrote it" in refusal or "has format 3" in refusal
             await rolling.step()
             await rolling.end_load()
 
