@@ -72,6 +72,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.machine }} has reached its quota and rejects new data. Delete data, or raise the quota with `paxos quota`."
+      - alert: PaxosKeyQuotaNearlyFull
+        expr: max by (job, machine) (paxos_idempotency_keys_bytes / paxos_idempotency_keys_quota_bytes) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The idempotency keys of {{ $labels.machine }} use over 80% of their quota. Raise it with `paxos quota --keys`, or shorten key_ttl."
       - alert: PaxosStatesDiffer
         expr: paxos_differing_nodes > 0
         labels: {severity: critical}

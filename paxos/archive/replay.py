@@ -14,12 +14,15 @@ from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
+from paxos.core.messages import Submit
 from paxos.core.serving.executor import Executor
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
+from paxos.replay.descriptions import describe_command
 from paxos.replay.record import truncate_result, value_checksum
 
 _CODE_HINT = "Use the code that the cluster ran then, or code that supports that version."
+_EXAMPLES_MAX = 5
 
 
 class Replay:
@@ -126,12 +129,30 @@ class Replay:
         if not is_equal or (state_digest and state_digest != executor.digest().hex()):
             raise HistoryDiffers(
                 f"this code does not reproduce the {'state' if is_equal else 'results'} that the"
-                f" cluster had at {describe_point(slot, entry.time)}\n{_CODE_HINT}"
+                f" cluster had at {describe_point(slot, entry.time)}"
+                + (self._describe_commands(value) if not is_equal else "")
+                + f"\n{_CODE_HINT}"
                 + self._next_snapshot_hint(slot)
             )
         self._last_value, self.time = value, entry.time or self.time
         if digest or recorded:
             self.verified_through = slot
+
+    def _describe_commands(self, value: Value) -> str:
+        """Name the commands of a slot that differs. An archive has one digest for all of them."""
+        commands = [
+            (self.machines[each.machine], command)
+            for each in self.executor.submissions_in(value)
+            if isinstance(each, Submit) and each.machine in self.machines
+            for command in each.commands
+        ]
+        if not commands:
+            return "; the cause is a timer or a migration"
+        texts = [describe_command(*each) for each in commands]
+        if len(texts) <= _EXAMPLES_MAX:
+            return f"; that slot has {', '.join(texts)}"
+        examples = list({text.partition("(")[0]: text for text in texts}.values())  # one per class
+        return f"; that slot has {len(texts)} commands like {', '.join(examples[:_EXAMPLES_MAX])}"
 
     @property
     def position(self) -> str:

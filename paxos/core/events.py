@@ -174,12 +174,14 @@ class PeerConnected:
     """A connection to a peer was established. Earlier messages may be lost, and are resent.
 
     ``feature`` is the highest feature level that the peer supports. ``python`` is the peer's Python
-    version if it differs from this node's, and otherwise empty.
+    version if it differs from this node's, and otherwise empty. ``has_same_code`` is whether it is
+    known to run this node's code for every state machine.
     """
 
     peer: Voter
     feature: int = FEATURE
     python: str = ""
+    has_same_code: bool = True
 
     def __str__(self) -> str:
         return f"{self.peer} connected"

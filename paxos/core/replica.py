@@ -216,6 +216,7 @@ class Replica:
             reason. The host removes and logs them.
         replaced_peers: Former leaders that are still inside user code, and cannot read that they
             were replaced. The host removes them, and tells them by closing their connections.
+        has_same_code: Whether each peer ran this node's code when it last connected.
 
     Raises:
         MachineIncompatible: The code cannot run a state machine as the log requires.
@@ -303,6 +304,7 @@ class Replica:
         self._retransmissions = RetransmissionFilter(me.node, self.agreement, self.elector, timing)
         self._peers_accepting_busy: dict[NodeId, None] = {}
         self.replaced_peers: set[NodeId] = set()
+        self.has_same_code: dict[NodeId, bool] = {}
         self.role_changes: deque[tuple[bool, Ballot, str]] = deque(maxlen=16)
         self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
@@ -831,11 +833,14 @@ class Replica:
     def _answers_subscribers(self) -> bool:
         """Whether this node sends results in place of a distant leader.
 
-        It must be fit to lead, because its Python version may otherwise give results that most
-        replicas do not have.
+        It must run the leader's code, and a Python version that is fit to lead. Otherwise it could
+        acknowledge a command that most replicas reject, for example during a deployment.
         """
-        through = self.learner.decided_through
-        return not self.proposer.leading and self.elector.may_lead(self._me, through)
+        return (
+            not self.proposer.leading
+            and self.has_same_code.get(self.acceptor.promised.node, True)
+            and self.elector.may_lead(self._me, self.learner.decided_through)
+        )
 
     def _route_results(
         self, applied: Applied, routes: ResultRouteTable, *, only_named: bool = False
@@ -1146,6 +1151,7 @@ class Replica:
             self._peers_accepting_busy[event.peer.node] = None
         else:
             self._peers_accepting_busy.pop(event.peer.node, None)
+        self.has_same_code[event.peer.node] = event.has_same_code
         self.peer_logs.on_connected(event.peer)
         self.elector.set_python_version(event.peer, event.python)
         self.administration.on_connected(event.peer, event.feature)

@@ -147,6 +147,10 @@ class CommandFailed(PaxosError):
     """True only if the command succeeded and its result was not sent; see ``ResultTooLarge``."""
 
 
+class RetryLater(CommandFailed):
+    """Raised by a query that may succeed later or on another replica. It is refused, not failed."""
+
+
 @runtime_checkable
 class StateMachine(Protocol):
     """The methods that every replicated state machine must implement."""

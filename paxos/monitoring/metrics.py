@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -73,6 +73,13 @@ QUOTA_GAUGES = {
 }
 """Gauges with the label ``machine``, in the order of the fields of ``Usage``."""
 
+KEY_GAUGES = {
+    "paxos_idempotency_keys": "Number of idempotency keys of a typed state machine.",
+    "paxos_idempotency_keys_bytes": "Size of those keys and their results.",
+    "paxos_idempotency_keys_quota_bytes": "Size at which commands with new keys are rejected.",
+}
+"""Gauges with the label ``machine``, in the order of the fields of ``KeyUsage``."""
+
 EDGE_GAUGES = {
     "paxos_edge_connected": "1 if the edge follows its cluster.",
     "paxos_edge_staleness_seconds": "Upper bound on the age of the edge's copy; +Inf if unknown.",
@@ -126,11 +133,8 @@ class PrometheusCollector(Collector):
             yield GaugeMetricFamily(name, GAUGES[name], value)
         for name, value in _edge_gauges(runtime.edge).items():
             yield GaugeMetricFamily(name, EDGE_GAUGES[name], value)
-        for position, (name, text) in enumerate(QUOTA_GAUGES.items()):
-            gauge = GaugeMetricFamily(name, text, labels=["machine"])
-            for machine, usage in runtime.quotas.items():
-                gauge.add_metric([machine], usage[position])
-            yield gauge
+        yield from _usage_gauges(QUOTA_GAUGES, runtime.quotas)
+        yield from _usage_gauges(KEY_GAUGES, runtime.idempotency_keys)
         yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", runtime.syncs)
         yield CounterMetricFamily(
             "paxos_sync_seconds_total", "Total duration of log fsyncs.", runtime.sync_s
@@ -220,6 +224,16 @@ def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:
         buckets=list(zip(bounds, accumulate(totals.latency_buckets), strict=True)),
         sum_value=totals.latency_sum_s,
     )
+
+
+def _usage_gauges(
+    gauges: Mapping[str, str], usages: Mapping[str, tuple[int, ...]]
+) -> Iterator[GaugeMetricFamily]:
+    for position, (name, text) in enumerate(gauges.items()):
+        gauge = GaugeMetricFamily(name, text, labels=["machine"])
+        for machine, usage in usages.items():
+            gauge.add_metric([machine], usage[position])
+        yield gauge
 
 
 def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:

@@ -6,6 +6,7 @@ different slots and cannot compare them.
 
 The Python version is compared too, because a deeply recursive command can fail on one version and
 succeed on another. It only causes a warning, since versions are mixed during a rolling upgrade.
+The fingerprint of the state machines' code differs in most deployments, and causes no warning.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 from paxos.core.limits import Limits
 
 PYTHON_VERSION_KEY = "python"
+_CODE_KEY = "code"
 
 DISTANT_PEERS_FLAG = "distant_peers=1"
 """Follows the settings in a ``Welcome`` to a client, if the node has a distant peer."""
@@ -26,8 +28,8 @@ SettingMismatch = tuple[str, str, str]
 """A setting's key, the other node's value, and this node's value."""
 
 
-def encode_settings(alpha: int, limits: Limits) -> str:
-    """Return this node's settings, encoded for the handshake."""
+def encode_settings(alpha: int, limits: Limits, code: str = "") -> str:
+    """Return this node's settings and the fingerprint of its code, encoded for the handshake."""
     values = {
         "alpha": alpha,
         "sessions_max": limits.sessions_max,
@@ -35,6 +37,7 @@ def encode_settings(alpha: int, limits: Limits) -> str:
         "snapshot_log_bytes": limits.snapshot_log_bytes,
         "snapshot_entries": limits.snapshot_entries,
         PYTHON_VERSION_KEY: "{}.{}".format(*sys.version_info),
+        **({_CODE_KEY: code} if code else {}),
     }
     return " ".join(f"{key}={value}" for key, value in values.items())
 
@@ -45,8 +48,13 @@ def find_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     return [
         (key, remote_settings[key], local_settings[key])
         for key in local_settings
-        if remote_settings.get(key, local_settings[key]) != local_settings[key]
+        if key != _CODE_KEY and remote_settings.get(key, local_settings[key]) != local_settings[key]
     ]
+
+
+def has_same_code(remote: str, local: str) -> bool:
+    """Return whether both nodes sent the same fingerprint. Releases up to 0.8.0 send none."""
+    return _parse(remote).get(_CODE_KEY) == _parse(local).get(_CODE_KEY, "")
 
 
 def find_fatal_mismatches(remote: str, local: str) -> list[SettingMismatch]:

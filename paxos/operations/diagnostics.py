@@ -165,6 +165,17 @@ def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
                 is_urgent=is_full,
             )
+    latest = max(nodes, key=lambda node: (bool(node["idempotency_keys"]), node["applied_through"]))
+    for machine, usage in (latest["idempotency_keys"] or {}).items():
+        fraction = usage["bytes"] / usage["bytes_max"]
+        if fraction > QUOTA_WARNING_RATIO:
+            yield Diagnostic(
+                f"the idempotency keys of {machine} use {fraction:.0%} of their quota"
+                + (", so commands with new keys are rejected" if fraction >= 1 else ""),
+                f"raise the quota with `paxos quota --machine {machine} --keys SIZE`, or pass a"
+                " shorter key_ttl",
+                is_urgent=fraction >= 1,
+            )
 
 
 def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:

@@ -44,6 +44,7 @@ NODE_STATUS_FIELDS = (
     "sync_s",
     "cpu_s",
     "quotas",
+    "idempotency_keys",
     "is_edge",
     "edge",
     "machines",

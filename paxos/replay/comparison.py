@@ -16,7 +16,13 @@ from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
 from paxos.core.messages import Proved, Result, SnapshotName, Submit
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import read_snapshot
-from paxos.core.serving.results import REJECTED_PLACEHOLDER, Applied, comparable_result
+from paxos.core.serving.results import (
+    REJECTED_PLACEHOLDER,
+    Applied,
+    comparable_result,
+    count_machine_effects,
+    split_effect,
+)
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.replay.descriptions import describe_command, describe_results, is_printable_text
 from paxos.replay.history import History, snapshot_slot
@@ -24,6 +30,7 @@ from paxos.replay.record import (
     NodeRun,
     RecordedEntries,
     chunks_digest,
+    records_effects,
     truncate_result,
     value_checksum,
 )
@@ -35,7 +42,10 @@ _RequestKey = tuple[SessionId, str, RequestNumber]
 
 @dataclass(frozen=True, slots=True)
 class ResultDifference:
-    """A command whose result differs from the recorded one. Its texts are meant for people."""
+    """A command whose result or effect differs from the recorded one. Its texts are for people.
+
+    ``recorded`` and ``replayed`` are the two results. They are empty if only the effect differs.
+    """
 
     machine: str
     slot: Slot
@@ -44,6 +54,11 @@ class ResultDifference:
     replayed: str
 
     def __str__(self) -> str:
+        if not self.recorded:
+            return (
+                f"state machine {self.machine!r}, slot {self.slot}: with this code, {self.command}"
+                " changes the state or enqueues tasks differently than it did"
+            )
         return (
             f"state machine {self.machine!r}, slot {self.slot}: the result of {self.command} was"
             f" {self.recorded}, and with this code it is {self.replayed}"
@@ -110,7 +125,8 @@ class ReplayComparison:
         compared_counts: The number of commands whose result was compared, by state machine.
         unrecorded_count: The number of replayed commands that have no recorded result.
         last_matching_slots: The last slot at which the state matched, by state machine.
-        verified_counts: The number of commands up to that slot, by state machine.
+        verified_counts: The number of commands whose changes of the state were verified, by their
+            effect or by a later state, by state machine.
     """
 
     def __init__(
@@ -199,13 +215,18 @@ class ReplayComparison:
             self._compare_states(slot, self._snapshot_digests(self._snapshots[slot]))
 
     def _compare_results(self, slot: Slot, value: Value, applied: Applied, feature: int) -> None:
-        if not applied.results and not applied.results_by_sender:
-            return
         entry = self._expected_entries.results.get(slot)
+        is_recorded = entry is not None and entry.checksum == value_checksum(value)
+        recorded_pieces = entry.pieces if entry is not None and is_recorded else ()
+        effect_count = count_machine_effects(recorded_pieces)
+        if is_recorded:
+            self._compare_machine_effects(slot, recorded_pieces[:effect_count], applied)
         results = list(_iter_ordered_results(applied))
-        pieces: Sequence[bytes | None] = [None] * len(results)
-        if entry and (entry.checksum, len(entry.pieces)) == (value_checksum(value), len(results)):
-            pieces = entry.pieces
+        if self.result is not None or not results:
+            return
+        pieces: Sequence[bytes | None] = recorded_pieces[effect_count:]
+        if len(pieces) != len(results):
+            pieces = [None] * len(results)
         recorded: dict[_RequestKey, tuple[Result, bytes | None]] = {}
         for each, piece in zip(results, pieces, strict=True):
             # A retry gets the result of an earlier slot, and was compared there.
@@ -220,8 +241,20 @@ class ReplayComparison:
                 self.unrecorded_count += 1
                 continue
             self.compared_counts[name] += 1
-            if not _result_matches(piece, result, feature):
-                self._record_difference(name, command, piece, result)
+            effect = applied.effects_of(key[0]).get(result.request, b"")
+            if not _result_matches(piece, effect, result, feature):
+                self._record_difference(name, command, piece, result, feature)
+                return
+            if records_effects(self._machines[name]):
+                self.last_matching_slots[name] = slot
+                self.verified_counts[name] += 1
+
+    def _compare_machine_effects(
+        self, slot: Slot, recorded: Iterable[bytes], applied: Applied
+    ) -> None:
+        for piece in sorted(set(recorded) ^ set(map(truncate_result, applied.machine_effects))):
+            if (name := split_effect(piece)[1].decode(errors="replace")) in self._machines:
+                self.result = ResultDifference(name, slot, "a timer or migration", "", "")
                 return
 
     def _iter_commands(self, value: Value) -> Iterator[tuple[_RequestKey, str, bytes]]:
@@ -234,10 +267,15 @@ class ReplayComparison:
             sender = each.name if isinstance(each, Proved) else ""
 
     def _record_difference(
-        self, name: str, command: bytes, recorded_result: bytes, result: Result
+        self, name: str, command: bytes, recorded: bytes, result: Result, feature: int
     ) -> None:
         machine = self._machines[name]
-        before, now = describe_results(machine, command, recorded_result, result)
+        effect, recorded_result = (
+            split_effect(recorded) if records_effects(machine) else (b"", recorded)
+        )
+        before = now = ""
+        if not _result_matches(recorded, effect, result, feature):
+            before, now = describe_results(machine, command, recorded_result, result)
         description = describe_command(machine, command)
         self.result = ResultDifference(name, result.slot, description, before, now)
         self.replayed_result = result.data
@@ -273,9 +311,9 @@ def _iter_ordered_results(applied: Applied) -> Iterator[tuple[_RequestKey, Resul
         yield from (((session, sender, result.request), result) for result in results)
 
 
-def _result_matches(recorded: bytes, result: Result, feature: int) -> bool:
+def _result_matches(recorded: bytes, effect: bytes, result: Result, feature: int) -> bool:
     if feature >= FEATURE_VERSIONS:
-        return recorded == truncate_result(comparable_result(result.status, result.data))
+        return recorded == truncate_result(effect + comparable_result(result.status, result.data))
     # Below level 6, the record has the text of an error, and nothing that marks it as one.
     is_rejected = comparable_result(result.status, result.data) == REJECTED_PLACEHOLDER
     return recorded == truncate_result(result.data) or (is_rejected and is_printable_text(recorded))

@@ -1,8 +1,9 @@
 """The results record: what a node's state machines returned, in two files beside its log.
 
-The log holds commands, but not their results. This record adds the results and some state digests,
-so that changed code can be compared with the code that ran. It is not replicated and never fsynced.
-Any part of it may be missing, which only reduces what can be compared.
+The log holds commands, but not their results. This record adds each command's result and effect, so
+that changed code can be compared with the code that ran. For a state machine that reports no
+effects, it adds some digests of the state. It is not replicated and never fsynced. Any part of it
+may be missing, which only reduces what can be compared.
 
 A file starts with ``MAGIC``, followed by frames. A frame is a 4-byte length, a 4-byte CRC-32, and a
 msgpack array whose first item is the frame's kind:
@@ -48,8 +49,8 @@ RUN_FRAME, RESULTS_FRAME, STATE_FRAME, TRUSTED_FRAME = range(4)
 
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 
-FILE_BYTES_MAX = 32 * 1024 * 1024
-"""The size at which the file is rotated, even if the log still has the previous file's slots."""
+ALL_SLOTS = 2**62
+"""In a ``TRUSTED_FRAME``, this also covers the frames that the run appends afterwards."""
 
 VERBATIM_BYTES_MAX = 128
 """A longer result is stored as this many bytes and a hash of the whole."""
@@ -157,6 +158,11 @@ def chunks_digest(chunks: Iterable[bytes], bytes_max: int | None = None) -> byte
             return b""
         digest.update(chunk)
     return digest.digest()
+
+
+def records_effects(machine: StateMachine) -> bool:
+    """Whether a state machine's results now include the effects, and so cover its whole state."""
+    return bool(getattr(machine, "_records_effects", False))
 
 
 def is_built_in(machine: StateMachine) -> bool:
@@ -278,19 +284,16 @@ class RecordWriter:
         directory: The data directory, which this process has locked.
         run: The run.
         record: What the directory holds already. An invalid tail is overwritten.
-        bytes_max: The size at which the file is rotated.
 
     Attributes:
         buffer: The frames that are not written yet.
     """
 
-    def __init__(
-        self, directory: Path, run: NodeRun, record: ResultsRecord, bytes_max: int = FILE_BYTES_MAX
-    ) -> None:
+    def __init__(self, directory: Path, run: NodeRun, record: ResultsRecord) -> None:
         self.path = directory / RESULTS_FILE_NAME
         self._pin = DirectoryPin(directory)
         self._pack = Packer().pack
-        self._bytes_max = bytes_max
+        self._file: int | None = None  # open since the last successful flush
         self._size = record.valid_bytes
         self._last_slot = max((*record.entries.results, *record.entries.states), default=0)
         self._last_rotated_slot = record.last_rotated_slot
@@ -313,6 +316,25 @@ class RecordWriter:
         """Buffer the state digests after a slot."""
         self.buffer += self._encode_frame((STATE_FRAME, slot, digests))
 
+    def write_buffer(self) -> bool:
+        """Append the buffer with one system call. Return False if that takes a ``flush``."""
+        if self._file is None:
+            return False
+        try:
+            if os.pwrite(self._file, self.buffer, self._size) != len(self.buffer):
+                return False
+        except OSError:
+            return False  # the flush meets the same error, and reports it
+        self._size += len(self.buffer)
+        self.buffer.clear()
+        return True
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._file is not None:
+            file, self._file = self._file, None
+            os.close(file)
+
     def flush(self, through: Slot, trusted: tuple[Slot, Slot], compacted_through: Slot) -> None:
         """Write the buffer. The previous file is dropped once the log no longer has its slots.
 
@@ -325,15 +347,16 @@ class RecordWriter:
             OSError: The buffered frames are lost. A later call may succeed.
         """
         frames, self.buffer = self.buffer, bytearray()
+        self._last_slot = max(self._last_slot, through)
+        self.close()
         self._pin.check()
         is_rotated_file_obsolete = compacted_through > self._rotation_slot and (
             compacted_through >= self._last_rotated_slot
         )
-        if self._size and (is_rotated_file_obsolete or self._size + len(frames) > self._bytes_max):
+        if self._size and is_rotated_file_obsolete:
             self._size, self._rotation_slot = 0, compacted_through
             self._last_rotated_slot = self._last_slot
             self.path.replace(self.path.with_name(ROTATED_FILE_NAME))
-        self._last_slot = max(self._last_slot, through)
         self._append(frames + self._encode_frame((TRUSTED_FRAME, *trusted)))
 
     def _append(self, frames: bytearray) -> None:
@@ -351,6 +374,7 @@ class RecordWriter:
             if os.pwrite(file, frames, self._size) != len(frames):
                 raise OSError("the write was incomplete")
             self._size += len(frames)
-            self._has_run_frame = True
-        finally:
+        except BaseException:
             os.close(file)
+            raise
+        self._has_run_frame, self._file = True, file

@@ -4,7 +4,8 @@ A trusted entry stops code that contradicts it from starting. The entries of fau
 therefore not be trusted, or they would block the correct code afterwards:
 
 - The only full voter trusts everything, because its clients have seen those results.
-- Otherwise, results are trusted once another member reports the same results digest.
+- Otherwise, results are trusted once another member reports the same results digest, or
+  once most full voters have run this node's code.
 - An established run also trusts its unconfirmed results, and its state digests, which peers cannot
   confirm. A run is established after ``PROBATION_S``, or at once if it started with an empty log
   and has voted on every command. It is not established while a peer reports different results.
@@ -22,12 +23,14 @@ from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
 from paxos.core.serving.hooks import read_snapshot, summarize_error
 from paxos.replay.record import (
+    ALL_SLOTS,
     VERBATIM_BYTES_MAX,
     NodeRun,
     RecordedEntries,
     RecordWriter,
     ResultsRecord,
     chunks_digest,
+    records_effects,
     truncate_result,
     value_checksum,
 )
@@ -40,7 +43,7 @@ if TYPE_CHECKING:
     from paxos.logging.setup import NodeLog
 
 FLUSH_INTERVAL_S = 0.05
-"""The minimum time between two writes. A crash loses the results since the last one."""
+"""The minimum time between two updates of what is trusted, and checks of the file."""
 
 PROBATION_S = 60.0
 """How long a restarted node must agree with its peers before its run is established."""
@@ -52,10 +55,10 @@ DIGEST_TIME_FRACTION = 0.002
 """The largest share of the time that is spent on state digests."""
 
 STATE_BYTES_MAX = 128 * 1024
-"""A larger state gets no digest while the node runs, because hashing blocks the event loop."""
+"""A larger state gets a digest only at shutdown, because hashing blocks the event loop.
 
-STATE_BYTES_MAX_AT_EXIT = 8 * 1024 * 1024
-"""A larger state gets no digest at shutdown either. Only its snapshots can be compared."""
+This concerns only the state machines that report no effects.
+"""
 
 
 class RecordingConfig(NamedTuple):
@@ -78,6 +81,9 @@ class ResultsRecorder:
         configurations: The node's membership configurations.
         recovered: What the replica is about to start from.
         log: The node's logger.
+
+    Attributes:
+        has_unwritten_results: Whether to call ``write_results`` before a client gets a response.
     """
 
     def __init__(
@@ -104,7 +110,9 @@ class ResultsRecorder:
         self._last_catch_up_slot: Slot = 0  # the last slot with commands that arrived by catch-up
         self._confirmed_slot: Slot = 0
         self._trusted_slots = (0, 0)  # as last written
-        self._has_flushed = False
+        self._flushed_through: Slot | None = None
+        self._has_shared_code = False
+        self.has_unwritten_results = False
         self._last_digest_slot = base
         self._started_at: float | None = None
         self._next_flush_at = self._next_digest_at = 0.0
@@ -123,6 +131,13 @@ class ResultsRecorder:
             self._last_catch_up_slot = slot
         if entry is not None:
             self._writer.add_results(slot, value_checksum(entry.value), pieces)
+            self.has_unwritten_results = True
+
+    def write_results(self, replica: Replica, now: float) -> None:
+        """Hand the results to the operating system, so that they outlast even SIGKILL."""
+        self.has_unwritten_results = False
+        if not self._last_flush_failed and not self._writer.write_buffer():
+            self._flush(replica, now)
 
     def _compare_with_recorded(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
         """Note if a slot replays differently. Return whether an earlier run has recorded it.
@@ -138,7 +153,7 @@ class ResultsRecorder:
         has_diverged = tuple(pieces) != expected.pieces
         if not self._recorded_results:  # one digest is enough, and each may take a while
             recorded = self._recorded_states.get(slot, {})
-            digests = self._compute_digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
+            digests = self._compute_digests(None) if recorded else {}
             has_diverged |= any(recorded.get(name, each) != each for name, each in digests.items())
         if has_diverged and not self._diverged_slot:
             self._diverged_slot = slot  # ``ReplayObserver`` may yet refuse the start
@@ -163,17 +178,20 @@ class ResultsRecorder:
     def close(self, replica: Replica, now: float, *, is_clean_shutdown: bool) -> None:
         """Write the rest. Unless ``is_clean_shutdown``, a command may be half applied."""
         if is_clean_shutdown:
-            self._record_state_digests(replica, STATE_BYTES_MAX_AT_EXIT)
+            self._record_state_digests(replica, None)
         self._flush(replica, now)
+        self._writer.close()
 
-    def _record_state_digests(self, replica: Replica, bytes_max: int) -> None:
+    def _record_state_digests(self, replica: Replica, bytes_max: int | None) -> None:
         self._last_digest_slot = replica.executor.applied_through
         if self._last_digest_slot and (digests := self._compute_digests(bytes_max)):
             self._writer.add_state_digests(self._last_digest_slot, digests)
 
-    def _compute_digests(self, bytes_max: int) -> dict[str, bytes]:
+    def _compute_digests(self, bytes_max: int | None) -> dict[str, bytes]:
         digests = {}
         for name, machine in self._machines.items():
+            if records_effects(machine):
+                continue
             try:
                 if digest := chunks_digest(read_snapshot(machine), bytes_max):
                     digests[name] = digest
@@ -194,11 +212,14 @@ class ResultsRecorder:
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
                 " command; see docs/evolution.md",
             )
-        trusted = self._compute_trusted_slots(replica, now)
-        if self._has_flushed and not self._writer.buffer and trusted == self._trusted_slots:
+        trusted, through = (
+            self._compute_trusted_slots(replica, now),
+            replica.executor.applied_through,
+        )
+        is_unchanged = (trusted, through) == (self._trusted_slots, self._flushed_through)
+        if is_unchanged and not self._writer.buffer:
             return
         self._next_flush_at = now + FLUSH_INTERVAL_S
-        through = replica.executor.applied_through
         try:
             self._writer.flush(through, trusted, replica.acceptor.compacted_through)
         except OSError as error:
@@ -210,13 +231,14 @@ class ResultsRecorder:
                 )
             self._last_flush_failed = True
         else:
-            self._trusted_slots, self._has_flushed, self._last_flush_failed = trusted, True, False
+            self._trusted_slots, self._flushed_through = trusted, through
+            self._last_flush_failed = False
 
     def _compute_trusted_slots(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
-        applied, snapshots = replica.executor.applied_through, replica.snapshots
-        if self._configurations.latest.full_voters == self._sole_voter:
-            return applied, applied
+        snapshots, voters = replica.snapshots, self._configurations.latest.full_voters
+        if voters == self._sole_voter:
+            return ALL_SLOTS, ALL_SLOTS
         if snapshots.must_stop:
             return 0, 0
         self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
@@ -224,6 +246,11 @@ class ResultsRecorder:
         is_run_trusted = (
             is_past_probation and self._confirmed_slot >= self._last_catch_up_slot
         ) or (self._is_first_run and not self._last_catch_up_slot)
-        if is_run_trusted and not snapshots.diverged_peers:
-            return applied, applied
-        return self._confirmed_slot, min(self._confirmed_slot, self._trusted_slots[1])
+        same_code_count = sum(replica.has_same_code.get(voter.node, False) for voter in voters)
+        self._has_shared_code |= 2 * (same_code_count + 1) > len(voters)
+        confirmed = self._confirmed_slot, min(self._confirmed_slot, self._trusted_slots[1])
+        if snapshots.diverged_peers:
+            return confirmed
+        if is_run_trusted:
+            return ALL_SLOTS, ALL_SLOTS
+        return (ALL_SLOTS, confirmed[1]) if self._has_shared_code else confirmed

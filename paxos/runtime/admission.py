@@ -31,6 +31,7 @@ from paxos.net.shared_settings import (
     SettingMismatch,
     find_fatal_mismatches,
     find_mismatches,
+    has_same_code,
 )
 from paxos.runtime.receive_budget import ReceiveBudget
 from paxos.transport import BufferingChannel, ChannelClosed
@@ -534,6 +535,10 @@ class HandshakeHandler:
         if text != previous:
             self._log.warning("settings differ", peer=peer.node, what=text)
         return mismatches
+
+    def has_same_code(self, settings: str) -> bool:
+        """Return whether a peer with these settings is known to run this node's code."""
+        return has_same_code(settings, self._welcome.settings)
 
 
 def is_operator(hello: Hello) -> bool:

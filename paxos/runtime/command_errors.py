@@ -17,6 +17,7 @@ from paxos.core.acl import NotAllowed
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.hooks import raise_if_fatal, summarize_error
+from paxos.core.serving.results import split_effect
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
@@ -106,7 +107,7 @@ class CommandErrorLogger:
 
 def difference_fields(difference: Difference) -> dict[str, Any]:
     """Return a command and its results on this node and the other, as readable log fields."""
-    local, remote = format_differing_bytes(difference.here, difference.there)
+    local, remote = _format_pieces(difference.here, difference.there)
     return {
         "slot": difference.slot,
         "request": None if difference.request is None else str(difference.request),
@@ -116,9 +117,28 @@ def difference_fields(difference: Difference) -> dict[str, Any]:
     }
 
 
+def _format_pieces(local: bytes, remote: bytes) -> tuple[str, str]:
+    """Format two results, and their effects if only those differ."""
+    (local_effect, local_result), (remote_effect, remote_result) = map(
+        split_effect, (local, remote)
+    )
+    if local_result != remote_result or local_effect == remote_effect:
+        return format_differing_bytes(local_result, remote_result)
+    return _format_effect(local_result, local_effect), _format_effect(local_result, remote_effect)
+
+
+def _format_effect(result: bytes, effect: bytes) -> str:
+    changes = f"changes and tasks of checksum {effect[1:].hex()}" if effect else "no changes"
+    return f"{format_bytes(result)} with {changes}"
+
+
 def difference_text(fields: Mapping[str, Any], local: NodeId, remote: NodeId) -> str:
     """Describe the ``difference_fields`` that node ``local`` reported about node ``remote``."""
-    subject = "a command" if fields["request"] is None else f"request {fields['request']}"
+    subject = (
+        "a command, timer or migration"
+        if fields["request"] is None
+        else f"request {fields['request']}"
+    )
     command = f"; the command was {fields['command']}" if fields["command"] else ""
     results_text = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
     return f"{subject} gave {results_text}{command}"

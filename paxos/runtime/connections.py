@@ -112,6 +112,8 @@ class PeerUp:
     """The highest feature level that the peer supports."""
     python: str = field(default="", compare=False)
     """The peer's Python version if it differs from this node's, otherwise empty."""
+    has_same_code: bool = field(default=False, compare=False)
+    """Whether the peer is known to run this node's code; see ``code_fingerprint``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -809,5 +811,6 @@ class ConnectionManager:
         self._dial_errors.pop(peer.node, None)
         mismatches = self._handshake_handler.compare_settings(connection, peer, settings)
         python = next((remote for key, remote, _ in mismatches if key == PYTHON_VERSION_KEY), "")
-        self.events.append(PeerUp(peer, connection.feature, python))
+        is_same_code = self._handshake_handler.has_same_code(settings)
+        self.events.append(PeerUp(peer, connection.feature, python, is_same_code))
         self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)

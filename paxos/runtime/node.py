@@ -95,6 +95,7 @@ from paxos.replay.recorder import RecordingConfig, ResultsRecorder
 from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
 from paxos.runtime.archiver import Archiver
+from paxos.runtime.code_fingerprint import fingerprint_code
 from paxos.runtime.command_errors import CommandErrorLogger, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
@@ -295,7 +296,7 @@ class Node(StepOrder):
         # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
-        self._machines_with_outbox: dict[str, Any] = {
+        self._typed_machines: dict[str, Any] = {
             name: each for name, each in machines.items() if hasattr(type(each), "_outbox_backlog")
         }
         self._connections = self._make_connections(machines)
@@ -372,6 +373,7 @@ class Node(StepOrder):
             has_roster = starts_with_roster or ROSTER_NAME in self._replica.executor.versions.active
             return "" if has_roster else format_machine_names(machines)
 
+        code = fingerprint_code(machines)
         return ConnectionManager(
             identity=setup.identity,
             boot_id=setup.rng.getrandbits(62),
@@ -382,7 +384,7 @@ class Node(StepOrder):
             options=setup.options,
             election_timeout_s=setup.timing.election_timeout_s,
             machines=advertised_machine_names,
-            settings=encode_settings(setup.configurations.alpha, setup.limits),
+            settings=encode_settings(setup.configurations.alpha, setup.limits, code),
             get_peer_last_batch=self._get_peer_last_batch,
             is_batch_missing=self._is_batch_missing,
             has_distant_peers=lambda: bool(self._replica.elector.distant_peers),
@@ -913,6 +915,8 @@ class Node(StepOrder):
     def _flush(self) -> None:
         """Send the buffered frames, with one send per connection."""
         self._last_sent = (None, b"")
+        if self._results_recorder is not None and self._results_recorder.has_unwritten_results:
+            self._results_recorder.write_results(self._replica, self._now.monotonic)
         if self._peer_outbox:
             for node, frames in self._peer_outbox.items():
                 self._connections.send(node, frames)
@@ -929,9 +933,9 @@ class Node(StepOrder):
     def _handle_connection_events(self, events: Iterable[ConnectionEvent]) -> None:
         for event in events:
             match event:
-                case PeerUp(peer, feature, python):
+                case PeerUp(peer, feature, python, has_same_code):
                     self._peers.add(peer.node)
-                    self._handle(PeerConnected(peer, feature, python))
+                    self._handle(PeerConnected(peer, feature, python, has_same_code))
                 case PeerDown(peer):
                     self._peers.discard(peer.node)
                     self._snapshots.remove_peer(peer.node)
@@ -1187,6 +1191,7 @@ class Node(StepOrder):
             formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
             enqueued=self._enqueued_tasks(),
+            idempotency_keys={n: m._key_usage() for n, m in self._typed_machines.items()},
             stalls=self._stalls.status(self._now.monotonic),
             archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
         )
@@ -1196,7 +1201,7 @@ class Node(StepOrder):
         time += max(0, self._now.wall - calendar)  # only a batch advances replicated time
         return {
             name: backlog
-            for name, machine in self._machines_with_outbox.items()
+            for name, machine in self._typed_machines.items()
             if (backlog := machine._outbox_backlog(time))
         }
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from paxos.runtime.removal import Removal
     from paxos.runtime.snapshots.store import Progress
     from statemachines.common.quota import Usage
+    from statemachines.typed.key_table import KeyUsage
 
 
 @dataclass(slots=True)
@@ -62,6 +63,7 @@ class RuntimeStatus:
         edge: For an edge, the state of its uplink, copy and pending writes.
         timer_errors: The cause for each state machine whose timer is failing.
         enqueued: The tasks in each typed machine's outbox, by kind.
+        idempotency_keys: The usage and quota of each typed machine's idempotency keys.
         formation: For a node with a peer list, what it waits for and its conflicts.
         archive: For a node with an archive, its location, lag and error.
         stalls: The stalls of the event loop, by cause; see ``StallMonitor.status``.
@@ -98,6 +100,7 @@ class RuntimeStatus:
     enqueued: Mapping[str, Any] = field(default_factory=dict)
     archive: Mapping[str, Any] | None = None
     stalls: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    idempotency_keys: Mapping[str, KeyUsage] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -134,6 +137,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
         "timer_errors": dict(runtime.timer_errors),
         "enqueued": dict(runtime.enqueued),
+        "idempotency_keys": {n: each._asdict() for n, each in runtime.idempotency_keys.items()},
         "writes": runtime.writes,
         "stalls": dict(runtime.stalls),
         "is_edge": runtime.is_edge,

@@ -3,6 +3,7 @@
 It is a JSON object. ``state``, ``timers`` and ``transactional`` (present only for a ``State``)
 belong to the version, and change only with it. ``objects`` is added at feature level 9, and stays:
 from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models keep their set fields.
+``level`` is added at feature level 10, and names the level whose rules apply from that slot on.
 ``commands`` has the commands that every member knows. For each, ``fields`` is what every member
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 ``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
@@ -20,6 +21,7 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
 from statemachines.typed.compatibility import (
     find_conflict,
     find_difference,
@@ -55,6 +57,11 @@ _RESTORE_FIELDS_HINT = (
 def encode(value: object) -> bytes:
     """Encode a schema or descriptions. Keys are not sorted, because field order is significant."""
     return json.dumps(value, separators=(",", ":")).encode()
+
+
+def level_of(active: SchemaDescription) -> int:
+    """Return the feature level whose rules a schema selects. Levels below 9 are reported as 8."""
+    return int(active.get("level", FEATURE_OBJECT_STATE - ("objects" not in active)))
 
 
 def find_incompatibility(active: SchemaDescription, local: SchemaDescription, version: int) -> str:
@@ -152,13 +159,13 @@ def _find_renaming(old: Iterable[str], new: Iterable[str]) -> tuple[str, str] | 
 
 
 def common_schema(
-    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool, has_objects: bool
+    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool, feature: int
 ) -> bytes | None:
     """Return the schema that all members can run; see ``HasSchema.common_schema``."""
     try:
         members = [_find_generation(json.loads(each), version) for each in descriptions]
         schema = _common_schema(
-            version, members, json.loads(active) if active else None, may_widen, has_objects
+            version, members, json.loads(active) if active else None, may_widen, feature
         )
     except PARSE_ERRORS:
         return None  # a member's machine is not typed, or its description is of a later release
@@ -175,7 +182,7 @@ def _common_schema(
     members: list[SchemaDescription],
     active: SchemaDescription | None,
     may_widen: bool,
-    has_objects: bool,
+    feature: int,
 ) -> SchemaDescription | None:
     # Classes that also serve a later version may have commands that need its migrated state.
     exact_match = next((each for each in members if each["last"] == version), None)
@@ -186,12 +193,14 @@ def _common_schema(
     if active is not None and exact_match is not None and may_widen:
         for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
+    level = max(min(feature, FEATURE_TYPED_RULES), level_of(base))
     schema = {
         "state": base["state"],
         "timers": base["timers"],
         **({"tasks": base["tasks"]} if "tasks" in base else {}),
         **({"transactional": True} if "transactional" in base else {}),
-        **({"objects": True} if has_objects or "objects" in base else {}),
+        **({"objects": True} if level >= FEATURE_OBJECT_STATE else {}),
+        **({"level": level} if level > FEATURE_OBJECT_STATE else {}),
         "commands": dict(_common_commands(commands, members, version)),
     }
     return None if any(find_incompatibility(schema, each, version) for each in members) else schema

@@ -17,6 +17,12 @@ from operator import is_not
 from typing import Any
 
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed.effects import (
+    encode_dict_change,
+    encode_list_change,
+    find_removed_keys,
+    is_unchanged,
+)
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.layout import StateField
 from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_class, check_factory
@@ -89,6 +95,13 @@ class Cell:
         if self.form.load:
             self._warn_if_slow(stored, "this field")
         return self.install, stored
+
+    def encode_change(self, change: Any) -> bytes:
+        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
+        if is_unchanged(self.stored, change):
+            return b""
+        data: bytes = change if self.form.is_encoded else to_bytes(change)
+        return data
 
     def is_assigned(self, value: Any) -> bool:
         """Whether the call has replaced the object that it got."""
@@ -167,6 +180,10 @@ class ListCell(Cell):
         if len(stored) > SLOW_VALUE_ITEMS // 10 and not self._has_warned:
             self._warn_if_slow(to_bytes(stored), "this list")
         return self.install, stored
+
+    def encode_change(self, change: Any) -> bytes:
+        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
+        return encode_list_change(self.stored, change)
 
     def _prepare_changed_items(self, new: list[Any], owners: Owners) -> Change | None:
         claim(new, self.field.path, owners)
@@ -287,6 +304,21 @@ class DictCell(Cell):
         table = self.table
         changes = self._encode_items(table, table._touched, self.stored, table._removed, owners)
         return (self._commit, (changes, table._removed)) if changes or table._removed else None
+
+    def encode_change(self, change: Any) -> bytes:
+        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
+        if type(change) is dict:  # the field was assigned
+            change = change, find_removed_keys(self.stored, change)
+        return encode_dict_change(self.stored, change[0], change[1], self._pack_key)
+
+    def _pack_key(self, key: Any) -> Any:
+        if type(key) in (str, int):
+            return key
+        try:
+            return self.field.key_form.pack_key(key)
+        except Mismatch:
+            # A command may find an item by an equal key of another type, such as a ``StrEnum``.
+            return key if isinstance(key, str | int | float) else None
 
     def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
         self.table._commit(change[0])

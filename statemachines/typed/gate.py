@@ -5,16 +5,19 @@ Every replica must accept the same commands, so the schema decides, and not the 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.errors import CommandUnreadable
+from paxos.core.state_machine import CommandFailed
 from statemachines.typed.arms import Schema
 from statemachines.typed.compatibility import find_conflict, intersect
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.generation import Generation
-from statemachines.typed.requests import check_fields, unknown_request_error
+from statemachines.typed.idempotency import digest_fields
+from statemachines.typed.requests import check_fields, parse, unknown_request_error
 from statemachines.typed.validation import validator
 
 _REMOVAL_HINT = (
@@ -59,6 +62,11 @@ class SchemaGate:
             name: validator(schema) for name, schema in cluster_schemas.items()
         }
         self._local_validators = {name: validator(schema) for name, schema in local.items()}
+        self._commands_with_records = {
+            name: None
+            for name, schema in cluster_schemas.items()
+            if json.dumps(schema).count('{"fields": {') > 1
+        }
         self.disabled_paths = [
             each
             for name in local
@@ -68,6 +76,18 @@ class SchemaGate:
             name in local and not find_conflict(schema, local[name], name)
             for name, schema in cluster_schemas.items()
         )
+
+    def digest_for_key(self, command: bytes) -> bytes:
+        """Return ``digest_fields`` of a command with nested records, and ``b""`` for any other."""
+        if not self._commands_with_records:
+            return b""
+        try:
+            name, fields, _ = parse(command)
+        except CommandFailed:
+            return b""
+        if name not in self._commands_with_records:
+            return b""
+        return digest_fields(name, self._default_resolvers[name](fields))
 
     def check(self, name: str, fields: Any, is_format_2: bool) -> Any:
         """Check that the cluster accepts a command, and that this node's classes can decode it.

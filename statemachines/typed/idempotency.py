@@ -1,14 +1,13 @@
-"""Idempotency keys of typed commands.
+"""Typed commands with an idempotency key, and the digests that tell a retry from another command.
 
-The client wraps a command with its key and a digest of its fields. The machine stores the result
-of the first command that succeeds, and returns it for every later one with that key. A rejected
-command has changed nothing, so it does not use up its key.
+The client wraps a command with its key and a digest of its fields. The machine keeps the results in
+a ``statemachines.typed.key_table``.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
@@ -16,11 +15,8 @@ from functools import cache
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.errors import RequestFailed
 from statemachines.common.fields import fail_malformed
-from statemachines.common.key_index import KeyIndex
-from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.encoding import to_bytes
 from statemachines.typed.names import is_record, wire_name
@@ -35,12 +31,8 @@ KEY_TTL_S: Final = 24 * 3600.0
 KEY_TTL_S_MAX: Final = 10 * 365 * KEY_TTL_S
 KEY_CHARS_MAX: Final = 255
 
-KEYS_BYTES_MAX: Final = 1024**3
-"""The size of a machine's keys and their results, which every replica keeps in memory."""
-
 KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
 
-_EXPIRED_PER_COMMAND = 8  # more than one, so that the table shrinks while it is in use
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)  # never rounds
 
 
@@ -82,6 +74,16 @@ def make_key_wrapper(request: Any, key: str, ttl: float | timedelta) -> Callable
     return wrap
 
 
+def digest_fields(name: str, fields: Any) -> bytes:
+    """Return a replica's digest of a command, given the plain fields that are not at their default.
+
+    The client's digest includes the class names of nested records, and must stay as it is, because
+    clients of different releases retry each other's commands. This one does not, so it still
+    identifies a retry after such a class was renamed.
+    """
+    return blake2b(to_bytes((name, _canonical(fields))), digest_size=8).digest()
+
+
 _fields_of: Callable[[type], list[Any]] = cache(record_fields)
 
 
@@ -109,59 +111,3 @@ def _canonical(value: Any) -> Any:
     if isinstance(value, set | frozenset):
         return sorted(map(_canonical, value), key=to_bytes)
     return list(map(_canonical, value)) if isinstance(value, list | tuple | deque) else value
-
-
-class KeyTable:
-    """The keys of one machine. Each belongs to the caller that used it."""
-
-    def __init__(self) -> None:
-        self._results: dict[str, tuple[int, bytes, bytes]] = {}  # expiry, digest and result
-        self._expiries: KeyIndex[tuple[int, str]] = KeyIndex()
-        self._size = 0
-
-    def __len__(self) -> int:
-        return len(self._results)
-
-    def apply_once(
-        self, keyed: KeyedCommand, at: Stamp, apply: Callable[[bytes, Stamp], bytes]
-    ) -> bytes:
-        """Return the stored result for a key, or else apply its command and store the result."""
-        name = f"{len(at.caller)}:{at.caller}{keyed.key}"
-        stored = self._results.get(name)
-        if stored is not None and stored[0] > at.time:
-            if stored[1] != keyed.digest:
-                raise CommandFailed(
-                    f"{KEY_REUSED_PREFIX}: {keyed.key}; give different commands different keys. A"
-                    " retry must have equal fields, also those that a default_factory fills"
-                )
-            return stored[2]
-        if self._size >= KEYS_BYTES_MAX and next(self._expiries.scan())[0] > at.time:
-            raise CommandFailed(
-                f"{QUOTA_EXCEEDED_PREFIX}the idempotency keys and their results take"
-                f" {KEYS_BYTES_MAX} bytes; retry when some have expired, and pass a shorter key_ttl"
-            )
-        result = apply(keyed.command, at)
-        if stored is not None:
-            self._remove(name)
-        for _ in range(_EXPIRED_PER_COMMAND):
-            if (first := self._expiries.first()) is None or first[0] > at.time:
-                break
-            self._remove(first[1])
-        self.load(("key", name, at.time + keyed.ttl_us, keyed.digest, result))
-        return result
-
-    def _remove(self, name: str) -> None:
-        expiry, _, result = self._results.pop(name)
-        self._expiries.remove((expiry, name))
-        self._size -= ENTRY_OVERHEAD_BYTES + len(name) + len(result)
-
-    def capture(self) -> Iterator[tuple[Any, ...]]:
-        """Return the current state as snapshot records, which are produced lazily."""
-        return (("key", name, *stored) for name, stored in self._results.copy().items())
-
-    def load(self, record: tuple[Any, ...]) -> None:
-        """Add one record of ``capture``."""
-        _, name, expiry, digest, result = record
-        self._results[name] = expiry, digest, result
-        self._expiries.add((expiry, name))
-        self._size += ENTRY_OVERHEAD_BYTES + len(name) + len(result)

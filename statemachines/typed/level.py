@@ -2,18 +2,18 @@
 
 Clients, queries and unit tests always follow the current rules. A replica that applies a slot of a
 lower level must do exactly what the release of that level did, or a replay would give other results
-than clients have seen. ``statemachines.typed.older_levels`` lowers the level for such a call.
+than clients have seen. The machine lowers the level for such a call.
 """
 
 from __future__ import annotations
 
-import threading
+from threading import local
 from typing import Any
 
 from paxos.core.config import FEATURE
 
 
-class _ThreadLevel(threading.local):
+class _ThreadLevel(local):
     # Not a context variable, because each call of a ``State`` starts with an empty context.
     value = FEATURE
 
@@ -27,13 +27,13 @@ def level_in_force() -> int:
 
 
 class LoweredLevel:
-    """A context manager in which ``level_in_force`` returns ``level``. It adds no stack frame."""
+    """A context manager in which ``level_in_force`` returns ``level``. It does not nest."""
 
     def __init__(self, level: int) -> None:
         self._level = level
 
     def __enter__(self) -> None:
-        self._outer_level, _level.value = _level.value, self._level
+        _level.value = self._level
 
     def __exit__(self, *_: Any) -> None:
-        _level.value = self._outer_level
+        _level.value = FEATURE

@@ -6,12 +6,14 @@ import copy
 import json
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from itertools import islice
 from operator import methodcaller
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
+from zlib import crc32
 
-from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_REQUEST_FORMAT_2
+from paxos.core.config import FEATURE, FEATURE_EFFECTS, FEATURE_KEY_QUOTA, FEATURE_OBJECT_STATE
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
@@ -19,31 +21,54 @@ from paxos.core.state_machine import (
     CommandFailed,
     Ownership,
     RequiredPermission,
+    RetryLater,
     Stamp,
 )
+from statemachines.common.quota import SET_QUOTA_PERMISSION
 from statemachines.common.watch_index import WatchIndex
 from statemachines.typed import active_schema
+from statemachines.typed.calls import (
+    apply_command,
+    declared_permissions,
+    fire_timers,
+    list_permissions,
+    run_query,
+    takes_version,
+)
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store, convert_store
 from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.key_table import KEY_QUOTA, KeyUsage
 from statemachines.typed.layout import CHUNK_BYTES_MAX
-from statemachines.typed.outbox import OUTBOX_ASSIGNMENT, OUTBOX_REMOVAL, OUTBOX_WATCH, Outbox
+from statemachines.typed.level import LoweredLevel
+from statemachines.typed.older_levels import LegacyCommand
+from statemachines.typed.outbox import OUTBOX_ASSIGNMENT, OUTBOX_REMOVAL, OUTBOX_WATCH
+from statemachines.typed.pending_fields import PendingFields, end_guarded_call
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
 from statemachines.typed.repetition import check_repeatable
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, decode, get_codec, parse
 from statemachines.typed.schema import defaults_used
+from statemachines.typed.serialization import classes_in
 from statemachines.typed.serializers import Convert
 from statemachines.typed.side_tables import SideTables, SnapshotReader
 from statemachines.typed.state import StateError
 from statemachines.typed.store import ObjectStore
 
 S = TypeVar("S")
+R = TypeVar("R")
 
 _DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
 _DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
 _RELAY_PERMISSIONS = (RequiredPermission("claim"),)
+_BUILT_IN_LEVELS = {
+    KEYED_COMMAND: FEATURE_OBJECT_STATE,
+    OUTBOX_ASSIGNMENT: FEATURE_OBJECT_STATE,
+    OUTBOX_REMOVAL: FEATURE_OBJECT_STATE,
+    KEY_QUOTA: FEATURE_KEY_QUOTA,
+}
+"""The commands that every typed machine has, and the feature level from which it has each."""
 _IDLE_WATCHES_MAX = 1024  # one for each different set of kinds that workers have
 
 
@@ -99,7 +124,7 @@ class Machine(Generic[S]):
         self.oldest_version = self._generations[0].first_version
         self._tables = SideTables()
         self._watch_index, self._idle_watches = WatchIndex(), set[bytes]()
-        self._has_objects = True  # see ``active_schema``
+        self._set_level(FEATURE)
         try:
             self._store = _new_store(self._generation)
         except StateError as error:
@@ -128,54 +153,104 @@ class Machine(Generic[S]):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
-        name, fields, is_format_2 = parse(command)
-        if name == KEYED_COMMAND and self._has_objects:
-            return self._tables.keys.apply_once(
-                _parse_keyed(fields), at, partial(Machine.apply, self)
-            )
-        if name == OUTBOX_ASSIGNMENT and self._has_objects:
+        # Logs depend on the stack depth at which a command runs, so add no call on the way to it.
+        with self._level_scope:
+            name, fields, is_format_2 = parse(command)
+            if name in _BUILT_IN_LEVELS and self._level >= _BUILT_IN_LEVELS[name]:
+                if name != KEYED_COMMAND:
+                    return self._apply_built_in(name, fields)
+                keyed, apply = _parse_keyed(fields), partial(Machine.apply, self)
+                digest = self._digest_for_key(keyed.command)
+                return self._tables.keys.apply_once(keyed, digest, at, apply, self._level)
+            if at.version != self._version or at._is_used:  # only without a node, as in a unit test
+                at = at.at_version(self._version)
+            store, outbox = self._store, self._tables.outbox
+            try:
+                if type(store) is not ObjectStore or self._level < FEATURE_OBJECT_STATE:
+                    legacy = LegacyCommand(self, name, fields, is_format_2, at)
+                    return legacy.finish(legacy.function(*legacy.arguments))
+                request = self._decode_command(name, fields, is_format_2)
+                if self._repeats_commands:
+                    self._check_repeatable(store, type(request).__qualname__, command, at)
+                add_defaults = self._result_default_adder(name) if is_format_2 else None
+                data = store.write(apply_command, request, at, add_defaults, True, outbox)
+                if outbox.staged:
+                    self._commit_outbox(at)
+                return data
+            except CommandFailed as error:
+                if is_format_2:
+                    raise_tagged_error(error)
+                raise
+
+    def _apply_built_in(self, name: str, fields: Any) -> bytes:
+        if name == OUTBOX_ASSIGNMENT:
             return self._tables.outbox.assign(fields)
-        if name == OUTBOX_REMOVAL and self._has_objects:
+        if name == OUTBOX_REMOVAL:
             return self._tables.outbox.remove(fields)
-        if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._has_objects:
-            is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
-        if at.version != self._version or at._is_used:  # only without a node, as in a unit test
-            at = at.at_version(self._version)
-        try:
-            request = self._decode_command(name, fields, is_format_2)
-            add_defaults = None
-            if is_format_2 and self._schema_gate is not None:
-                add_defaults = self._schema_gate.result_default_adders[name]
-            elif is_format_2:
-                add_defaults = get_codec(type(request), self._has_objects).add_result_defaults
-            store = self._store
-            if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
-                result = request.apply(store.state, at)
-                return _encode_result(request, result, add_defaults, self._has_objects)
-            if not isinstance(store, ObjectStore):
-                return store.write(_apply, request, at, add_defaults, self._has_objects)
-            outbox = self._tables.outbox
-            if self._repeats_commands:
+        self._tables.keys.set_quota(fields)
+        return to_bytes(self._key_usage())
 
-                def try_command(state: Any) -> bytes:
-                    again = self._decode_command(name, fields, is_format_2)
-                    stamp = at.moved_to(at.position)
-                    return _apply(state, again, stamp, None, True, outbox) + to_bytes(outbox.staged)
+    def _check_repeatable(self, store: ObjectStore, label: str, command: bytes, at: Stamp) -> None:
+        outbox = self._tables.outbox
 
-                check_repeatable(store, type(request).__qualname__, try_command)
-            data = store.write(_apply, request, at, add_defaults, True, outbox)
-            if outbox.staged:
-                self._commit_outbox(at)
-            return data
-        except CommandFailed as error:
-            if is_format_2:
-                raise_tagged_error(error)
-            raise
+        def try_command(state: Any) -> bytes:
+            request, stamp = self._decode_command(*parse(command)), at.moved_to(at.position)
+            return apply_command(state, request, stamp, None, True, outbox) + to_bytes(
+                outbox.staged
+            )
+
+        check_repeatable(store, label, try_command)
+
+    def _result_default_adder(self, name: str) -> Convert:
+        if self._schema_gate is not None:
+            return self._schema_gate.result_default_adders[name]
+        return get_codec(self._commands[name], self._has_objects).add_result_defaults
 
     def _commit_outbox(self, at: Stamp) -> None:
-        self._tables.outbox.commit(at)
+        store, outbox = self._store, self._tables.outbox
+        assert isinstance(store, ObjectStore)
+        store.checksum = crc32(to_bytes(outbox.staged), store.checksum)
+        outbox.commit(at)
         while self._idle_watches:
             self._watch_index.mark_dirty(self._idle_watches.pop())
+
+    @property
+    def _records_effects(self) -> bool:
+        """Whether ``_take_effect`` covers every change, so that the state needs no digest."""
+        return type(self._store) is ObjectStore and self._level >= FEATURE_EFFECTS
+
+    def _take_effect(self) -> int:
+        """Return a checksum of the changes and tasks since the previous call, or 0 for none."""
+        store = self._store
+        if type(store) is not ObjectStore:
+            return 0
+        checksum, store.checksum = store.checksum, 0
+        return checksum if self._level >= FEATURE_EFFECTS else 0
+
+    def _replicated_code(self) -> Iterator[object]:
+        """Yield the classes and functions that the results of commands depend on."""
+        for generation in self._generations:
+            yield from generation._scanned_classes
+            yield dict(generation._migrations)
+            for command in generation.requests.commands.values():
+                yield from classes_in(command)
+
+    def _digest_for_key(self, command: bytes) -> bytes:
+        if self._schema_gate is None or self._level < FEATURE_KEY_QUOTA:
+            return b""
+        return self._schema_gate.digest_for_key(command)
+
+    def _repeats_key(self, command: bytes, at: Stamp) -> bool:
+        """Whether a command only returns what its caller has been sent before.
+
+        It needs no permission then, and its ``needs`` may not even find what it has deleted.
+        """
+        if self._level < FEATURE_KEY_QUOTA or not _is_named(command, KEYED_COMMAND):
+            return False
+        return self._tables.keys.has_key(_parse_keyed(parse(command)[1]).key, at)
+
+    def _key_usage(self) -> KeyUsage:
+        return self._tables.keys.usage(self._level)
 
     def _outbox_backlog(self, time: int) -> dict[str, dict[str, float]]:
         """Return the tasks that no worker has relayed, for the node's status."""
@@ -229,7 +304,8 @@ class Machine(Generic[S]):
         clone, build_store = copy.copy(self), self._store.capture()
 
         def build() -> Machine[S]:
-            clone._store = build_store()
+            with clone._level_scope:
+                clone._store = build_store()
             clone._set_tables(SideTables(table_records))
             return clone
 
@@ -242,14 +318,28 @@ class Machine(Generic[S]):
             if response is None and len(self._idle_watches) < _IDLE_WATCHES_MAX:
                 self._idle_watches.add(data)
             return response
+        if name == KEY_QUOTA and classes is self._queries:
+            return to_bytes(self._key_usage())
         try:
-            return self._store.read(
-                _run_query, decode(name, fields, is_format_2, classes), is_format_2
-            )
+            request = decode(name, fields, is_format_2, classes)
+            if takes_version(type(request)):
+                return self._store.read(run_query, request, is_format_2, self._version)
+            return self._read_guarded(run_query, request, is_format_2, None)
         except CommandFailed as error:
+            if isinstance(error, RetryLater) and classes is self._watches:
+                return None  # it is polled again after the switch
             if is_format_2:
                 raise_tagged_error(error)
             raise
+
+    def _read_guarded(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state. It must not read the fields that are not in force."""
+        if self._pending_fields is None:
+            return self._store.read(function, *arguments)
+        try:
+            return cast("R", self._store.read(self._pending_fields.run, function, *arguments))
+        finally:
+            end_guarded_call()
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state, and return chunks that are encoded lazily."""
@@ -261,8 +351,12 @@ class Machine(Generic[S]):
 
     def _snapshot(self, *, in_place: bool) -> Iterable[bytes]:
         if isinstance(self._store, PlainStore):
-            return self._tables.append_to(self._store.snapshot(in_place, self._has_objects))
-        return self._tables.append_to(self._store.snapshot(in_place))
+            chunks = self._store.snapshot(in_place, self._has_objects)
+        else:
+            chunks = self._store.snapshot(in_place)
+        if self._level < FEATURE:
+            chunks = _iterate_within(self._level_scope, iter(chunks))
+        return self._tables.append_to(chunks)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
@@ -273,7 +367,8 @@ class Machine(Generic[S]):
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
         reader = SnapshotReader(chunks)
-        store = self._store.restore(self._generation.layout, reader.state_chunks())
+        with self._level_scope:
+            store = self._store.restore(self._generation.layout, reader.state_chunks())
         self._set_tables(reader.side_tables())
         self._store = store
 
@@ -288,7 +383,8 @@ class Machine(Generic[S]):
     def _fork(self) -> Machine[S]:
         """Return a machine with a copy of the state."""
         clone = copy.copy(self)
-        clone._store = self._store.copy()
+        with self._level_scope:
+            clone._store = self._store.copy()
         clone._set_tables(SideTables(self._tables.capture()))
         return clone
 
@@ -315,42 +411,55 @@ class Machine(Generic[S]):
         """Return the replicated time of the state's next timer, or None."""
         if not self._has_timers:
             return None
-        if isinstance(self._store, ObjectStore):  # the replica asks several times per batch
-            return self._store.read_cached(_call_due_hook)
-        return self._store.read(_call_due_hook)
+        with self._level_scope:
+            if isinstance(self._store, ObjectStore):  # the replica asks several times per batch
+                return self._store.read_cached(_call_due_hook)
+            return self._store.read(_call_due_hook)
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
+        if not self._has_timers:
+            return
         at = at.at_version(self._version)
-        if self._has_timers and isinstance(self._store, PlainStore):
-            self._store.state.pass_time(at)  # no extra frame, as in ``apply``
-        elif self._has_timers and isinstance(self._store, ObjectStore):
-            self._store.write(_pass_time, at, self._tables.outbox)
-            if self._tables.outbox.staged:
-                self._commit_outbox(at)
-        elif self._has_timers:
-            self._store.write(methodcaller("pass_time", at))
+        with self._level_scope:
+            if isinstance(self._store, ObjectStore):
+                self._store.write(fire_timers, at, self._tables.outbox)
+                if self._tables.outbox.staged:
+                    self._commit_outbox(at)
+            elif isinstance(self._store, PlainStore):
+                self._store.state.pass_time(at)  # no extra frame, as in ``apply``
+            else:
+                self._store.write(methodcaller("pass_time", at))
 
     def skip_numbers(self, least: int) -> None:
         """Call the state's ``skip_numbers``, if it has one."""
         if self._generation.hooks.has_skip_numbers_hook:
-            self._store.write(methodcaller("skip_numbers", least))
+            with self._level_scope:
+                self._store.write(methodcaller("skip_numbers", least))
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
         if self._has_objects and _is_relay_command(command):
             return _RELAY_PERMISSIONS
+        if self._level >= FEATURE_KEY_QUOTA and _is_named(command, KEY_QUOTA):
+            return (SET_QUOTA_PERMISSION,)
         if self._has_objects and _is_named(command, KEYED_COMMAND):
             command = _parse_keyed(parse(command)[1]).command
-        parsed = _parse_if_known(command, self._custom_acl_commands)
+        with self._level_scope:
+            parsed = _parse_if_known(command, self._custom_acl_commands)
         if parsed is None:
             return _DEFAULT_COMMAND_PERMISSIONS
-        permissions = partial(
-            self._resolve_permissions,
-            partial(self._decode_command, *parsed),
-            _DEFAULT_COMMAND_PERMISSIONS,
-        )
+        permissions = partial(self._command_permissions, *parsed)
         return _require_format_2_feature(permissions) if parsed[2] else permissions()
+
+    def _command_permissions(self, name: str, fields: Any, is_format_2: bool) -> Iterable[Any]:
+        with self._level_scope:
+            request = _decode_or_none(partial(self._decode_command, name, fields, is_format_2))
+            if request is None:
+                return _DEFAULT_COMMAND_PERMISSIONS
+            if isinstance(self._store, PlainStore):
+                return declared_permissions(self._store.state, request)
+            return self._store.read(list_permissions, request)
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
@@ -358,25 +467,10 @@ class Machine(Generic[S]):
             return _RELAY_PERMISSIONS
         classes = self._generation.hooks.custom_acl_reads
         parsed = _parse_if_known(query, classes)
-        if parsed is None:
+        request = None if parsed is None else _decode_or_none(partial(decode, *parsed, classes))
+        if request is None:
             return _DEFAULT_QUERY_PERMISSIONS
-        return self._resolve_permissions(
-            partial(decode, *parsed, classes), _DEFAULT_QUERY_PERMISSIONS
-        )
-
-    def _resolve_permissions(
-        self, create: Callable[[], Any], default: Iterable[RequiredPermission]
-    ) -> Iterable[Any]:
-        try:
-            request = create()
-        except (MemoryError, CommandUnreadable):
-            raise
-        except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
-            return default
-        if isinstance(self._store, PlainStore):
-            return _declared_permissions(self._store.state, request)
-        # ``needs`` may be a generator, which must finish within the transaction.
-        return self._store.read(lambda state: list(_declared_permissions(state, request)))
+        return self._read_guarded(list_permissions, request)
 
     # --- versions; see ``paxos.core.state_machine.HasSchema`` ---
 
@@ -391,6 +485,14 @@ class Machine(Generic[S]):
         self._has_timers = self._generation.hooks.has_timers
         self._custom_acl_commands = self._generation.hooks.custom_acl_commands
         self._schema_gate: SchemaGate | None = None
+        self._pending_fields: PendingFields | None = None
+
+    def _set_level(self, level: int) -> None:
+        """Follow the rules of a feature level; see ``active_schema.level_of``."""
+        self._level, self._has_objects = level, level >= FEATURE_OBJECT_STATE
+        self._level_scope: AbstractContextManager[None] = (
+            LoweredLevel(level) if level < FEATURE else nullcontext()
+        )
 
     def describe(self) -> bytes:
         """Return the schemas of all supported versions."""
@@ -405,9 +507,7 @@ class Machine(Generic[S]):
         feature: int = FEATURE_OBJECT_STATE,
     ) -> bytes | None:
         """Return the schema of ``version`` that all members support, or None if they conflict."""
-        return active_schema.common_schema(
-            version, described, active, may_widen, feature >= FEATURE_OBJECT_STATE
-        )
+        return active_schema.common_schema(version, described, active, may_widen, feature)
 
     def adopt(self, version: int, schema: bytes) -> None:
         """Run ``version`` under the cluster's schema.
@@ -422,26 +522,26 @@ class Machine(Generic[S]):
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._custom_acl_commands = False, {}
-            self._switch_store(is_transactional=False, has_objects=False)
+            self._switch_store(active_schema.level_of({}), is_transactional=False)
             return
         try:
             active = json.loads(schema)
             self._enforce_schema(active)
+            level = active_schema.level_of(active)
         except active_schema.PARSE_ERRORS as error:
             raise MachineIncompatible(
                 f"its schema cannot be read ({error!r}). Upgrade multipaxos on this node to the"
                 " release that the other members run"
             ) from error
         # The classes may derive from ``State`` only for the sake of a later version.
-        self._switch_store(
-            is_transactional="transactional" in active, has_objects="objects" in active
-        )
+        self._switch_store(level, is_transactional="transactional" in active)
 
-    def _switch_store(self, *, is_transactional: bool, has_objects: bool) -> None:
-        self._has_objects = has_objects
-        kind = self._generation.store_class(is_transactional, has_objects)
+    def _switch_store(self, level: int, *, is_transactional: bool) -> None:
+        self._set_level(level)
+        kind = self._generation.store_class(is_transactional, self._has_objects)
         try:
-            self._store = convert_store(self._store, kind)
+            with self._level_scope:
+                self._store = convert_store(self._store, kind)
         except StateError as error:
             raise MachineIncompatible(f"{error}. Correct it in a new version") from None
 
@@ -457,6 +557,9 @@ class Machine(Generic[S]):
             n: c for n, c in self._custom_acl_commands.items() if commands.get(n, {}).get("needs")
         }
         self._schema_gate = SchemaGate(generation, commands, "objects" in active)
+        if max(generation._migrations, default=0) > self._version:
+            state = generation.layout.cls
+            self._pending_fields = PendingFields(state, active["state"], self._version)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
@@ -464,10 +567,16 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self._store = self._find_generation(at.version).migrate_store(
-            self._store, at, self._has_objects
-        )
+        generation, old = self._find_generation(at.version), self._store
+        with self._level_scope:
+            self._store = new = generation.migrate_store(old, at, self._has_objects)
         self._switch_version(at.version)
+        if isinstance(new, ObjectStore) and at.version in generation._migrations:
+            new.checksum = 0  # a migration may change anything, so its effect is the whole state
+            for chunk in new.snapshot(in_place=True):
+                new.checksum = crc32(chunk, new.checksum)
+        elif isinstance(new, ObjectStore) and isinstance(old, ObjectStore):
+            new.checksum = old.checksum  # of an earlier step of this activation
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
@@ -544,52 +653,27 @@ def _new_store(generation: Generation) -> Store:
     return generation.store_class(layout.is_transactional, True)(layout, layout.factory())
 
 
-# These run inside the transaction, so a result that cannot be encoded undoes the command.
-
 _call_due_hook: Callable[[Any], int | None] = methodcaller("due")
 
 
-def _apply(
-    state: Any,
-    command: Any,
-    at: Stamp,
-    add_defaults: Convert | None,
-    keep_set_fields: bool,
-    outbox: Outbox | None = None,
-) -> bytes:
-    if outbox is not None:
-        outbox.begin()
-    return _encode_result(command, command.apply(state, at), add_defaults, keep_set_fields)
+def _iterate_within(
+    scope: AbstractContextManager[None], chunks: Iterator[bytes]
+) -> Iterator[bytes]:
+    while True:
+        with scope:
+            chunk = next(chunks, None)
+        if chunk is None:
+            return
+        yield chunk
 
 
-def _pass_time(state: Any, at: Stamp, outbox: Outbox) -> None:
-    outbox.begin()
-    state.pass_time(at)
-
-
-def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
-    result = request.answer(state)
-    if result is None and isinstance(request, Watch):
-        return None
-    return _encode_result(
-        request, result, get_codec(type(request)).add_result_defaults if is_format_2 else None
-    )
-
-
-def _encode_result(
-    request: Any, result: object, add_defaults: Convert | None, keep_set_fields: bool = True
-) -> bytes:
+def _decode_or_none(create: Callable[[], Any]) -> Any:
     try:
-        plain = get_codec(type(request), keep_set_fields).result.pack(result)
-        return to_bytes(plain if add_defaults is None else add_defaults(plain))
-    except Mismatch as error:
-        raise Mismatch(f"the result of {type(request).__name__}: {error}") from None
-
-
-def _declared_permissions(state: Any, request: Any) -> Iterable[Any]:
-    permissions: Iterable[Any] = request.needs(state)
-    # A single Need is a tuple too.
-    return (permissions,) if hasattr(permissions, "_fields") else permissions
+        return create()
+    except (MemoryError, CommandUnreadable):
+        raise
+    except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
+        return None
 
 
 def _require_format_2_feature(
@@ -611,7 +695,7 @@ def _is_relay_command(data: bytes) -> bool:
 
 def _parse_keyed(fields: Any) -> KeyedCommand:
     keyed = KeyedCommand.parse(fields)
-    if _is_named(keyed.command, KEYED_COMMAND) or _is_relay_command(keyed.command):
+    if any(_is_named(keyed.command, name) for name in _BUILT_IN_LEVELS):
         raise CommandFailed(NOT_KNOWN)  # its permissions would not be checked
     return keyed
 

@@ -6,12 +6,13 @@ user's state, and only if they were used, which needs feature level 9.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
 
 from statemachines.common.snapshot_records import SnapshotDamaged, encode_chunks, read_records
-from statemachines.typed.idempotency import KeyTable
+from statemachines.typed.key_table import KeyTable
 from statemachines.typed.outbox import Outbox
 
 _SEPARATOR = b"\0\0\0\0side tables"  # any other chunk starts with its checksum
@@ -23,7 +24,7 @@ class SideTables:
     def __init__(self, records: Iterable[tuple[Any, ...]] = ()) -> None:
         self.outbox, self.keys = Outbox(), KeyTable()
         for record in records:
-            (self.keys if record[0] == "key" else self.outbox).load(record)
+            (self.keys if record[0].startswith("key") else self.outbox).load(record)
 
     def capture(self) -> Iterator[tuple[Any, ...]]:
         """Return the current state as snapshot records, which are produced lazily."""
@@ -31,7 +32,7 @@ class SideTables:
 
     def append_to(self, chunks: Iterable[bytes]) -> Iterable[bytes]:
         """Return the chunks of the whole snapshot, given those of the user's state."""
-        if self.outbox.is_unused and not self.keys:
+        if self.outbox.is_unused and self.keys.is_unused:
             return chunks
         return chain(chunks, [_SEPARATOR], encode_chunks(self.capture()))
 
@@ -57,5 +58,5 @@ class SnapshotReader:
             return SideTables(read_records(self._chunks) if self._has_tables else ())
         except SnapshotDamaged:
             raise
-        except (TypeError, ValueError, IndexError) as error:
+        except (AttributeError, TypeError, ValueError, IndexError, struct.error) as error:
             raise SnapshotDamaged("the snapshot has records in an unknown format") from error

@@ -12,6 +12,7 @@ from contextvars import Context
 from decimal import setcontext
 from operator import is_not
 from typing import Any, Literal, TypeVar
+from zlib import crc32
 
 from paxos.core.errors import Interrupted
 from statemachines.common.snapshot_records import encode_chunks, read_records
@@ -37,12 +38,16 @@ class ObjectStore:
         layout: The state class.
         source: The instance whose values are copied.
 
+    Attributes:
+        checksum: A running CRC-32 of the committed changes. The machine takes and resets it.
+
     Raises:
         StateError: A value cannot be stored, or an attribute is not a field.
     """
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
-        self.layout, self._access = layout, Access()
+        self.layout, self._access, self.checksum = layout, Access(), 0
+        self._wire_names = {f.attribute: to_bytes(name) for name, f in layout.fields.items()}
         # Each call has its own context variables, such as the precision of ``Decimal``.
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
@@ -173,7 +178,9 @@ class ObjectStore:
                 raise access.failure
             used = self._find_used_fields()
             if used and mode == "write":
-                for commit, change in self._prepare(used).values():
+                changes = self._prepare(used)
+                self._add_to_checksum(changes)
+                for commit, change in changes.values():
                     commit(change)
                 self._viewed_attributes.clear()
                 self._cached_results.clear()
@@ -194,6 +201,13 @@ class ObjectStore:
                     self._cells[name].close()
             if self._has_other_attributes:
                 self._reset_attributes()
+
+    def _add_to_checksum(self, changes: dict[str, Change]) -> None:
+        checksum, wire_names = self.checksum, self._wire_names
+        for name in changes if len(changes) == 1 else sorted(changes, key=wire_names.__getitem__):
+            if data := self._cells[name].encode_change(changes[name][1]):
+                checksum = crc32(data, crc32(wire_names[name], checksum))
+        self.checksum = checksum
 
     def effect_of(self, function: Callable[[Any], R]) -> tuple[R, dict[str, str]]:
         """Return a function's result and a text of its changes by field, and discard them."""

@@ -85,7 +85,11 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_REQUEST_FORMAT_2",
             "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
+            "paxos.core.config.FEATURE",
+            "paxos.core.config.FEATURE_EFFECTS",
+            "paxos.core.config.FEATURE_KEY_QUOTA",
             "paxos.core.config.FEATURE_OBJECT_STATE",
+            "paxos.core.config.FEATURE_TYPED_RULES",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.config.FEATURE_TASK_ISOLATION",
@@ -101,6 +105,8 @@ BOUNDARIES = (
         value_types=(
             *(f"datetime.{name}" for name in ("date", "datetime", "time", "timedelta", "timezone")),
             "uuid.UUID",
+            # Several nodes and background queries may share a process. None starts a thread here.
+            *("threading.local", "threading.RLock"),
         ),
         # Workers are clients of the task log and do not run on replicas.
         apart=("statemachines.worker",),

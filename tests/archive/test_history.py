@@ -195,7 +195,8 @@ def test_unknown_machine_or_an_instance_is_an_error(recorded):
 def test_restore_with_changed_code_creates_nothing(recorded, tmp_path, edit):
     option = f"bank=tests.archive.bank:wrong_{edit}"
     result = restore(recorded.archive, tmp_path / "r", "--machine", option)
-    assert result.exit_code == 7 and f"does not reproduce the {edit}" in result.stderr
+    assert result.exit_code == 7 and "does not reproduce the results" in result.stderr
+    assert "that slot has Add(account=" in " ".join(result.stderr.split())
     assert run_command("inspect", str(recorded.archive), "--machine", option).exit_code == 7
     assert not (tmp_path / "r").exists()
 

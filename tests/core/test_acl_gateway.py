@@ -191,10 +191,10 @@ def test_caller_keeps_ownership_only_through_a_trusted_gateway():
     authorizer = Authorizer({"m": Owned()}, SessionTable(1))
     grants = [ADMIN, trust("alice"), trust("admin")]
     authorizer.acl.apply("admin", change("grant", grants), AT)
-    authorizer.check_command(via("alice"), "m", b"alice")
-    authorizer.check_command(via("admin"), "m", b"alice")
+    authorizer.check_command(via("alice"), "m", b"alice", AT)
+    authorizer.check_command(via("admin"), "m", b"alice", AT)
     with pytest.raises(NotAllowed, match="alice may not change the lease"):
-        authorizer.check_command(via("alice"), "m", b"gw")
+        authorizer.check_command(via("alice"), "m", b"gw", AT)
     with pytest.raises(NotAllowed, match="other may not impersonate alice"):
         authorizer.check_query(via("alice", "other"), "m", b"alice")
 
@@ -211,10 +211,21 @@ class Newer:
 def test_new_permission_checks_apply_only_to_queries_below_feature_level_7():
     authorizer = Authorizer({"m": Newer()}, SessionTable(1))
     authorizer.acl.apply("admin", change("grant", [ADMIN, ALICE]), AT)
-    authorizer.check_command("alice", "m", b"a")
+    authorizer.check_command("alice", "m", b"a", AT)
     with pytest.raises(NotAllowed):
-        authorizer.check_command("alice", "m", b"b")
+        authorizer.check_command("alice", "m", b"b", AT)
     authorizer.acl.feature = FEATURE_KV - 1
-    authorizer.check_command("alice", "m", b"b")
+    authorizer.check_command("alice", "m", b"b", AT)
     with pytest.raises(NotAllowed):
         authorizer.check_query("alice", "m", b"b")
+
+
+def test_retry_with_an_idempotency_key_needs_no_permission_but_a_trusted_gateway():
+    machine = Owned()
+    machine._repeats_key = lambda command, at: command == b"used key"
+    authorizer = Authorizer({"m": machine}, SessionTable(1))
+    authorizer.acl.apply("admin", change("grant", [ADMIN, trust("alice")]), AT)
+    authorizer.check_command(via("alice"), "m", b"used key", AT)
+    for name, command in ((via("alice"), b"new key"), (via("bob"), b"used key")):
+        with pytest.raises(NotAllowed):
+            authorizer.check_command(name, "m", command, AT)

@@ -28,6 +28,7 @@ from paxos.security.credentials import listener_credentials
 from paxos.transport import TransportError
 from statemachines.edge_config.machine import EdgeConfig
 from tests.docs.pages import ROOT
+from tests.evolution import shop
 from tests.runtime.conftest import Ledger
 
 DEPLOY = ROOT / "examples" / "deploy"
@@ -135,7 +136,7 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
 async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     """Return every metric of a node with a certificate, an archive and a log on a disk."""
     async with paxos.open_node(
-        paxos.memory_cluster(1), 1, machines={"config": EdgeConfig()}
+        paxos.memory_cluster(1), 1, machines={"config": EdgeConfig(), "shop": shop.machine}
     ) as running:
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listener_credentials, running.url, shown)

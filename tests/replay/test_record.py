@@ -10,12 +10,19 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import Held
 from paxos.core.consensus.value import Value
 from paxos.replay.history import History
-from paxos.replay.record import RESULTS_GLOB, NodeRun, RecordWriter, read_record, value_checksum
+from paxos.replay.record import (
+    ALL_SLOTS,
+    RESULTS_GLOB,
+    NodeRun,
+    RecordWriter,
+    read_record,
+    value_checksum,
+)
 
 
-def writer_of(directory, number=1, **options):
+def writer_of(directory, number=1):
     run = NodeRun(number, "c", 6, 8, 10, 10, ("shop",), ())
-    return RecordWriter(directory, run, read_record(directory, "c"), **options)
+    return RecordWriter(directory, run, read_record(directory, "c"))
 
 
 def write(writer, slots, trusted=None, compacted_through=0):
@@ -65,12 +72,21 @@ def test_compaction_prunes_recorded_results_only_for_compacted_slots(tmp_path, r
             writer = writer_of(tmp_path, slot)
 
 
-def test_results_file_stays_within_its_size_limit_without_compaction(tmp_path):
-    writer = writer_of(tmp_path, bytes_max=1000)
-    for slot in range(1, 101):
-        write(writer, [slot])
-    assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 2100
-    assert {90, 100} <= set(read_record(tmp_path, "c").trusted.results)
+def test_results_are_kept_at_any_size_while_the_log_has_their_slots(tmp_path):
+    writer = writer_of(tmp_path)
+    for slot in range(1, 4):
+        writer.add_results(slot, 0, [bytes(40 * 1024 * 1024)])
+        writer.flush(slot, (slot, slot), 0)
+    assert list(read_record(tmp_path, "c").trusted.results) == [1, 2, 3]
+
+
+def test_results_that_are_appended_between_flushes_are_readable_and_trusted(tmp_path):
+    writer = writer_of(tmp_path)
+    assert not writer.write_buffer()
+    write(writer, [1], trusted=(ALL_SLOTS, ALL_SLOTS))
+    writer.add_results(2, 0, [b"result"])
+    assert writer.write_buffer()
+    assert list(read_record(tmp_path, "c").trusted.results) == [1, 2]
 
 
 def test_entries_after_an_incomplete_write_are_readable(tmp_path, monkeypatch):

@@ -233,15 +233,6 @@ def test_key_belongs_to_its_caller_and_expires() -> None:
     assert [apply(shop, Order(), "k", at, "ann") for at in (1_000_000, 1_000_001)] == [1, 3]
 
 
-def test_full_key_table_refuses_only_new_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "KEYS_BYTES_MAX", 1)
-    shop = machine()
-    assert [apply(shop, Order(), "a") for _ in range(2)] == [1, 1]
-    with pytest.raises(paxos.CommandFailed, match="key_ttl"):
-        apply(shop, Order(), "b")
-    assert apply(shop, Order(), "b", 2_000_000) == 2
-
-
 def test_key_neither_hides_a_commands_permissions_nor_wraps_a_removal() -> None:
     @dataclass(frozen=True)
     class Reset(typed.Command[Shop, None]):

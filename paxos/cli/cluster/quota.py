@@ -1,4 +1,4 @@
-"""``paxos quota``: shows and changes the storage quota of a built-in state machine."""
+"""``paxos quota``: shows and changes the storage quota of a state machine."""
 
 from __future__ import annotations
 
@@ -11,15 +11,22 @@ from paxos.cli.options import Target, client_options
 from paxos.cli.outcomes import report_write_errors
 from paxos.cli.output import format_bytes, print_json, print_table
 from paxos.cli.task.options import size_callback
-from paxos.core.config import FEATURE_QUOTAS
-from paxos.core.state_machine import CommandFailed
+from paxos.client.client import Client
+from paxos.core.config import FEATURE_KEY_QUOTA, FEATURE_QUOTAS
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
+from paxos.errors import RequestForbidden
 from statemachines.common.quota import Usage, decode_usage, quota_command, quota_query
+from statemachines.typed import NOT_KNOWN
+from statemachines.typed.key_table import KeyUsage, decode_key_usage, quota_request
 
 EXAMPLES = [
     ("show the usage of the configuration store", "paxos quota"),
     ("allow more keys and values", "paxos quota --state 4GiB"),
     ("keep more finished tasks", "paxos quota --machine tasks --history 1GiB"),
+    ("keep more idempotency keys", "paxos quota --machine shop --keys 8GiB"),
 ]
+
+_UPGRADE_HINT = "Upgrade every node, then run `paxos upgrade`. Connect to the cluster, not an edge."
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
@@ -28,7 +35,7 @@ EXAMPLES = [
     default="config",
     show_default=True,
     metavar="NAME",
-    help="A configuration store or a task log.",
+    help="A configuration store, a task log or a typed state machine.",
 )
 @click.option(
     "--state", callback=size_callback, metavar="SIZE", help="Set the limit for current data."
@@ -36,8 +43,13 @@ EXAMPLES = [
 @click.option(
     "--history", callback=size_callback, metavar="SIZE", help="Set the limit for history."
 )
+@click.option(
+    "--keys", callback=size_callback, metavar="SIZE", help="Set the limit for idempotency keys."
+)
 @client_options
-def quota(target: Target, *, machine: str, state: int | None, history: int | None) -> None:
+def quota(
+    target: Target, *, machine: str, state: int | None, history: int | None, keys: int | None
+) -> None:
     """Show or set the storage quota of a state machine.
 
     The state is the current keys and values, or the unfinished tasks. When the state reaches its
@@ -46,35 +58,80 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
     The history is the overwritten and deleted values, or the finished tasks. When the history
     exceeds its limit, the oldest entries are discarded. Every replica keeps both state and history
     in memory.
-    """
-    if 0 in (state, history):
-        raise click.UsageError("a limit must be at least 1 byte")
 
-    async def request() -> Usage:
+    A typed state machine has a quota only for its idempotency keys and their results. At the limit,
+    commands with new keys are refused.
+    """
+    if 0 in (state, history, keys):
+        raise click.UsageError("a limit must be at least 1 byte")
+    if keys is not None and (state, history) != (None, None):
+        raise click.UsageError("a state machine has either --keys, or --state and --history")
+
+    async def request() -> Usage | KeyUsage:
         async with open_client(target) as client:
-            try:
-                if state is None and history is None:
-                    _, response = await client.query(machine, quota_query())
-                else:
-                    _, response = await client.execute(machine, quota_command(state, history))
-            except CommandFailed as error:
-                if not str(error).startswith("malformed: unknown"):
-                    raise
-                raise CommandError(
-                    Exit.REFUSED,
-                    f"quotas need a cluster at feature level {FEATURE_QUOTAS}",
-                    "Upgrade every node, then run `paxos upgrade`. Connect to the cluster, "
-                    "not an edge.",
-                ) from error
-            return decode_usage(response)
+            if keys is not None:
+                return await _set_key_quota(client, machine, keys)
+            return await _use_storage_quota(client, machine, state, history)
 
     with report_write_errors(target):
         usage = run(request)
     if target.json:
         print_json({"machine": machine, **usage._asdict()})
         return
-    rows = [
-        ["state", format_bytes(usage.state_bytes), format_bytes(usage.state_bytes_max)],
-        ["history", format_bytes(usage.history_bytes), format_bytes(usage.history_bytes_max)],
-    ]
+    sizes = (
+        {"idempotency keys": (usage.bytes, usage.bytes_max)}
+        if isinstance(usage, KeyUsage)
+        else {
+            "state": (usage.state_bytes, usage.state_bytes_max),
+            "history": (usage.history_bytes, usage.history_bytes_max),
+        }
+    )
+    rows = [[name, *map(format_bytes, each)] for name, each in sizes.items()]
     print_table((machine, "used", "limit"), rows)
+
+
+async def _use_storage_quota(
+    client: Client, machine: str, state: int | None, history: int | None
+) -> Usage | KeyUsage:
+    is_query = state is None and history is None
+    try:
+        if is_query:
+            _, response = await client.query(machine, quota_query())
+        else:
+            _, response = await client.execute(machine, quota_command(state, history))
+    except CommandFailed as error:
+        if str(error).startswith(NOT_KNOWN) and is_query:  # it is a typed state machine
+            return decode_key_usage((await client.query(machine, quota_request()))[1])
+        if str(error).startswith(NOT_KNOWN):
+            reason = f"{machine} is a typed state machine, whose state and history have no quota"
+            raise CommandError(
+                Exit.REFUSED, reason, "Use --keys for its idempotency keys."
+            ) from error
+        if str(error).startswith("malformed: unknown"):
+            reason = f"quotas need a cluster at feature level {FEATURE_QUOTAS}"
+            raise CommandError(Exit.REFUSED, reason, _UPGRADE_HINT) from error
+        raise
+    return decode_usage(response)
+
+
+async def _set_key_quota(client: Client, machine: str, bytes_max: int) -> KeyUsage:
+    # The query changes nothing, whereas a hand-written machine might apply the unknown command.
+    try:
+        decode_key_usage((await client.query(machine, quota_request()))[1])
+    except (TypeError, CommandFailed) as error:
+        if isinstance(error, RequestForbidden) or str(error).startswith(UNKNOWN_MACHINE_PREFIX):
+            raise
+        reason = f"{machine} has no idempotency keys, or a node runs an earlier release"
+        raise CommandError(
+            Exit.REFUSED, reason, "Name a typed state machine with --machine."
+        ) from error
+    try:
+        _, response = await client.execute(machine, quota_request(bytes_max))
+    except CommandFailed as error:
+        if not str(error).startswith(NOT_KNOWN):
+            raise
+        reason = (
+            f"the quota of idempotency keys needs a cluster at feature level {FEATURE_KEY_QUOTA}"
+        )
+        raise CommandError(Exit.REFUSED, reason, _UPGRADE_HINT) from error
+    return decode_key_usage(response)

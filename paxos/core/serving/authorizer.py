@@ -8,7 +8,7 @@ the session appears expired.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import takewhile
 
 from paxos.core.acl import (
@@ -37,6 +37,7 @@ from paxos.core.state_machine import (
     Ownership,
     RequiredPermission,
     SharedUse,
+    Stamp,
     StateMachine,
     StoredPathPermission,
 )
@@ -66,6 +67,11 @@ class Authorizer:
         """Set the state machines whose requests are checked."""
         self.acl.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._guarded_machines = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
+        self._key_lookups: dict[str, Callable[[bytes, Stamp], bool]] = {
+            name: repeats_key
+            for name, machine in machines.items()
+            if (repeats_key := getattr(machine, "_repeats_key", None)) is not None
+        }
 
     def open_session(self, name: str) -> SessionId:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
@@ -81,7 +87,7 @@ class Authorizer:
             return self._sessions.touch(session)
         return None
 
-    def check_command(self, name: str, machine: str, command: bytes) -> None:
+    def check_command(self, name: str, machine: str, command: bytes, at: Stamp) -> None:
         """Check that ``name`` has every permission that the command needs.
 
         Raises:
@@ -90,11 +96,12 @@ class Authorizer:
         """
         guarded_machine = self._guarded_machines.get(machine)
         requirements: Iterable[RequiredPermission | Ownership]
-        requirements = (
-            _DEFAULT_COMMAND_PERMISSIONS
-            if guarded_machine is None
-            else guarded_machine.command_needs(command)
-        )
+        if guarded_machine is None:
+            requirements = _DEFAULT_COMMAND_PERMISSIONS
+        elif machine in self._key_lookups and self._key_lookups[machine](command, at):
+            requirements = ()  # the caller gets the result of its own first attempt
+        else:
+            requirements = guarded_machine.command_needs(command)
         if (feature := self.acl.feature) < FEATURE:
             requirements = takewhile(
                 lambda n: not isinstance(n, FeatureGate) or n.feature <= feature, requirements

@@ -50,7 +50,7 @@ from paxos.core.serving.divergence.snapshot_digests import (
     omits_error_texts,
 )
 from paxos.core.serving.recursion import set_recursion_budget
-from paxos.core.serving.results import Applied, describe_failure, result_digest_inputs
+from paxos.core.serving.results import Applied, describe_failure, pack_effect, result_digest_inputs
 from paxos.core.serving.sessions import EXPIRY_INTERVAL_US, Session, SessionTable
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import (
@@ -66,6 +66,7 @@ from paxos.core.state_machine import (
     CopiesForQueries,
     ReportsChangedQueries,
     ReportsChanges,
+    RetryLater,
     Stamp,
     StateMachine,
     Watchable,
@@ -191,6 +192,12 @@ class Executor:
         """
         self._machines = self.versions.running
         self._batch_machines = {n: as_batch_machine(m) for n, m in self._machines.items()}
+        # See ``paxos.core.serving.results``.
+        self._effect_sources: dict[str, Callable[[], int]] = {
+            name: take
+            for name, machine in self._machines.items()
+            if (take := getattr(machine, "_take_effect", None)) is not None
+        }
         self._timers = TimerScheduler(self._machines, self._report_error)
         self._authorizer.set_machines(self._machines)
 
@@ -342,6 +349,8 @@ class Executor:
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         applied = Applied()
         position, name = 0, ""
+        if self._effect_sources:
+            self._take_machine_effects(applied)
         for submission in self._unpack_batch(value.commands):
             if isinstance(submission, Submit):
                 position = self._apply_submit(submission, position, applied, name)
@@ -354,12 +363,19 @@ class Executor:
                 self.versions.apply(
                     submission, self._make_stamp(position), self._unpack_batch(value.commands)
                 )
+                self._take_machine_effects(applied)
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.results_for(submission.session, name).append(failed)
             name = ""
         self.commands_run += position
         return applied
+
+    def _take_machine_effects(self, applied: Applied) -> None:
+        """Record what timers and migrations have changed, so that no command is blamed for it."""
+        for name, take_effect in self._effect_sources.items():
+            if effect := take_effect():
+                applied.machine_effects += (pack_effect(effect) + name.encode(),)
 
     def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:
         """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
@@ -373,7 +389,7 @@ class Executor:
                 self._authorizer.check_query(name, machine, query)
             return Status.DONE, hooks.validate_result(machines[machine].query(query))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
-            return Status.FAILED, self._failure_result(machine, error)
+            return self.failed_query(machine, error)
 
     def can_copy(self, machine: str) -> bool:
         """Whether a state machine's queries can be interrupted, and run on a copy."""
@@ -399,8 +415,9 @@ class Executor:
         return getattr(source, "_copy_for_rehearsal", None) if self.can_copy(machine) else None
 
     def failed_query(self, machine: str, error: BaseException) -> tuple[Status, bytes]:
-        """Return the result of a query or watch that has raised an exception on a copy."""
-        return Status.FAILED, self._failure_result(machine, error)
+        """Return the result of a query or watch that has raised an exception."""
+        status = Status.REFUSED if isinstance(error, RetryLater) else Status.FAILED
+        return status, self._failure_result(machine, error)
 
     def changed_watches(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
         """Return the watch queries that may have had events since the previous call, by machine.
@@ -446,7 +463,7 @@ class Executor:
                 self._authorizer.check_query(name, machine, query)
             return None if result is None else (Status.DONE, hooks.validate_result(result))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
-            return Status.FAILED, self._failure_result(machine, error)
+            return self.failed_query(machine, error)
 
     def snapshot(self, timeline: tuple[Governing, ...]) -> Snapshot:
         """Return a point-in-time snapshot at ``applied_through``.
@@ -693,11 +710,15 @@ class Executor:
         if authorizer is None and len(submit.commands) > 1:
             new_results = self._apply_batched(submit, session, max_request_number, position)
             if new_results:
+                if submit.machine in self._effect_sources:
+                    self._take_machine_effects(applied)
                 out.extend(new_results)
                 return position + len(new_results)
         apply, (time, calendar) = self._get_apply_function(submit.machine, name), self.moment
         has_calendar_time, feature = self._has_calendar_time, self.acl.feature
         version = self.versions.version_of(submit.machine) if self.versions.active else 1
+        take_effect = self._effect_sources.get(submit.machine)
+        effects = applied.effects_for(session_id) if take_effect else {}
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
                 if feature >= FEATURE_SESSION_CLEANUP:  # its client may still be waiting
@@ -710,8 +731,6 @@ class Executor:
                     continue
                 # An exception becomes the command's result, identically on every replica.
                 try:
-                    if authorizer is not None:
-                        authorizer.check_command(name, submit.machine, command)
                     at = _new_stamp((slot, position, time))
                     if has_calendar_time:
                         at.calendar = calendar
@@ -721,6 +740,8 @@ class Executor:
                             at.caller = plain(name)
                         if version > 1:
                             at.version = version
+                    if authorizer is not None:
+                        authorizer.check_command(name, submit.machine, command, at)
                     raw_result = apply(command, at)
                     data = (
                         raw_result
@@ -732,6 +753,8 @@ class Executor:
                     status, data = _FAILED, self._command_failure_result(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
+                if take_effect is not None and (effect := take_effect()):
+                    effects[request] = pack_effect(effect)
             out.append(result)
         if authorizer is None and self.acl.grants:
             session.owner = name  # this session made the first grant; it needs an owner to retry

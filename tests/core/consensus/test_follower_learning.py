@@ -268,3 +268,12 @@ def test_subscription_from_before_the_acl_gets_no_rejection_of_another_client():
 )
 def test_subscription_messages_have_a_short_string_form(message, text):
     assert str(message) == text
+
+
+def test_follower_with_other_code_than_the_leader_leaves_the_response_to_the_leader():
+    cluster = Cluster()
+    leader = cluster.identity[cluster.leader]
+    cluster.handle(cluster.follower, PeerConnected(leader, has_same_code=False))
+    cluster.write()
+    cluster.settle()
+    assert cluster.answered() == [WRITER]

@@ -226,9 +226,9 @@ def test_permission_hook_of_a_format_2_command_does_not_run_below_feature_level_
     authorizer = Authorizer({"m": typed.Machine(Empty, Guarded)}, SessionTable(1))
     command = encode(Guarded(), Encoding.EXACT)
     with pytest.raises(ZeroDivisionError):
-        authorizer.check_command("ann", "m", command)
+        authorizer.check_command("ann", "m", command, Stamp(1, 0, 0))
     authorizer.acl.feature = 7
-    authorizer.check_command("ann", "m", command)
+    authorizer.check_command("ann", "m", command, Stamp(1, 0, 0))
 
 
 # --- constructors ---------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from paxos.core.ids import RequestName, SessionId, Slot, Voter
 from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit, VersionEntry
 from paxos.core.serving.executor import Submissions
+from paxos.core.serving.results import count_machine_effects
 
 DIGEST_BYTES = 8
 
@@ -169,7 +170,7 @@ def _find_diverged_command(exchange: _ResultExchange) -> tuple[RequestName | Non
     The command can be identified only if every command that its session has in the slot has a
     result. Otherwise this returns ``(None, b"")``.
     """
-    index, position = 1, exchange.position
+    index, position = 1 + count_machine_effects(exchange.results[1:]), exchange.position
     while index < position:
         session, count, *name = exchange.results[index].split(b" ", 2)
         if position <= index + int(count):

@@ -1,0 +1,154 @@
+"""The guard against queries that read a field before its migration has filled it.
+
+During a deployment, the new classes serve the old version. A field that they add has its default
+until the switch. For example, an index is still empty, so a lookup in it would report that an
+existing user is missing. The guard fails such a query in a way that clients retry.
+
+Without a pending migration there is no guard: the field then has its default after the switch too.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import Counter
+from collections.abc import Callable, Iterator
+from enum import Enum
+from threading import RLock, local
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+
+from paxos.core.state_machine import RetryLater
+from statemachines.typed.arms import Schema
+from statemachines.typed.names import declared_fields, is_record
+from statemachines.typed.serialization import unwrap_annotation
+
+R = TypeVar("R")
+
+NOT_IN_FORCE_PREFIX: Final = "a field is not in force yet: "
+
+_Path = tuple[str, ...]
+"""The wire names that lead from the state to a field, through any containers and unions."""
+
+
+class _GuardedCall(local):
+    """The query that this thread is running.
+
+    Attributes:
+        fields: The attributes that it must not read, by class. None outside a guarded query.
+        used: One of them that it has read, even if it has caught the exception.
+    """
+
+    fields: dict[type, list[str]] | None = None
+    used = ""
+
+
+_call = _GuardedCall()
+
+
+class PendingFields:
+    """Guards the fields of a state class and of its records that the version in force lacks.
+
+    Args:
+        state: The state class.
+        schema: The schema of the state that is in force.
+        version: The version in force.
+    """
+
+    def __init__(self, state: type, schema: Schema, version: int) -> None:
+        self._version = version
+        self._fields: dict[type, list[str]] = {}
+        for cls, attribute in _find_new_fields(state, (), dict.fromkeys(_iter_paths(schema, ()))):
+            self._fields.setdefault(cls, []).append(attribute)
+        for cls in self._fields:
+            _intercept_reads(cls)
+            # Not at the switch, because a query may still be running on a copy of the old state.
+            weakref.finalize(self, _release, cls)
+
+    def run(self, state: Any, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state, and raise ``RetryLater`` if it reads such a field."""
+        try:
+            _call.fields, _call.used = self._fields, ""
+            result = function(state, *arguments)
+        except Exception:
+            if not _call.used:
+                raise
+        finally:
+            _call.fields = None
+        if _call.used:
+            raise RetryLater(
+                f"{NOT_IN_FORCE_PREFIX}the query uses {_call.used}, which version {self._version}"
+                " of the state machine does not have. It succeeds once every member runs the new"
+                " code and any `paxos upgrade --hold` is released. To answer before that, declare"
+                " it as answer(self, state, *, version: int = 1), and branch on the version"
+            )
+        return result
+
+
+def end_guarded_call() -> None:
+    """Lift this thread's guard. An interruption can skip the cleanup in ``PendingFields.run``."""
+    _call.fields = None
+
+
+def _iter_paths(schema: Any, path: _Path) -> Iterator[_Path]:
+    """Yield the path of every field in a schema."""
+    if isinstance(schema, dict) and "fields" in schema:
+        for name, (inner, _) in schema["fields"].items():
+            yield (*path, name)
+            yield from _iter_paths(inner, (*path, name))
+    elif isinstance(schema, dict | list):
+        for inner in schema.values() if isinstance(schema, dict) else schema:
+            yield from _iter_paths(inner, path)
+
+
+def _find_new_fields(
+    annotation: Any, path: _Path, paths_in_force: dict[_Path, None]
+) -> Iterator[tuple[type, str]]:
+    """Yield the class and attribute of each field in an annotation that has no path in force."""
+    annotation = unwrap_annotation(annotation)
+    if isinstance(annotation, type) and is_record(annotation) and not issubclass(annotation, Enum):
+        for field in declared_fields(annotation):
+            if (inner_path := (*path, field.wire_name)) in paths_in_force:
+                yield from _find_new_fields(field.annotation, inner_path, paths_in_force)
+            else:
+                yield annotation, field.name
+    elif get_origin(annotation) is not Literal:
+        for inner in get_args(annotation):
+            yield from _find_new_fields(inner, path, paths_in_force)
+
+
+# --- interception ---------------------------------------------------------------------------------
+
+# Records are instances of the user's own classes, so only a class can notice that one is read. It
+# gets a ``__getattribute__`` for as long as any machine in the process guards it.
+
+_lock = RLock()  # reentrant, because the garbage collector may call ``_release``
+_guard_counts: Counter[type] = Counter()
+_own_getters: dict[type, Any] = {}
+
+
+def _intercept_reads(cls: Any) -> None:
+    with _lock:
+        _guard_counts[cls] += 1
+        if _guard_counts[cls] == 1:
+            _own_getters[cls] = vars(cls).get("__getattribute__")
+            cls.__getattribute__ = _make_getter(cls, cls.__getattribute__)
+
+
+def _make_getter(cls: type, get_attribute: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
+    def get_guarded_attribute(instance: Any, name: str) -> Any:
+        names = _call.fields and _call.fields.get(cls)
+        # ``vars`` and pydantic's ``model_dump`` read all fields at once.
+        if names and (name in names or name == "__dict__"):
+            _call.used = f"{cls.__qualname__}.{name if name in names else names[0]}"
+            raise RetryLater(NOT_IN_FORCE_PREFIX + _call.used)
+        return get_attribute(instance, name)
+
+    return get_guarded_attribute
+
+
+def _release(cls: Any) -> None:
+    with _lock:
+        _guard_counts[cls] -= 1
+        if not _guard_counts[cls]:
+            del _guard_counts[cls], cls.__getattribute__
+            if (own_getter := _own_getters.pop(cls)) is not None:
+                cls.__getattribute__ = own_getter
