@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from paxos.tasks.origin import Origin
+from paxos.tasks.legacy_origin import LegacyOrigin
+from paxos.tasks.origin import Origin, decode_origin
 from statemachines.typed.defaults import make_default_adder
 from statemachines.typed.serializers import Convert
 
@@ -21,18 +22,20 @@ class Details(NamedTuple):
     """Decoded details.
 
     Attributes:
-        origin: The submitted function, unless its kind was given explicitly.
+        origin: The submitted function's module, unless it is a stub or has an explicit kind.
         timeout_s: The timeout that was set for this call, if any.
         default_adders: Adds the sender's defaults to a value, by parameter name or "return".
     """
 
-    origin: Origin | None
+    origin: Origin | LegacyOrigin | None
     timeout_s: float | None
     default_adders: Mapping[str, Convert]
 
 
 def encode_details(
-    schemas: Mapping[str, Any], origin: Origin | None = None, timeout_s: float | None = None
+    schemas: Mapping[str, Any],
+    origin: Origin | LegacyOrigin | None = None,
+    timeout_s: float | None = None,
 ) -> bytes:
     """Encode details. They are never empty, which tells a worker that results may have some too."""
     fields = {"origin": origin, "timeout": timeout_s, "schemas": schemas}
@@ -44,7 +47,7 @@ def decode_details(data: bytes) -> Details:
     """Decode details, and ignore the fields of later releases."""
     fields = json.loads(data or b"{}")
     return Details(
-        Origin(*fields["origin"]) if "origin" in fields else None,
+        decode_origin(fields.get("origin")),
         fields.get("timeout"),
         {name: make_default_adder(schema) for name, schema in fields.get("schemas", {}).items()},
     )

@@ -24,17 +24,21 @@ from typing import (
 )
 from uuid import uuid4
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.tasks.details import decode_details, encode_details
 from paxos.tasks.json_values import json_serializer
+from paxos.tasks.legacy_origin import LegacyOrigin, has_moved
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
-from paxos.tasks.origin import Origin, find_origin, is_same_function
+from paxos.tasks.origin import Origin, find_origin, is_stub
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.level import level_in_force
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 from statemachines.typed.state import StateError
+from statemachines.typed.table import CURRENT_CALL, fail_call
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -50,7 +54,7 @@ class TaskCall(Generic[R_co]):
 
 
 class TaskFunction(Generic[P, R_co]):
-    """A function that ``client.tasks`` can submit. Calling it runs it here, as usual.
+    """A function that ``client.tasks`` can submit. Outside a command, calling it runs it here.
 
     Attributes:
         kind: The name under which workers know it.
@@ -75,7 +79,9 @@ class TaskFunction(Generic[P, R_co]):
         self._resolvers = {
             name: make_default_resolver(each, True) for name, each in schemas.items()
         }
-        self._origin = None if kind else find_origin(function)
+        # A worker runs only calls from ``_home``, and calls carry ``_origin``. None matches any.
+        self._home = None if kind else find_origin(function)
+        self._origin = None if is_stub(function) else self._home
         self._overrides: TaskOptions = {}
         build_spec("-", self.kind, b"", options)  # fail on import, not on the first submission
 
@@ -83,7 +89,17 @@ class TaskFunction(Generic[P, R_co]):
         return f"<task {self.kind}>"
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Call the function directly."""
+        """Call the function directly.
+
+        Raises:
+            StateError: The caller is a command, timer or migration of a ``typed.State``.
+        """
+        access = CURRENT_CALL.get()
+        if access is not None and access.is_writing and level_in_force() >= FEATURE_TYPED_RULES:
+            fail_call(
+                f"task {self.kind} was called directly, so it would run on every replica and again"
+                " at each restart: call its .enqueue(...) instead, in a command or timer"
+            )
         return self._function(*args, **kwargs)
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
@@ -133,7 +149,9 @@ class TaskFunction(Generic[P, R_co]):
             raise StateError(f"{self.kind}.enqueue(): {error}") from None
         outbox.enqueue(self.kind, payload, to_bytes(self._overrides))
 
-    def _enqueued_spec(self, task_id: str, entry: outbox.Entry, origin: Origin | None) -> TaskSpec:
+    def _enqueued_spec(
+        self, task_id: str, entry: outbox.Entry, origin: Origin | LegacyOrigin | None
+    ) -> TaskSpec:
         options: TaskOptions = from_bytes(entry.options)
         try:
             spec = build_spec(task_id, self.kind, entry.payload, self.settings | options)
@@ -174,12 +192,16 @@ class TaskFunction(Generic[P, R_co]):
         origin = decode_details(details).origin
         return "" if origin is None or self._has_origin(origin) else origin.module
 
-    def _has_origin(self, origin: Origin) -> bool:
-        return self._origin is None or is_same_function(self.kind, origin, self._origin)
+    def _has_origin(self, origin: Origin | LegacyOrigin) -> bool:
+        if self._home is None or origin.module == self._home.module:
+            return True
+        if isinstance(origin, LegacyOrigin):
+            return self._origin is None or has_moved(origin, self._function)
+        return origin.is_same_module(self._home)
 
     def _is_same_call(self, spec: TaskSpec, other: TaskSpec) -> bool:
         """Return whether two tasks call this function with equal arguments."""
-        if other.kind != self.kind or self._find_other_origin(other.details):
+        if other.kind != self.kind or (self._origin and self._find_other_origin(other.details)):
             return False
         try:
             calls = [
@@ -313,7 +335,8 @@ def task(
 
     Args:
         function: The function. Its parameters and its result need type annotations.
-        kind: The name under which workers know it. The default is the function's name.
+        kind: The name under which workers know it, in whichever module. By default, a task is
+            identified by its module and name, so pass its name here when you move it.
         **options: The defaults for its tasks.
 
     Raises:

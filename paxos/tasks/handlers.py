@@ -148,8 +148,8 @@ def make_handler(function: TaskFunction[..., Any], runner: Runner) -> Handler:
         if module := function._find_other_origin(job.details):
             raise TaskDeclined(
                 f"it calls {module}.{job.kind}, but worker {job.node} has"
-                f" {function.__module__}.{job.kind}. Give different functions different kinds with"
-                f" @task(kind=...). If the function has moved, give it @task(kind={job.kind!r})"
+                f" {function.__module__}.{job.kind}. If the function has moved, give it"
+                f" @task(kind={job.kind!r}). Otherwise start a worker for {module}"
             )
         timeout_s = function._attempt_timeout_s(job.details) or math.inf
         publisher = _ProgressPublisher(work)

@@ -1,17 +1,19 @@
 """The relay in each worker, which moves enqueued tasks from outboxes to the task log.
 
 ``statemachines.typed.outbox`` describes the protocol. A worker relays only its own kinds. Any
-number of workers may do so at once, but one that finds its tasks already relayed pauses, so that a
-task usually wakes only one.
+number of workers may do so at once, but one that finds a kind's tasks already relayed pauses that
+kind, so that a task usually wakes only one. It keeps relaying its other kinds, which may have no
+other worker.
 """
 
 from __future__ import annotations
 
+import math
 import random
 import zlib
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -20,7 +22,8 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestForbidden
 from paxos.tasks.attempt import logger
 from paxos.tasks.functions import TaskFunction
-from paxos.tasks.origin import Origin
+from paxos.tasks.legacy_origin import LegacyOrigin
+from paxos.tasks.origin import Origin, decode_origin
 from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
@@ -33,6 +36,14 @@ DISCOVERY_INTERVAL_S: Final = 10.0
 
 PAUSE_S: Final = (1.0, 5.0)
 """The range of a pause. It is also the longest delay after the active relay has died."""
+
+
+class _Row(NamedTuple):
+    """The first tasks of one kind in an outbox."""
+
+    kind: str
+    origin: Origin | LegacyOrigin | None
+    entries: list[Entry]
 
 
 class Relay:
@@ -61,10 +72,15 @@ class Relay:
 
     async def _follow(self, source: str) -> None:
         """Relay one machine's outbox. Return if it turns out to have none."""
-        query = watch_query(tuple(sorted(self._functions)))
+        # Paused kinds resume together. Each resumption restarts the watch, so with a time for each
+        # of many kinds, a watch over a slow link would never finish.
+        paused, resume_at = set[str](), math.inf
         while True:
+            if trio.current_time() >= resume_at:
+                paused, resume_at = set(), math.inf
             try:
-                rows = _decode_rows((await self._client.watch_once(source, query))[1])
+                with trio.move_on_at(resume_at) as pause:
+                    rows = await self._watch(source, self._functions.keys() - paused)
             except RequestForbidden as error:
                 self._warn(source, error)
                 await trio.sleep(DISCOVERY_INTERVAL_S)
@@ -79,13 +95,35 @@ class Relay:
             except PaxosError:
                 await trio.sleep(PAUSE_S[0])
             else:
-                if not rows or any(kind not in self._functions for kind, _, _ in rows):
+                if pause.cancelled_caught:
+                    continue
+                if not rows or any(row.kind not in self._functions for row in rows):
                     return
-                if not sum([await self._relay(source, *row) for row in rows]):
-                    await trio.sleep(random.uniform(*PAUSE_S))
+                paused |= await self._relay_rows(source, rows)
+                if paused and resume_at == math.inf:
+                    resume_at = trio.current_time() + random.uniform(*PAUSE_S)
+
+    async def _watch(self, source: str, kinds: set[str]) -> list[_Row]:
+        if not kinds:
+            await trio.sleep_forever()
+        _, response = await self._client.watch_once(source, watch_query(tuple(sorted(kinds))))
+        return _decode_rows(response)
+
+    async def _relay_rows(self, source: str, rows: list[_Row]) -> set[str]:
+        """Relay several kinds concurrently, and return those of which no task was new."""
+        idle_kinds = set()
+
+        async def relay(row: _Row) -> None:
+            if not await self._relay(source, *row):
+                idle_kinds.add(row.kind)
+
+        async with trio.open_nursery() as nursery:
+            for row in rows:
+                nursery.start_soon(relay, row)
+        return idle_kinds
 
     async def _relay(
-        self, source: str, kind: str, origin: Origin | None, entries: list[Entry]
+        self, source: str, kind: str, origin: Origin | LegacyOrigin | None, entries: list[Entry]
     ) -> int:
         """Move tasks of one kind, and return how many were new. After an error, they stay."""
         function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
@@ -122,11 +160,11 @@ class Relay:
             logger.warning("tasks that %s has enqueued, if any, are waiting: %s", subject, error)
 
 
-def _decode_rows(response: bytes) -> list[tuple[str, Origin | None, list[Entry]]]:
+def _decode_rows(response: bytes) -> list[_Row]:
     """Decode an outbox's response. That of a hand-written machine has no rows."""
     try:
         return [
-            (kind, origin and Origin(*origin), [Entry(*each) for each in entries])
+            _Row(kind, decode_origin(origin), [Entry(*each) for each in entries])
             for kind, origin, entries in from_bytes(response)
         ]
     except (TypeError, ValueError):

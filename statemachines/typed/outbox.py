@@ -112,9 +112,10 @@ class Outbox:
         """Answer ``watch_query`` with the first tasks of each kind, or None if there are none."""
         if type(kinds) is not tuple:
             fail_malformed("the kinds are not a list")
-        rows, bytes_left = [], RESPONSE_BYTES_MAX
-        for kind in (each for each in self._queues if each in kinds):
+        rows, waiting = [], [each for each in self._queues if each in kinds]
+        for kind in waiting:
             entries: list[Entry] = []
+            bytes_left = RESPONSE_BYTES_MAX // len(waiting)  # a backlog must not starve other kinds
             for entry in islice(self._queues[kind], RESPONSE_TASKS_MAX):
                 bytes_left -= entry.size
                 if entries and bytes_left < 0:

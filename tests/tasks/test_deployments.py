@@ -93,7 +93,7 @@ def test_function_of_the_same_name_leaves_the_task_to_its_own_function(
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        (CLEANUP % "", CLEANUP % ""),
+        (CLEANUP % "", CLEANUP.replace("attempts=1", "kind='cleanup'") % ""),
         ("@task\ndef cleanup() -> str: ...\n", CLEANUP % ""),
         (CLEANUP % "!", CLEANUP.replace("attempts=1", "kind='cleanup'") % ""),
     ],
@@ -106,6 +106,30 @@ def test_task_runs_in_the_module_that_its_function_has_moved_to(
     deploy("jobs", "")
     with client.tasks.worker(deploy("sessions", after)):
         assert handle.result() == "sessions"
+
+
+@pytest.mark.parametrize("other", [CLEANUP % "", "@task\ndef cleanup() -> None:\n    pass\n"])
+def test_task_of_a_module_that_the_worker_lacks_waits_until_the_function_has_its_kind(
+    client: Client, deploy: Deploy, other: str
+) -> None:
+    handle = client.tasks.submit(deploy("jobs", CLEANUP % "").cleanup)
+    deploy("jobs", "")
+    with client.tasks.worker(deploy("sessions", other)):
+        reason = wait_until_declined(client, handle.id)
+    assert "jobs.cleanup" in reason
+    assert "@task(kind='cleanup')" in reason
+    with client.tasks.worker(
+        deploy("sessions", CLEANUP.replace("attempts=1", "kind='cleanup'") % "")
+    ):
+        assert (handle.result(), handle.status().attempt) == ("sessions", 1)
+
+
+def test_stub_with_the_id_of_the_real_functions_call_returns_that_task(
+    client: Client, deploy: Deploy
+) -> None:
+    for module, source in [("jobs", CLEANUP % ""), ("stubs", "@task\ndef cleanup() -> str: ...")]:
+        client.tasks.submit(deploy(module, source).cleanup.options(id="7"))
+    assert [each.id for each in client.tasks.list()] == ["7"]
 
 
 def test_task_that_an_old_worker_cannot_read_waits_for_a_new_one(

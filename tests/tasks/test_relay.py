@@ -13,9 +13,10 @@ from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.tasks import TaskLog, task
-from paxos.tasks.relay import DISCOVERY_INTERVAL_S, Relay
+from paxos.tasks.relay import DISCOVERY_INTERVAL_S, PAUSE_S, Relay
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskSpec
+from statemachines.typed import outbox
 from tests.statemachines.task_log.fake_replica import EPOCH, pass_time
 from tests.statemachines.worker.testbed import on_virtual_time
 
@@ -24,6 +25,10 @@ LATENCY_S = 0.01
 
 @task
 def mail(order: int) -> None: ...
+
+
+@task
+def resize(image: str) -> None: ...
 
 
 @dataclass
@@ -40,11 +45,22 @@ class Order(typed.Command[Shop, None]):
         (mail.options(not_before=self.delay) if self.delay else mail).enqueue(self.number)
 
 
+@dataclass(frozen=True)
+class Upload(typed.Command[Shop, None]):
+    image: str = ""
+
+    def apply(self, shop: Shop, at: Stamp) -> None:
+        resize.enqueue(self.image)
+
+
 class Cluster:
     """A ``MachineClient`` for machines that a test can add and remove."""
 
     def __init__(self) -> None:
-        self.machines: dict[str, Any] = {"tasks": TaskLog(), "shop": typed.Machine(Shop, Order)}
+        self.machines: dict[str, Any] = {
+            "tasks": TaskLog(),
+            "shop": typed.Machine(Shop, Order, Upload),
+        }
 
     async def _find(self, name: str) -> Any:
         await pass_time(LATENCY_S)
@@ -123,3 +139,31 @@ def test_start_after_the_decorators_new_deadline_does_not_block_the_outbox() -> 
         assert [(bool(each.deadline), each.attempts) for each in specs] == [(False, 7), (True, 7)]
 
     run(scenario)
+
+
+def test_paused_kind_delays_no_other_kind_and_resumes() -> None:
+    async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
+        shop = cluster.machines["shop"]
+        await cluster.execute("shop", typed.request_bytes(Upload()))
+        ((_, _, ((number, _, _),)),) = typed.from_bytes(shop.watch(outbox.watch_query(("resize",))))
+        await cluster.execute("shop", outbox.assignment_command("resize", number, "other"))
+        nursery.start_soon(Relay(cluster, "tasks", [mail, resize]).run)
+        for order in range(3):
+            await pass_time(PAUSE_S[0] / 5)
+            await cluster.order(order)
+            await pass_time(PAUSE_S[0] / 5)
+            assert list(shop._outbox_backlog(0)) == ["resize"]
+        await cluster.execute("shop", outbox.removal_command("resize", number))
+        await cluster.execute("shop", typed.request_bytes(Upload()))
+        await pass_time(PAUSE_S[1] + 1)
+        assert not shop._outbox_backlog(0)
+
+    run(scenario)
+
+
+def test_backlog_of_large_tasks_leaves_room_in_the_response_for_other_kinds() -> None:
+    shop = Cluster().machines["shop"]
+    for command in [Upload("x" * 60_000)] * 8 + [Order(1)] * 8:
+        shop.apply(typed.request_bytes(command), Stamp(1, 0, 1))
+    rows = typed.from_bytes(shop.watch(outbox.watch_query(("mail", "resize"))))
+    assert {kind: len(entries) for kind, _, entries in rows}["mail"] == 8
