@@ -41,6 +41,12 @@ from statemachines.worker.worker import TaskWorker
 ClientRunner = Callable[[Callable[[Any], Awaitable[None]]], Any]
 """Runs a function with the trio client, in that client's loop. It is async or blocking."""
 
+REPORT_TIMEOUT_S = 5.0
+"""How long leaving the block waits for the cluster to accept a result.
+
+It spans a failover, and is well below the time after which service managers kill a process.
+"""
+
 
 class WorkerOptions(TypedDict, total=False):
     """The options of ``client.tasks.worker``.
@@ -107,6 +113,7 @@ class EmbeddedWorker:
             slots=self._concurrency,
             observe=self._on_event,
             prefetch=PREFETCH_MAX,
+            report_timeout=REPORT_TIMEOUT_S,
         )
 
         async def stop() -> None:

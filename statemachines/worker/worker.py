@@ -105,6 +105,9 @@ WAIT_WARNING_S: Final = 10.0
 ABANDONED_WARNING_S: Final = 1.0
 """How long a function may run on after its attempt has ended, before the worker reports it."""
 
+LEAVE_TIMEOUT_S: Final = 2.0
+"""How long a stopped, idle worker tries to deregister. Its registration expires anyway."""
+
 ANY_KIND: Final = "*"
 """The key of the fallback handler, which runs every kind that has no specific handler."""
 
@@ -139,6 +142,8 @@ class TaskWorker:
         load: Returns the node's load from sources other than tasks, in micro-units of capacity.
         observe: Called with each ``WorkerEvent``.
         prefetch: How many tasks to claim ahead while tasks are short and all slots are full.
+        report_timeout: The seconds that a stopped worker waits for the cluster to accept another
+            result, once no task is running. It then gives up, and those tasks run again.
     """
 
     def __init__(
@@ -152,6 +157,7 @@ class TaskWorker:
         load: Callable[[], int] = _zero_load,
         observe: Observer = _ignore_event,
         prefetch: int = 0,
+        report_timeout: float = math.inf,
     ) -> None:
         if slots < 1:
             raise ValueError(f"slots must be at least 1, not {slots}")
@@ -171,6 +177,7 @@ class TaskWorker:
         # log responds. Leases are extended in both stages.
         self._slots = Slots(slots, prefetch)
         self._prefetch = prefetch
+        self._report_timeout_s = report_timeout
         self._can_exchange = False  # whether the cluster is known to be at feature level 9
         self._seen_token = 0  # the highest token received under this registration
         self._exchange_at = 0.0  # when to ask for tasks even without a report, on trio's clock
@@ -195,6 +202,7 @@ class TaskWorker:
         self._free_slot_notifier = Notifier()
         self._idle_notifier = Notifier()
         self._timer_notifier = Notifier()
+        self._shutdown_notifier = Notifier()
         self._executor_error: BrokenExecutor | None = None
         self._pause_reason = ""  # why this node cannot run tasks now; empty if it can
         self._pause_count = 0  # consecutive pauses after NodeUnable; while this is above 0,
@@ -208,12 +216,13 @@ class TaskWorker:
     def stop(self) -> None:
         """Stop claiming tasks, except those that a running task waits for.
 
-        ``run`` returns once running tasks have finished and are reported.
+        ``run`` returns once running tasks have finished and are reported; see ``report_timeout``.
         """
         self._is_stopped = True
         self._stop_in_thread()
         self._idle_scope.cancel()
         self._free_slot_notifier.notify()
+        self._shutdown_notifier.notify()
 
     def abort(self) -> None:
         """Like ``stop``, but cancel the running tasks and release them, which uses no attempt.
@@ -250,6 +259,7 @@ class TaskWorker:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._report_sender.run)
+                nursery.start_soon(self._limit_shutdown, nursery.cancel_scope)
                 # Deliver the reports left by the previous process first, because registering
                 # invalidates that process's claims.
                 await self._wait_until_idle()
@@ -281,6 +291,7 @@ class TaskWorker:
             load=self._get_external_load,
             observe=partial(bridge.call_soon_in_asyncio, self._on_event),
             prefetch=self._prefetch,
+            report_timeout=self._report_timeout_s,
         )
         self._stop_in_thread = partial(
             bridge.call_soon_in_trio, lambda: worker.abort() if self._is_aborted else worker.stop()
@@ -293,6 +304,30 @@ class TaskWorker:
         """Wake the coroutines that wait for a free slot or for all work to end."""
         self._free_slot_notifier.notify()
         self._idle_notifier.notify()
+        if self._is_stopped:
+            self._shutdown_notifier.notify()
+
+    async def _limit_shutdown(self, scope: trio.CancelScope) -> None:
+        """Cancel ``scope`` if a stopped worker waits only for a cluster that does not respond.
+
+        Without a quorum, each remaining request would otherwise take the client's whole timeout.
+        """
+        while True:
+            timeout_s = self._shutdown_timeout_s()
+            with trio.move_on_after(timeout_s) as wait:
+                await self._shutdown_notifier.wait()
+            # A request that was in flight at the stop may have brought new work.
+            if wait.cancelled_caught and timeout_s == self._shutdown_timeout_s():
+                break
+        if pending := self._report_sender.pending:
+            detail = f"stopped with {len(pending)} unreported tasks, which may run again"
+            self._on_event(WorkerEvent("cut off", detail=detail))
+        scope.cancel()
+
+    def _shutdown_timeout_s(self) -> float:
+        if not self._is_stopped or self._slots.running:
+            return math.inf
+        return self._report_timeout_s if self._report_sender.pending else LEAVE_TIMEOUT_S
 
     def _on_report(self, event: WorkerEvent) -> None:
         if event.what == "done":

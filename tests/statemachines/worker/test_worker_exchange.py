@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from random import Random
@@ -15,7 +16,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import task_spec
 from statemachines.worker.handlers import Handler, Work
-from statemachines.worker.worker import WAIT_WARNING_S, TaskWorker
+from statemachines.worker.worker import LEAVE_TIMEOUT_S, WAIT_WARNING_S, TaskWorker
 from tests.statemachines.task_log.fake_replica import FakeConnection, pass_time
 from tests.statemachines.worker.testbed import (
     LEASE_S,
@@ -207,5 +208,68 @@ def test_stopping_worker_claims_only_what_its_running_task_waits_for() -> None:
             await worker.run()
         states = [(await stage.task(name)).state for name in ("parent0", "child0", "other0")]
         assert states == [fmt.DONE, fmt.DONE, fmt.READY]
+
+    run(scenario)
+
+
+# --- stopping without a quorum ---
+
+
+class StalledConnection(FakeConnection):
+    """A connection whose requests wait while it is cut, like a client's without a quorum."""
+
+    async def _travel(self) -> None:
+        while self.cut:
+            await pass_time(0.1)
+        await super()._travel()
+
+
+@pytest.mark.parametrize("feature", [1, FEATURE_TASK_ISOLATION])
+def test_idle_worker_stops_although_the_cluster_never_responds(feature: int) -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        link = StalledConnection(stage.replica)
+        worker = one_slot_worker(stage, echo, link)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            await stage.until_told("registered")
+            link.cut = True
+            worker.stop()
+            nursery.cancel_scope.deadline = trio.current_time() + LEAVE_TIMEOUT_S + 1
+        assert not nursery.cancel_scope.cancel_called
+
+    run(scenario, feature)
+
+
+@pytest.mark.parametrize(
+    ("report_timeout", "is_reported"), [(5, False), (20, True), (math.inf, True)]
+)
+def test_stopped_worker_finishes_its_task_and_then_waits_for_the_report_timeout(
+    report_timeout: float, is_reported: bool
+) -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        async def work(_work: Work) -> bytes:
+            link.cut = True
+            worker.stop()
+            await pass_time(30)
+            finished.set()
+            return b""
+
+        link, finished = StalledConnection(stage.replica), trio.Event()
+        spec = node()._replace(lease=100 * fmt.MICRO)
+        worker = TaskWorker(
+            TaskLogClient(link),
+            spec,
+            {"work": work},
+            observe=stage.observe,
+            report_timeout=report_timeout,
+        )
+        await stage.log.submit([task_spec("t", "work")])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            await finished.wait()
+            await pass_time(10)
+            link.mend()
+        assert ((await stage.task("t")).state == fmt.DONE) == is_reported
+        assert any("1 unreported" in each.detail for each in stage.events) != is_reported
 
     run(scenario)
