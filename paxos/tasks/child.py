@@ -5,6 +5,9 @@ The supervisor is ``paxos.cli.worker.processes``. Messages are msgpack arrays on
 - to the child: the fields of each ``Job``;
 - from the child: ``[token, word, ...]``. The word is "started", "progress" or "awaited", and
   finally "done", "failed", "declined" or "unable".
+
+To cancel an attempt, the supervisor sends ``CANCEL_SIGNAL``. The function then unwinds, and the
+supervisor kills the child when it reports an outcome, or after a grace period.
 """
 
 from __future__ import annotations
@@ -17,13 +20,15 @@ import signal
 import socket
 import sys
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 import msgpack
 
 from paxos.tasks.attempt import (
+    Result,
     RunningTask,
     await_result,
     background_loop,
@@ -34,9 +39,11 @@ from paxos.tasks.attempt import (
 )
 from paxos.tasks.functions import TaskFunction
 from paxos.tasks.handlers import collect_task_functions
-from paxos.tasks.signals import STOP_SIGNALS, reset_signals_after_fork
+from paxos.tasks.signals import CANCEL_SIGNAL, STOP_SIGNALS, reset_signals_after_fork
 from statemachines.task_log.format import DEFAULT_LIMITS, no_handler_reason
 from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, describe
+
+_TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 
 
 def serve(connection: socket.socket, modules: Iterable[str]) -> None:
@@ -57,13 +64,51 @@ def serve(connection: socket.socket, modules: Iterable[str]) -> None:
             tell = partial(send, job.token)
             attempt = RunningTask(job, partial(tell, "progress"), partial(tell, "awaited"))
             running_task.set(attempt)
+            signal.signal(CANCEL_SIGNAL, partial(_interrupt, attempt, pid))
             tell("started")
-            with owning_threads(attempt):
+            with owning_threads(attempt), _cancelling_new_timers():
                 outcome = _run(functions, job, loop)
             attempt.cancelled = True
             if os.getpid() != pid:
                 os._exit(0 if outcome[0] == "done" else 1)
             tell(*outcome)
+
+
+def _interrupt(attempt: RunningTask, pid: int, *_: object) -> None:
+    if os.getpid() == pid and not attempt.cancelled:
+        attempt.cancelled = True
+        # Neither ``except Exception`` nor an event loop in the function swallows this type.
+        raise SystemExit("the attempt has timed out or was cancelled")
+
+
+@contextmanager
+def _cancelling_new_timers() -> Iterator[None]:
+    """Cancel the timers that the block leaves running. An alarm would kill a later task."""
+    idle_timers = [each for each in _TIMERS if not signal.getitimer(each)[0]]
+    try:
+        yield
+    finally:
+        for each in idle_timers:
+            signal.setitimer(each, 0)
+        faulthandler.cancel_dump_traceback_later()
+
+
+def _run_in_loop(result: Awaitable[Result], loop: asyncio.AbstractEventLoop) -> Result:
+    """Await in the loop's thread. If this thread is interrupted, cancel and await the cleanup."""
+    ended = threading.Event()
+
+    async def run() -> Result:
+        try:
+            return await contain_exit(result)
+        finally:
+            ended.set()
+
+    future = asyncio.run_coroutine_threadsafe(run(), loop)
+    try:
+        return future.result()
+    finally:
+        future.cancel()
+        ended.wait()
 
 
 def _run(
@@ -75,8 +120,7 @@ def _run(
     try:
         called = None if function.is_async else call_function(function, job)
         if not isinstance(called, tuple):
-            coroutine = contain_exit(await_result(function, job, called))
-            called = asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+            called = _run_in_loop(await_result(function, job, called), loop)
     except TaskDeclined as error:
         return "declined", str(error)[: limits.reason_chars_max]
     except NodeUnable as error:

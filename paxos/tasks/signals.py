@@ -1,4 +1,4 @@
-"""Default signal handling for the processes that a task forks.
+"""The signals of a worker, and default handling for the processes that a task forks.
 
 A fork inherits the worker's handlers. It would ignore ``terminate()``, and even pass the signal on
 to the worker through the inherited wakeup descriptor.
@@ -11,6 +11,13 @@ import signal
 import threading
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+CANCEL_SIGNAL = signal.SIGURG
+"""Tells a child process to interrupt its task.
+
+It is not SIGTERM, which a service manager sends to let tasks finish, nor one that applications use.
+The programs that the task has started get it too, and ignore it by default.
+"""
 
 
 def reset_signals_after_fork() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import contextlib
 import ctypes
 import multiprocessing
 import os
@@ -61,3 +62,35 @@ def nest(depth: int, label: str) -> int:
 @task
 def touch_at_exit(path: str) -> None:
     atexit.register(Path(path).touch)
+
+
+@task(attempts=1)
+def clean_up_after_waiting(path: str) -> None:
+    try:
+        current_task().progress(os.getpid())
+        while True:
+            with contextlib.suppress(Exception):
+                threading.Event().wait()
+    finally:
+        subprocess.run(["/usr/bin/env", "touch", path], check=True)
+
+
+@task(attempts=1)
+async def clean_up_after_awaiting(path: str) -> None:
+    try:
+        current_task().progress(os.getpid())
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.to_thread(Path(path).touch)
+
+
+@task(attempts=1)
+def set_alarm() -> tuple[int, int]:
+    """Return the process ID, and the seconds that an earlier alarm had left."""
+    return os.getpid(), signal.alarm(1000)
+
+
+@task(attempts=1)
+def count_replicas() -> int:
+    with paxos.blocking.open_client(timeout=60) as client:
+        return len(client.status())

@@ -36,7 +36,9 @@ from paxos.cli.task.options import (
     size_callback,
     task_log_options,
 )
+from paxos.cli.worker.environment import export_target
 from paxos.cli.worker.modules import TaskModules
+from paxos.cli.worker.processes import RECYCLE_AGE_S, RECYCLE_TASKS
 from paxos.cli.worker.program import (
     KILL_GRACE_S,
     ProgramFailed,
@@ -133,6 +135,14 @@ def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | Non
     type=click.IntRange(1, 1024),
     metavar="N",
     help="Run a MODULE's tasks in N child processes, so that a crash ends only one task.",
+)
+@click.option(
+    "--max-tasks-per-child",
+    "tasks_per_child",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Replace a child process after N tasks, which frees what they have leaked. Default:"
+    f" {RECYCLE_TASKS}, but no sooner than {RECYCLE_AGE_S:g}s after its start.",
 )
 @click.option(
     "--exec",
@@ -251,6 +261,7 @@ def worker(
     modules: tuple[str, ...],
     node: str | None,
     processes: int | None,
+    tasks_per_child: int | None,
     command: list[str],
     handles: tuple[str, ...],
     time_limit: int,
@@ -296,21 +307,28 @@ def worker(
             f"--output-limit is above {DEFAULT_LIMITS.payload_bytes_max} bytes, the largest result"
         )
     fields["labels"] = dict(fields["labels"])
+    context = click.get_current_context()
+    if tasks_per_child and not processes:
+        raise click.UsageError("--max-tasks-per-child needs --processes")
     if processes:
         if command:
             raise click.UsageError(
                 "--processes applies only to a MODULE; with --exec, use --concurrency"
             )
-        if click.get_current_context().get_parameter_source("capacity") is ParameterSource.DEFAULT:
+        if context.get_parameter_source("capacity") is ParameterSource.DEFAULT:
             fields["capacity"] = processes * MICRO
     with translate_request_errors():
         spec = node_spec(unique_node_name() if node is None else node, **fields)
     suspend_limit_s = SUSPEND_LEASE_FRACTION * spec.lease / MICRO
+    # Before the modules are imported, because they may open a client then.
+    is_explicit = any(context.params[name] for name in ("endpoints", "config_file"))
+    context.with_resource(export_target(target, is_explicit=is_explicit))
     handlers: AbstractAsyncContextManager[Mapping[str, Handler]]
     functions: Sequence[TaskFunction[..., Any]] = ()
     if modules:
         loaded = TaskModules(modules)
-        functions, handlers = loaded.functions, loaded.open_handlers(processes, suspend_limit_s)
+        functions = loaded.functions
+        handlers = loaded.open_handlers(processes, suspend_limit_s, tasks_per_child)
         options = {"slots": processes or math.ceil(spec.capacity / MICRO), "prefetch": PREFETCH_MAX}
     else:
         handler = program_handler(command, limits, suspend_limit_s)

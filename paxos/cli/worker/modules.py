@@ -36,13 +36,13 @@ class TaskModules:
 
     @asynccontextmanager
     async def open_handlers(
-        self, processes: int | None, suspend_limit_s: float
+        self, processes: int | None, suspend_limit_s: float, tasks_per_child: int | None = None
     ) -> AsyncIterator[dict[str, Handler]]:
         """Provide handlers that run the functions in child processes, or else in this one."""
         async with AsyncExitStack() as stack:
             runner: Runner
             if processes:
-                pool = open_process_pool(self._names, processes, suspend_limit_s)
+                pool = open_process_pool(self._names, processes, suspend_limit_s, tasks_per_child)
                 runner = (await stack.enter_async_context(pool)).run
             else:
                 reset_signals_after_fork()

@@ -14,14 +14,16 @@ import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import fields
-from typing import Any
+from typing import Any, Final
 
 import msgpack
 import trio
 
 from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised_process
+from paxos.cli.worker.program import KILL_GRACE_S
 from paxos.tasks.attempt import Result, RunningTask
 from paxos.tasks.functions import TaskFunction
+from paxos.tasks.signals import CANCEL_SIGNAL
 from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, Work
 
 _JOB_FIELDS = [each.name for each in fields(Job)]
@@ -29,6 +31,13 @@ _CHUNK_BYTES = 64 * 1024
 
 EXIT_GRACE_S = 2.0
 """How long an idle child may take to exit by itself, and so to run its ``atexit`` hooks."""
+
+RECYCLE_TASKS: Final = 1000
+RECYCLE_AGE_S: Final = 60.0
+"""By default, a child is replaced once it has reached both, which frees what its tasks have leaked.
+
+Without the minimum age, a stream of short tasks would spend most of its time starting interpreters.
+"""
 
 
 class _Child:
@@ -39,6 +48,8 @@ class _Child:
         ended: Set once they have all exited.
         cause: How the process ended.
         was_suspended: Whether the watchdog ended it because the supervisor was suspended.
+        started_at: When it was created, on trio's clock.
+        task_count: The number of tasks that it has started.
     """
 
     def __init__(self) -> None:
@@ -49,6 +60,9 @@ class _Child:
         self.ended = trio.Event()
         self.cause = "was killed"
         self.was_suspended = False
+        self.started_at = trio.current_time()
+        self.task_count = 0
+        self._process: SupervisedProcess | None = None
 
     async def supervise(self, suspend_limit_s: float, modules: Sequence[str]) -> None:
         """Run the process until it exits or ``scope`` is cancelled."""
@@ -72,6 +86,7 @@ class _Child:
             self.ended.set()
 
     async def _wait(self, process: SupervisedProcess) -> None:
+        self._process = process
         status = await process.wait()
         self.was_suspended = process.expired
         self.cause = f"exited with status {status}"
@@ -98,6 +113,16 @@ class _Child:
         await self.ended.wait()
         return None
 
+    async def interrupt(self, token: int) -> None:
+        """Interrupt the running task, and give it ``KILL_GRACE_S`` to unwind, even if cancelled."""
+        if self._process is None:
+            return
+        with trio.CancelScope(deadline=trio.current_time() + KILL_GRACE_S, shield=True):
+            await self._process.send_signal(CANCEL_SIGNAL)
+            while (message := await self.receive()) is not None:
+                if message[0] == token and message[1] not in ("progress", "awaited"):
+                    return
+
     def dismiss(self) -> None:
         """Let the process exit, and kill it if that takes too long."""
         self.scope.deadline = trio.current_time() + EXIT_GRACE_S
@@ -115,12 +140,19 @@ class ProcessPool:
     """Children that each run one task at a time. See ``open_process_pool``."""
 
     def __init__(
-        self, nursery: trio.Nursery, modules: Sequence[str], size: int, suspend_limit_s: float
+        self,
+        nursery: trio.Nursery,
+        modules: Sequence[str],
+        size: int,
+        suspend_limit_s: float,
+        tasks_max: int | None,
     ) -> None:
         self._nursery = nursery
         self._modules = modules
         self._size = size
         self._suspend_limit_s = suspend_limit_s
+        self._recycle_tasks = tasks_max or RECYCLE_TASKS
+        self._recycle_age_s = 0 if tasks_max else RECYCLE_AGE_S
         self._idle = [self._spawn() for _ in range(size)]
 
     def _spawn(self) -> _Child:
@@ -135,7 +167,7 @@ class ProcessPool:
         attempt: RunningTask,
         on_start: Callable[[], None],
     ) -> Result:
-        """Run an attempt in a child; see ``Runner``. Cancellation kills the child."""
+        """Run an attempt in a child; see ``Runner``. Cancellation ends the child."""
         while True:
             is_new = not self._idle
             try:
@@ -149,10 +181,8 @@ class ProcessPool:
                 raise
             if outcome is None:
                 await child.kill()
-            elif len(self._idle) >= self._size:  # a task that waits makes the pool grow
-                child.dismiss()
             else:
-                self._idle.append(child)
+                self._release(child)
             match outcome:
                 case ["done", result, details]:
                     return result, details
@@ -169,25 +199,43 @@ class ProcessPool:
             if is_new:  # otherwise the child may have died while it was idle
                 raise NodeUnable(f"a new child process {child.cause} before it ran a task")
 
+    def _release(self, child: _Child) -> None:
+        """Keep a child that has finished a task, or replace it."""
+        age_s = trio.current_time() - child.started_at
+        if len(self._idle) >= self._size:  # a task that waits makes the pool grow
+            child.dismiss()
+        elif child.task_count >= self._recycle_tasks and age_s >= self._recycle_age_s:
+            child.dismiss()
+            with suppress(OSError):  # ``run`` tries again, and reports the error
+                self._idle.insert(0, self._spawn())  # used last, because it is still importing
+        else:
+            self._idle.append(child)
+
     async def _converse(
         self, child: _Child, job: Job, attempt: RunningTask, on_start: Callable[[], None]
     ) -> tuple[bool, list[Any] | None]:
         """Return whether the function has started, and its outcome unless the process ended."""
         await child.send(job)
         has_started = False
-        while (message := await child.receive()) is not None:
-            match message:
-                case [token, *_] if token != job.token:
-                    pass  # from a thread that an earlier task has left behind
-                case [_, "started"]:
-                    has_started = True
-                    on_start()
-                case [_, "progress", data]:
-                    attempt._on_progress(data)
-                case [_, "awaited", task_ids]:
-                    attempt._on_awaited(task_ids)
-                case _:
-                    return True, message[1:]
+        try:
+            while (message := await child.receive()) is not None:
+                match message:
+                    case [token, *_] if token != job.token:
+                        pass  # from a thread that an earlier task has left behind
+                    case [_, "started"]:
+                        has_started = True
+                        child.task_count += 1
+                        on_start()
+                    case [_, "progress", data]:
+                        attempt._on_progress(data)
+                    case [_, "awaited", task_ids]:
+                        attempt._on_awaited(task_ids)
+                    case _:
+                        return True, message[1:]
+        except trio.Cancelled:
+            if has_started:
+                await child.interrupt(job.token)
+            raise
         return has_started, None
 
     def close(self) -> None:
@@ -198,14 +246,15 @@ class ProcessPool:
 
 @asynccontextmanager
 async def open_process_pool(
-    modules: Sequence[str], size: int, suspend_limit_s: float
+    modules: Sequence[str], size: int, suspend_limit_s: float, tasks_max: int | None = None
 ) -> AsyncIterator[ProcessPool]:
     """Keep ``size`` children that have imported ``modules``, and replace those that end.
 
     ``suspend_limit_s`` is how long they may keep running while this process is suspended.
+    Each is replaced after ``tasks_max`` tasks; see ``RECYCLE_TASKS`` for the default.
     """
     async with trio.open_nursery() as nursery:
-        pool = ProcessPool(nursery, modules, size, suspend_limit_s)
+        pool = ProcessPool(nursery, modules, size, suspend_limit_s, tasks_max)
         try:
             yield pool
         finally:

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
 import pytest
+import trio
 
 from paxos import blocking
+from paxos.cli.watchdog import process_table
+from paxos.cli.worker import processes
+from paxos.cli.worker.modules import TaskModules
 from paxos.tasks import TaskNotDone
+from statemachines.worker.handlers import Job, Work
 from tests.cli.replicas import Replicas, find_processes
 from tests.cli.workers import Worker, worker
 from tests.tasks import hostile_tasks as tasks
@@ -105,3 +113,52 @@ def test_process_that_a_task_forks_can_be_terminated(
 ) -> None:
     with stage.worker(*options):
         assert [stage.submit(tasks.terminate_fork).result() for _ in range(2)] == [True, True]
+
+
+@pytest.mark.parametrize("function", [tasks.clean_up_after_waiting, tasks.clean_up_after_awaiting])
+def test_timeout_and_forced_stop_run_a_tasks_finally_block(stage: Stage, function: Any) -> None:
+    timed_out, stopped = stage.directory / "timed out", stage.directory / "stopped"
+    with stage.worker("--processes", "1") as running:
+        with pytest.raises(TaskNotDone, match="timeout"):
+            stage.submit(function, str(timed_out), timeout=1).result()
+        assert timed_out.exists()
+        handle = stage.submit(function, str(stopped))
+        child_pid(handle)
+        running.tell(signal.SIGTERM)
+        running.tell(signal.SIGINT)
+        assert (running.wait_end(), stopped.exists()) == (130, True)
+    handle.cancel()
+
+
+def test_child_is_replaced_after_its_tasks_and_keeps_no_alarm_between_them(stage: Stage) -> None:
+    with stage.worker("--processes", "1", "--max-tasks-per-child", "2"):
+        pids, alarms = zip(*(stage.submit(tasks.set_alarm).result() for _ in range(4)), strict=True)
+        assert pids[0] == pids[1] != pids[2] == pids[3]
+        assert not any(alarms)
+        wait_until(lambda: pids[0] not in process_table(), "the first child has exited")
+
+
+@pytest.mark.parametrize(("age_s", "child_count"), [(0, 2), (math.inf, 1)])
+def test_child_is_replaced_by_default_only_once_it_is_old(
+    monkeypatch: pytest.MonkeyPatch, age_s: float, child_count: int
+) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(processes, "RECYCLE_TASKS", 1)
+    monkeypatch.setattr(processes, "RECYCLE_AGE_S", age_s)
+
+    async def main() -> set[bytes]:
+        work = Work(Job("t", "set_alarm", b"", 1, 1, "node", {}), None)
+        async with TaskModules([tasks.__name__]).open_handlers(1, 60) as handlers:
+            return {await handlers["set_alarm"](work) for _ in range(2)}
+
+    assert len(trio.run(main)) == child_count
+
+
+@pytest.mark.parametrize("options", [(), ("--processes", "1")])
+def test_endpoints_reach_a_client_that_a_task_opens(stage: Stage, options: tuple[str, ...]) -> None:
+    stale = SimpleNamespace(config=stage.directory / "missing.toml")
+    arguments = tasks.__name__, "--label", f"only={stage.label}", "--lease", "30s", *options
+    with worker(
+        stale, stage.directory, stage.label, *arguments, "--endpoints", stage.cluster.url(1)
+    ):
+        assert stage.submit(tasks.count_replicas).result() > 0
