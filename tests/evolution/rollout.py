@@ -41,6 +41,10 @@ def edited(replacements: Mapping[str, str]) -> str:
     return source
 
 
+def with_state_class(source: str, is_large: bool) -> str:
+    return source.replace("class Shop:", "class Shop(typed.State):") if is_large else source
+
+
 def module_of(source: str) -> ModuleType:
     """Import a source text, for a client that runs the edited code."""
     module = ModuleType(f"shop_{secrets.token_hex(4)}")
@@ -54,10 +58,14 @@ class Rollout:
 
     Attributes:
         stock: The stock according to the acknowledged writes.
+        is_large: Whether the state is a ``typed.State`` of 20 MB, and not a small plain dataclass.
     """
 
-    def __init__(self, file: cluster.ClusterFile, processes: ReplicaProcesses, client) -> None:
+    def __init__(
+        self, file: cluster.ClusterFile, processes: ReplicaProcesses, client, is_large
+    ) -> None:
         self.file, self.processes, self.client = file, processes, client
+        self.is_large = is_large
         self.shop = typed.Client(client, "shop")
         self.stock: dict[str, int] = {}
         self._written = trio.Event()
@@ -84,7 +92,7 @@ class Rollout:
             assert await self.processes.stop(node) == 0, self.processes.log_tail(node)
         log = self.file.path.parent / f"node-{node}.log"
         log.write_bytes(b"")
-        install(self.file, node, source)
+        install(self.file, node, with_state_class(source, self.is_large))
         with suppress(ReplicaProcessFailed):
             await self.processes.start(node)
             await self.more_writes()
@@ -132,6 +140,7 @@ class Rollout:
 
     async def snapshot(self) -> None:
         for node in NODES:
+            assert await self._catches_up(node)
             await service.take_snapshot(self.file.urls[node])
 
     async def assert_intact(self) -> None:
@@ -157,14 +166,14 @@ def install(file: cluster.ClusterFile, node: int, source: str) -> None:
 
 
 @asynccontextmanager
-async def under_load(directory: Path) -> AsyncIterator[Rollout]:
+async def under_load(directory: Path, *, is_large: bool = False) -> AsyncIterator[Rollout]:
     """Run the original code, with every command in the log. At the end, check the data."""
     machines = {"shop": "shop:machine"}
     file = cluster.bootstrap_cluster(
         directory, replicas=3, machines=machines, base_port=free_base_port(3)
     )
     for node in NODES:
-        install(file, node, ORIGINAL)
+        install(file, node, with_state_class(ORIGINAL, is_large))
 
     def command(node: int) -> list[str]:
         # Cached bytecode would hide an edit of the same size within the same second.
@@ -178,7 +187,10 @@ async def under_load(directory: Path) -> AsyncIterator[Rollout]:
                 paxos.open_client(file, timeout=TIMEOUT_S) as client,
                 trio.open_nursery() as nursery,
             ):
-                rollout = Rollout(file, processes, client)
+                rollout = Rollout(file, processes, client, is_large)
+                if is_large:
+                    await rollout.shop.submit(shop.Upload(20_000))
+                    await rollout.snapshot()
                 await rollout.shop.submit(shop.Restock("old"))
                 await rollout.shop.submit(shop.Discard("old"))
                 nursery.start_soon(rollout.write_forever)

@@ -7,7 +7,16 @@ from paxos import CommandFailed, Stamp, typed
 
 @dataclass
 class Shop:
+    photos: dict[int, bytes] = field(default_factory=dict)
     stock: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Upload(typed.Command[Shop, None]):
+    kilobytes: int
+
+    def apply(self, shop: Shop, at: Stamp) -> None:
+        shop.photos.update({number: bytes(1000) for number in range(self.kilobytes)})
 
 
 @dataclass(frozen=True)
@@ -37,4 +46,4 @@ class Stock(typed.Query[Shop, dict[str, int]]):
 
 
 def machine():
-    return typed.Machine(Shop, Restock, Discard, Stock)
+    return typed.Machine(Shop, Upload, Restock, Discard, Stock)

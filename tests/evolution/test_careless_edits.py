@@ -17,7 +17,15 @@ from paxos.testing.replay import ReplayDiffers, check_replay
 from tests.docs.pages import ROOT
 from tests.evolution import shop
 from tests.evolution.deployments import MACHINE, STATE, VERSION_2, deploy
-from tests.evolution.rollout import NODES, ORIGINAL, Rollout, edited, module_of, under_load
+from tests.evolution.rollout import (
+    NODES,
+    ORIGINAL,
+    Rollout,
+    edited,
+    module_of,
+    under_load,
+    with_state_class,
+)
 
 
 class Edit(NamedTuple):
@@ -95,9 +103,14 @@ async def is_caught_by_the_replay_check(rollout: Rollout, edit: Edit) -> None:
     assert await rollout.processes.stop(1) == 0
     shutil.copytree(rollout.file.data_directory(1), directory)
     await deploy(rollout, ORIGINAL, [1])
-    assert check_replay(directory, {"shop": shop.machine}).commands
-    with pytest.raises(ReplayDiffers, match=r"Restock\(sku='old'"):
-        check_replay(directory, {"shop": module_of(edit.source).machine})
+    old, new = (module_of(with_state_class(s, rollout.is_large)) for s in (ORIGINAL, edit.source))
+    assert check_replay(directory, {"shop": old.machine}).commands
+    # Without effects, a change that no result shows is known only by a range of slots.
+    is_named = rollout.is_large or edit.title == "change the logic"
+    with pytest.raises(
+        ReplayDiffers, match=r"Restock\(sku='old'" if is_named else "the state after"
+    ):
+        check_replay(directory, {"shop": new.machine})
     await is_refused(rollout, edit)
 
 
@@ -134,6 +147,16 @@ async def cannot_roll_back_after_the_switch(rollout: Rollout, edit: Edit) -> Non
 
 
 COUNT = "    count: int = 1\n"
+RETURN = "        return shop.stock[self.sku]\n"
+ENQUEUE = "enqueue a task in an existing command"
+TASK = """from paxos.tasks import task
+
+
+@task
+def reorder(sku: str) -> None: ...
+
+
+"""
 NO_DISCARD = {"Restock, Discard, Stock": "Restock, Stock"}
 FILL = """@dataclass(frozen=True)
 class Fill(typed.Command[Shop, int]):
@@ -225,6 +248,18 @@ EDITS = [
         "this code does not reproduce the log",
     ),
     Edit(
+        "change what a command stores, but not its result",
+        is_caught_by_the_replay_check,
+        {RETURN: '        shop.photos[-1] = b""\n' + RETURN},
+        "this code does not reproduce the log",
+    ),
+    Edit(
+        ENQUEUE,
+        is_caught_by_the_replay_check,
+        {RETURN: "        reorder.enqueue(self.sku)\n" + RETURN, MACHINE: TASK + MACHINE},
+        "changes the state or enqueues tasks differently",
+    ),
+    Edit(
         "reword an error",
         works_with_snapshots_of_mixed_code,
         {"the count must be positive": "please give a positive count"},
@@ -247,12 +282,20 @@ EDITS = [
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("edit", EDITS, ids=lambda edit: re.sub(r"\W+", "_", edit.title))
+@pytest.mark.parametrize(
+    ("edit", "is_large"),
+    [
+        pytest.param(edit, is_large, id=re.sub(r"\W+", "_", f"{edit.title} {size}"))
+        for is_large, size in ((False, "small"), (True, "20 MB"))
+        for edit in EDITS
+        if is_large or edit.title != ENQUEUE  # a plain state has no outbox
+    ],
+)
 def test_code_change_rolled_out_under_load_keeps_every_acknowledged_write(
-    edit: Edit, tmp_path
+    edit: Edit, is_large: bool, tmp_path
 ) -> None:
     async def main() -> None:
-        async with under_load(tmp_path) as rollout:
+        async with under_load(tmp_path, is_large=is_large) as rollout:
             await edit.scenario(rollout, edit)
 
     trio.run(main)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -45,7 +45,7 @@ def fingerprint(directory: Path) -> dict[str, str]:
     }
 
 
-async def start_old_release(rolling: MixedCluster, node: int) -> str:
+async def start_old_release(rolling: MixedCluster, node: int, opened: Sequence[str] = ()) -> str:
     """Restart a node with the older release, and return its startup error."""
     assert await rolling.processes.stop(node) == 0
     directory = rolling.config.parent / f"node-{node}"
@@ -53,7 +53,8 @@ async def start_old_release(rolling: MixedCluster, node: int) -> str:
     rolling.new.remove(node)
     with pytest.raises(ReplicaProcessFailed) as caught:
         await rolling.processes.start(node)
-    assert fingerprint(directory) == before
+    ignored = dict.fromkeys(opened)
+    assert fingerprint(directory) | ignored == before | ignored
     rolling.new.add(node)
     await rolling.processes.start(node)
     return str(caught.value)
@@ -129,9 +130,10 @@ def test_release_0_8_can_rejoin_until_the_level_is_raised_and_then_refuses_the_d
             await rolling.step(60)
             await rolling.wait_raised()
             if has_compacted:
-                await rolling.step(200)  # until no log segment has the change
-            refusal = " ".join((await start_old_release(rolling, 2)).split())
-            print(refusal)
+                await rolling.step(200)  # until the change is compacted
+            # That release opens its database, which marks it as in use, before it reads a snapshot.
+            opened = ["log.sqlite3"] if has_compacted else []
+            refusal = " ".join((await start_old_release(rolling, 2, opened)).split())
             assert "the version that wrote it" in refusal or "has format 3" in refusal
             await rolling.step()
             await rolling.end_load()
