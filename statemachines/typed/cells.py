@@ -18,10 +18,11 @@ from typing import Any
 
 from statemachines.common.key_index import KeyIndex
 from statemachines.typed.effects import (
-    encode_dict_change,
-    encode_list_change,
+    checksum_of,
+    dict_checksum,
     find_removed_keys,
     is_unchanged,
+    list_checksum,
 )
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.layout import StateField
@@ -96,12 +97,11 @@ class Cell:
             self._warn_if_slow(stored, "this field")
         return self.install, stored
 
-    def encode_change(self, change: Any) -> bytes:
-        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
+    def checksum(self, change: Any, seed: int) -> int:
+        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
         if is_unchanged(self.stored, change):
-            return b""
-        data: bytes = change if self.form.is_encoded else to_bytes(change)
-        return data
+            return 0
+        return checksum_of(change if self.form.is_encoded else to_bytes(change), seed)
 
     def is_assigned(self, value: Any) -> bool:
         """Whether the call has replaced the object that it got."""
@@ -181,9 +181,9 @@ class ListCell(Cell):
             self._warn_if_slow(to_bytes(stored), "this list")
         return self.install, stored
 
-    def encode_change(self, change: Any) -> bytes:
-        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
-        return encode_list_change(self.stored, change)
+    def checksum(self, change: Any, seed: int) -> int:
+        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
+        return list_checksum(self.stored, change, seed)
 
     def _prepare_changed_items(self, new: list[Any], owners: Owners) -> Change | None:
         claim(new, self.field.path, owners)
@@ -305,15 +305,13 @@ class DictCell(Cell):
         changes = self._encode_items(table, table._touched, self.stored, table._removed, owners)
         return (self._commit, (changes, table._removed)) if changes or table._removed else None
 
-    def encode_change(self, change: Any) -> bytes:
-        """Encode a prepared change before it is committed; see ``statemachines.typed.effects``."""
+    def checksum(self, change: Any, seed: int) -> int:
+        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
         if type(change) is dict:  # the field was assigned
             change = change, find_removed_keys(self.stored, change)
-        return encode_dict_change(self.stored, change[0], change[1], self._pack_key)
+        return dict_checksum(self.stored, change[0], change[1], self._pack_key, seed)
 
     def _pack_key(self, key: Any) -> Any:
-        if type(key) in (str, int):
-            return key
         try:
             return self.field.key_form.pack_key(key)
         except Mismatch:

@@ -1,12 +1,15 @@
-"""The encoding of what a command has changed in one field, for the checksum of its effect.
+"""The checksum of what a command has changed in one field, which is a part of its effect.
 
-Replicas compare that checksum, and a replay compares it with the recorded one. It is stored in
-digests, so these encodings must never change.
+Replicas compare effects, and a replay compares them with the recorded ones. Digests in snapshots and
+archives cover them, so these computations must never change.
 
-An encoding depends on the values before and after the command, and not on how its code got there.
-For example, assigning a value that a key already has is no change, and neither is the order in
-which a command updates existing keys. A refactored command therefore keeps its checksum. Each
-function takes stored forms, and returns ``b""`` if nothing has changed.
+A checksum depends on the values before and after the command, and not on how its code got there. For
+example, assigning a value that a key already has is no change, and neither is the order in which a
+command updates existing keys. A refactored command therefore keeps its checksum.
+
+Each function takes stored forms and a ``seed`` that identifies the field, and returns 0 if nothing
+has changed. The checksums of independent changes are added, so that their order does not matter.
+Each is the square of a CRC-32, because a CRC is linear: two swapped values could cancel out.
 """
 
 from __future__ import annotations
@@ -15,13 +18,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import compress, count, takewhile
 from operator import is_not
 from typing import Any
+from zlib import crc32
 
 from statemachines.typed.encoding import to_bytes
 
-_EXACT_TYPES = (str, bytes, int)
+EFFECT_MODULUS = 2**32 - 5
+"""A prime that reduces the sum of a command's checksums to four bytes."""
+
+_EXACT_TYPES = (str, int, bytes)
 """Two values of one of these types have the same encoding exactly if they are equal."""
 
-_REMOVED, _UPDATED, _ADDED = range(3)
+
+def checksum_of(data: bytes, seed: int = 0) -> int:
+    """Return the checksum of one encoded change."""
+    return crc32(data, seed) ** 2
 
 
 def is_unchanged(old: Any, new: Any) -> bool:
@@ -31,13 +41,13 @@ def is_unchanged(old: Any, new: Any) -> bool:
     return old is new or to_bytes(old) == to_bytes(new)
 
 
-def encode_list_change(old: Sequence[Any], new: Sequence[Any]) -> bytes:
-    """Encode the items between the unchanged start and the unchanged end of a list."""
+def list_checksum(old: Sequence[Any], new: Sequence[Any], seed: int) -> int:
+    """Cover the items between the unchanged start and the unchanged end of a list."""
     start = _count_unchanged(old, new)
     if start == len(old) == len(new):
-        return b""
+        return 0
     end = len(new) - _count_unchanged(old[start:][::-1], new[start:][::-1])
-    return to_bytes((start, len(new), new[start:end]))
+    return checksum_of(to_bytes((start, len(new), new[start:end])), seed)
 
 
 def _count_unchanged(old: Sequence[Any], new: Sequence[Any]) -> int:
@@ -48,13 +58,14 @@ def _count_unchanged(old: Sequence[Any], new: Sequence[Any]) -> int:
     return min(len(old), len(new))
 
 
-def encode_dict_change(
+def dict_checksum(
     old: Mapping[Any, Any],
     changes: Mapping[Any, Any],
     removed: Collection[Any],
     pack_key: Callable[[Any], Any],
-) -> bytes:
-    """Encode the removed, updated and added items of a mapping.
+    seed: int,
+) -> int:
+    """Cover the removed, updated and added items of a mapping.
 
     The order of the added items counts even in a ``SortedMap``, whose snapshot has that order.
 
@@ -62,17 +73,22 @@ def encode_dict_change(
         old: The items before the command.
         changes: The assigned items. New keys are in their order in the mapping.
         removed: The keys of ``old`` that were deleted. They may have been added again.
-        pack_key: Returns the plain data of a key.
+        pack_key: Returns the plain data of a key that is not a string, an integer or bytes.
+        seed: Identifies the field.
     """
-    unordered = [to_bytes((_REMOVED, pack_key(key))) for key in removed] if removed else []
-    added = []
+    total = added_count = 0
+    for key in removed:
+        total += checksum_of(to_bytes((key if type(key) in _EXACT_TYPES else pack_key(key),)), seed)
     for key, value in changes.items():
         if key not in old or key in removed:
-            added.append(to_bytes((_ADDED, pack_key(key), value)))
-        elif not is_unchanged(old[key], value):
-            unordered.append(to_bytes((_UPDATED, pack_key(key), value)))
-    unordered.sort()
-    return b"".join(unordered + added)
+            position = added_count = added_count + 1
+        elif old[key] != value or not is_unchanged(old[key], value):
+            position = 0
+        else:
+            continue
+        plain_key = key if type(key) in _EXACT_TYPES else pack_key(key)
+        total += crc32(to_bytes((plain_key, value, position)), seed) ** 2
+    return total
 
 
 def find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:

@@ -35,6 +35,7 @@ from statemachines.typed.calls import (
     run_query,
     takes_version,
 )
+from statemachines.typed.effects import EFFECT_MODULUS, checksum_of
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store, convert_store
@@ -209,7 +210,7 @@ class Machine(Generic[S]):
     def _commit_outbox(self, at: Stamp) -> None:
         store, outbox = self._store, self._tables.outbox
         assert isinstance(store, ObjectStore)
-        store.checksum = crc32(to_bytes(outbox.staged), store.checksum)
+        store.checksum += checksum_of(to_bytes(outbox.staged))
         outbox.commit(at)
         while self._idle_watches:
             self._watch_index.mark_dirty(self._idle_watches.pop())
@@ -225,7 +226,7 @@ class Machine(Generic[S]):
         if type(store) is not ObjectStore:
             return 0
         checksum, store.checksum = store.checksum, 0
-        return checksum if self._level >= FEATURE_EFFECTS else 0
+        return checksum % EFFECT_MODULUS if self._level >= FEATURE_EFFECTS else 0
 
     def _replicated_code(self) -> Iterator[object]:
         """Yield the classes and functions that the results of commands depend on."""

@@ -39,7 +39,7 @@ class ObjectStore:
         source: The instance whose values are copied.
 
     Attributes:
-        checksum: A running CRC-32 of the committed changes. The machine takes and resets it.
+        checksum: The sum of the committed changes' checksums. The machine takes and resets it.
 
     Raises:
         StateError: A value cannot be stored, or an attribute is not a field.
@@ -47,7 +47,7 @@ class ObjectStore:
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
         self.layout, self._access, self.checksum = layout, Access(), 0
-        self._wire_names = {f.attribute: to_bytes(name) for name, f in layout.fields.items()}
+        self._seeds = {f.attribute: crc32(name.encode()) for name, f in layout.fields.items()}
         # Each call has its own context variables, such as the precision of ``Decimal``.
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
@@ -178,10 +178,12 @@ class ObjectStore:
                 raise access.failure
             used = self._find_used_fields()
             if used and mode == "write":
-                changes = self._prepare(used)
-                self._add_to_checksum(changes)
+                changes, checksum = self._prepare(used), self.checksum
+                for name, (_, change) in changes.items():
+                    checksum += self._cells[name].checksum(change, self._seeds[name])
                 for commit, change in changes.values():
                     commit(change)
+                self.checksum = checksum
                 self._viewed_attributes.clear()
                 self._cached_results.clear()
             elif used and mode == "read":
@@ -201,13 +203,6 @@ class ObjectStore:
                     self._cells[name].close()
             if self._has_other_attributes:
                 self._reset_attributes()
-
-    def _add_to_checksum(self, changes: dict[str, Change]) -> None:
-        checksum, wire_names = self.checksum, self._wire_names
-        for name in changes if len(changes) == 1 else sorted(changes, key=wire_names.__getitem__):
-            if data := self._cells[name].encode_change(changes[name][1]):
-                checksum = crc32(data, crc32(wire_names[name], checksum))
-        self.checksum = checksum
 
     def effect_of(self, function: Callable[[Any], R]) -> tuple[R, dict[str, str]]:
         """Return a function's result and a text of its changes by field, and discard them."""
