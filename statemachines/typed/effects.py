@@ -1,11 +1,11 @@
 """The checksum of what a command has changed in one field, which is a part of its effect.
 
-Replicas compare effects, and a replay compares them with the recorded ones. Digests in snapshots and
-archives cover them, so these computations must never change.
+Replicas compare effects, and a replay compares them with the recorded ones. Digests in snapshots
+and archives cover them, so these computations must never change.
 
-A checksum depends on the values before and after the command, and not on how its code got there. For
-example, assigning a value that a key already has is no change, and neither is the order in which a
-command updates existing keys. A refactored command therefore keeps its checksum.
+A checksum depends on the values before and after the command, and not on how its code got there.
+For example, assigning a value that a key already has is no change, and neither is the order in
+which a command updates existing keys. A refactored command therefore keeps its checksum.
 
 Each function takes stored forms and a ``seed`` that identifies the field, and returns 0 if nothing
 has changed. The checksums of independent changes are added, so that their order does not matter.
