@@ -129,6 +129,7 @@ class ResultsRecorder:
             return
         if pieces and (entry is None or entry.ballot == BALLOT_ZERO):
             self._last_catch_up_slot = slot
+            self._writer.close()  # so the next write is a flush, which decides again what to trust
         if entry is not None:
             self._writer.add_results(slot, value_checksum(entry.value), pieces)
             self.has_unwritten_results = True
@@ -237,8 +238,9 @@ class ResultsRecorder:
     def _compute_trusted_slots(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
         snapshots, voters = replica.snapshots, self._configurations.latest.full_voters
+        applied = replica.executor.applied_through
         if voters == self._sole_voter:
-            return ALL_SLOTS, ALL_SLOTS
+            return ALL_SLOTS, applied
         if snapshots.must_stop:
             return 0, 0
         self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
@@ -252,5 +254,5 @@ class ResultsRecorder:
         if snapshots.diverged_peers:
             return confirmed
         if is_run_trusted:
-            return ALL_SLOTS, ALL_SLOTS
+            return ALL_SLOTS, applied
         return (ALL_SLOTS, confirmed[1]) if self._has_shared_code else confirmed

@@ -133,7 +133,9 @@ def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
 
 
 @pytest.mark.slow
-def test_restarted_node_trusts_its_state_digests_after_the_probation_period(tmp_path, monkeypatch):
+def test_restarted_node_trusts_its_state_digests_after_the_probation_period(
+    tmp_path, monkeypatch, state
+):
     made = shop.create_cluster(tmp_path, replicas=3)
     shop.write(made, commands=[Restock("b", 0)])
     monkeypatch.setattr(recorder, "PROBATION_S", 0.0)
@@ -144,8 +146,9 @@ def test_restarted_node_trusts_its_state_digests_after_the_probation_period(tmp_
             await confirmed(made, nodes)
 
     trio.run(write_after_a_restart)
+    text = "the state after slot" if state is shop.Shop else "Reserve(sku='a', count=1) changes"
     for node in made.urls:
-        assert "the state after slot" in refusal(made, partial(machine, "state"), node)
+        assert text in refusal(made, partial(machine, "state"), node)
 
 
 @pytest.mark.slow

@@ -6,8 +6,11 @@ import re
 
 import pytest
 
+import paxos
+from paxos import typed
 from paxos.core.config import FEATURE
 from tests.cli.replicas import json_lines, replicas
+from tests.evolution import shop
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -56,3 +59,31 @@ def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_p
         assert cluster("config", "delete", "a").exit_code == 0
         assert cluster("config", "put", "b", "1").exit_code == 0
         assert cluster("status", "--check").exit_code == 0
+
+
+def test_status_warns_of_idempotency_keys_near_their_quota_and_names_the_setting(tmp_path):
+    machine = "shop=tests.evolution.shop:machine"
+    with replicas(tmp_path / "c", "tcp", 1, "segments", "--machine", machine) as cluster:
+        cluster.start(1)
+        assert "2.0 GiB" in cluster("quota", "--machine", "shop").stdout
+        assert "--keys" in cluster("quota", "--machine", "shop", "--state", "1GiB").stderr
+        assert (
+            "no state machine is named"
+            in cluster("quota", "--machine", "sop", "--keys", "1KiB").stderr
+        )
+        usage = json_lines(cluster("quota", "--machine", "shop", "--keys", "1KiB", "--json"))[0]
+        assert usage == {"machine": "shop", "count": 0, "bytes": 0, "bytes_max": 1024}
+        with paxos.blocking.open_client(cluster.config) as client:
+            orders = typed.BlockingClient(client, "shop")
+            for key in "abcde":
+                orders.submit(shop.Restock("lamp"), key=key)
+            early = cluster("status", "--check")
+            assert early.exit_code == 0
+            assert "86% of their quota" in " ".join(early.stderr.split())
+            assert "paxos quota --machine shop --keys SIZE" in " ".join(early.stderr.split())
+            orders.submit(shop.Restock("lamp"), key="f")
+            with pytest.raises(paxos.CommandFailed, match="quota exceeded"):
+                orders.submit(shop.Restock("lamp"), key="g")
+            assert cluster("status", "--check").exit_code != 0
+            assert cluster("quota", "--machine", "shop", "--keys", "1MiB").exit_code == 0
+            assert orders.submit(shop.Restock("lamp"), key="g") == 7
