@@ -8,11 +8,16 @@ two, the data directory keeps the command schemas of the last start in ``machine
 The check only reads the directory, and runs only when a schema has changed. It covers the slots
 before a state machine's first activation entry. From that entry on, the log itself says which
 commands were accepted; see ``paxos.core.serving.versions``.
+
+The file also has the findings of the determinism scan that the node has accepted. Release 0.8.0
+takes them for a machine that it does not run, and drops them. That is why they are in this file:
+after a downgrade, they would not describe the code that has run since.
 """
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
@@ -35,6 +40,12 @@ from paxos.storage.base import StorageError
 from paxos.storage.read_only import open_snapshot, read_directory
 
 SCHEMAS_FILE_NAME = "machines.json"
+
+_FINDINGS_KEY = "\0findings 1"
+"""No machine has this name. Raise its number when the scan reports more, or in other terms."""
+
+FindingCounts = dict[str, int]
+"""How often a machine's code has each finding, by its identity."""
 
 CommandSchemas = dict[str, dict[str, Any] | None]
 """The command schema of each state machine; None for a machine that has none."""
@@ -79,29 +90,43 @@ def check_log_replayable(directory: Path, machines: Mapping[str, StateMachine]) 
             raise StorageError(f"{directory}: the snapshot cannot be read: {error}") from error
 
 
-def may_have_run(directory: Path, machine: str, has_joined: bool) -> bool:
-    """Return whether a node's cluster may already run a state machine. Blocking.
+def read_accepted_findings(directory: Path, machine: str, has_joined: bool) -> FindingCounts | None:
+    """Return the findings with which a state machine has run in a directory. Blocking.
+
+    Return None if the cluster may run it already, and they are unknown.
 
     Raises:
         StorageError: The directory cannot be read.
     """
     if previous := _read_schemas(directory):
-        return machine in previous
+        return _read_findings(directory).get(machine, None if machine in previous else {})
     # This is the node's first start, its data was restored, or an early release wrote it.
     loaded = read_directory(directory).loaded
     entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
-    return has_joined or loaded.snapshot is not None or bool(entries)
+    return None if has_joined or loaded.snapshot is not None or entries else {}
 
 
-def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> None:
-    """Record the schemas of state machines that have passed every check. Blocking.
+def record_schemas(
+    directory: Path,
+    machines: Mapping[str, StateMachine],
+    findings: Mapping[str, FindingCounts | None],
+) -> None:
+    """Record state machines that have passed every check, and their findings. Blocking.
+
+    Earlier findings stay accepted, so that a deployment can be rolled back. None stands for a
+    machine that was not scanned.
 
     Raises:
         StorageError: The file cannot be written.
     """
-    current = _command_schemas(machines)
-    if current != _read_schemas(directory):
-        write_startup_record(directory / SCHEMAS_FILE_NAME, current)
+    accepted = _read_findings(directory)
+    for name, counts in findings.items():
+        earlier = Counter(accepted.pop(name, {}))
+        if counts is not None:
+            accepted[name] = earlier | Counter(counts)
+    record = _command_schemas(machines) | ({_FINDINGS_KEY: accepted} if accepted else {})
+    if record != _read_record(directory):
+        write_startup_record(directory / SCHEMAS_FILE_NAME, record)
 
 
 def write_startup_record(path: Path, record: Mapping[str, object]) -> None:
@@ -197,6 +222,15 @@ def _command_schemas(machines: Mapping[str, StateMachine]) -> CommandSchemas:
 
 def _read_schemas(directory: Path) -> CommandSchemas | None:
     """Return the recorded schemas: None if the file is missing or corrupt, {} if it is empty."""
+    record = _read_record(directory)
+    return record and {name: each for name, each in record.items() if not name.startswith("\0")}
+
+
+def _read_findings(directory: Path) -> dict[str, FindingCounts]:
+    return (_read_record(directory) or {}).get(_FINDINGS_KEY) or {}
+
+
+def _read_record(directory: Path) -> CommandSchemas | None:
     path = directory / SCHEMAS_FILE_NAME
     try:
         schemas: CommandSchemas = json.loads(path.read_bytes().strip() or b"{}")

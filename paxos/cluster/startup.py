@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from paxos.cluster import ClusterFile
 from paxos.cluster.limits_check import check_limits, record_limits
 from paxos.cluster.machines import MachineInvalid
-from paxos.cluster.replay_check import check_log_replayable, may_have_run, record_schemas
+from paxos.cluster.replay_check import (
+    FindingCounts,
+    check_log_replayable,
+    read_accepted_findings,
+    record_schemas,
+)
 from paxos.cluster.storage import open_storage
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
@@ -23,6 +28,7 @@ from paxos.replay.recorder import RecordingConfig
 from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
 from paxos.storage.base import Storage, StorageError
 from statemachines.typed import Machine
+from statemachines.typed.findings import EXEMPTION_COMMENT
 
 
 async def open_validated_storage(
@@ -33,8 +39,8 @@ async def open_validated_storage(
     If the node has a part of the check left to do, call ``record_machines`` once that has passed.
 
     Raises:
-        ConfigurationInvalid: ``machines`` cannot replay the log, or a new one is not
-            deterministic. Nothing was changed.
+        ConfigurationInvalid: ``machines`` cannot replay the log, or the determinism scan has a new
+            finding. Nothing was changed.
         StorageError: The log is missing, belongs to another node, is in use, or is corrupt.
     """
     storage = await trio.to_thread.run_sync(open_storage, cluster, node)
@@ -44,7 +50,7 @@ async def open_validated_storage(
     try:
         for name, machine in machines.items():
             if isinstance(machine, Machine) and machine.nondeterminism:
-                await _report_nondeterminism(cluster, node, name, machine.nondeterminism)
+                await _check_findings(cluster, node, name, machine)
         if cluster.storage == "memory":
             return storage, None
         await trio.to_thread.run_sync(check_log_replayable, directory, machines)
@@ -61,7 +67,9 @@ async def open_validated_storage(
 
 def record_machines(directory: Path, machines: Mapping[str, StateMachine]) -> None:
     """Record what the next start compares its state machines with. Blocking."""
-    record_schemas(directory, machines)
+    # A built-in machine is left out, so that a cluster without other machines records nothing.
+    findings = {n: _count_findings(each) for n, each in machines.items() if not is_built_in(each)}
+    record_schemas(directory, machines, findings)
     record_limits(directory, machines)
 
 
@@ -79,20 +87,39 @@ def describe_run(cluster: ClusterFile, machines: Mapping[str, StateMachine]) -> 
     )
 
 
-async def _report_nondeterminism(
-    cluster: ClusterFile, node: NodeId, name: str, findings: list[str]
+def _count_findings(machine: StateMachine) -> FindingCounts | None:
+    if not isinstance(machine, Machine):
+        return {}
+    if not machine._checks_determinism:
+        return None
+    return {key: len(texts) for key, texts in machine._generations[-1].index_findings().items()}
+
+
+async def _check_findings(
+    cluster: ClusterFile, node: NodeId, name: str, machine: Machine[Any]
 ) -> None:
-    """Refuse a new state machine. One that is deployed must keep running, so it gets a warning."""
+    """Refuse new findings. Code that is deployed must keep running, so it gets a warning."""
     has_joined = any(entry.id == node for entry in cluster.joined)
-    is_deployed = partial(may_have_run, cluster.data_directory(node), name, has_joined)
-    if cluster.storage == "memory" or not await trio.to_thread.run_sync(is_deployed):
+    accepted: FindingCounts | None = None if has_joined else {}
+    if cluster.storage != "memory":
+        accepted = await trio.to_thread.run_sync(
+            read_accepted_findings, cluster.data_directory(node), name, has_joined
+        )
+    new = [
+        text
+        for key, texts in machine._generations[-1].index_findings().items()
+        if accepted is not None and len(texts) > accepted.get(key, 0)
+        for text in texts
+    ]
+    if new:
         raise MachineInvalid(
             f"state machine {name!r} is not deterministic, so its replicas would diverge:\n"
-            + "".join(f"  {each}\n" for each in findings)
-            + "If this cannot affect the state or a result, pass check_determinism=False to"
+            + "".join(f"  {each}\n" for each in dict.fromkeys(new))
+            + "If a line cannot affect the state or a result, end it with the comment"
+            f" `{EXEMPTION_COMMENT}`. To turn off every check, pass check_determinism=False to"
             " typed.Machine"
         )
-    for each in findings:
+    for each in machine.nondeterminism:
         log_setup.logger(node=node).warning(
             "a state machine is not deterministic", machine=name, why=each
         )

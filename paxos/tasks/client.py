@@ -135,7 +135,7 @@ class TaskHandle(Generic[R]):
 
         with waiting_for(self.id):
             data, details = await wait_result(log, self.id, report, after=after), b""
-        if self._function._has_records("return"):
+        if self._function._needs_result_details(data):
             if (task := (await log.get_detailed(self.id)).task) is None:
                 raise TaskUnknown(self.id)
             details = task.result_details

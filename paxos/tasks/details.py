@@ -25,20 +25,23 @@ class Details(NamedTuple):
         origin: The submitted function's module, unless it is a stub or has an explicit kind.
         timeout_s: The timeout that was set for this call, if any.
         default_adders: Adds the sender's defaults to a value, by parameter name or "return".
+        zones: The time zones of a result; see ``statemachines.typed.zones.split_zones``.
     """
 
     origin: Origin | LegacyOrigin | None
     timeout_s: float | None
     default_adders: Mapping[str, Convert]
+    zones: str
 
 
 def encode_details(
     schemas: Mapping[str, Any],
     origin: Origin | LegacyOrigin | None = None,
     timeout_s: float | None = None,
+    zones: str = "",
 ) -> bytes:
     """Encode details. They are never empty, which tells a worker that results may have some too."""
-    fields = {"origin": origin, "timeout": timeout_s, "schemas": schemas}
+    fields = {"origin": origin, "timeout": timeout_s, "schemas": schemas, "zones": zones}
     return json.dumps({k: v for k, v in fields.items() if v}, separators=(",", ":")).encode()
 
 
@@ -50,4 +53,5 @@ def decode_details(data: bytes) -> Details:
         decode_origin(fields.get("origin")),
         fields.get("timeout"),
         {name: make_default_adder(schema) for name, schema in fields.get("schemas", {}).items()},
+        fields.get("zones", ""),
     )

@@ -30,15 +30,18 @@ from paxos.tasks.json_values import json_serializer
 from paxos.tasks.legacy_origin import LegacyOrigin, has_moved
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
 from paxos.tasks.origin import Origin, find_origin, is_stub
+from paxos.tasks.payload import decode_with_zones, encode_with_zones
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.encoding import may_have_aware_datetime
 from statemachines.typed.level import level_in_force
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 from statemachines.typed.state import StateError
 from statemachines.typed.table import CURRENT_CALL, fail_call
+from statemachines.typed.zones import join_zones, split_zones, without_zones
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -75,6 +78,8 @@ class TaskFunction(Generic[P, R_co]):
         self._signature = inspect.signature(function)
         self._serializers = _build_serializers(function, self._signature)
         schemas = {name: each.schema for name, each in self._serializers.items()}
+        self._has_datetimes = any(each in repr(schemas) for each in ("'datetime'", "'json'"))
+        self._encode_payload = encode_with_zones if self._has_datetimes else to_bytes
         self._default_adders = {name: make_default_adder(each) for name, each in schemas.items()}
         self._resolvers = {
             name: make_default_resolver(each, True) for name, each in schemas.items()
@@ -143,11 +148,13 @@ class TaskFunction(Generic[P, R_co]):
                     " other tasks; remove it, or enqueue a task that submits this one"
                 )
             # Sorted, so that replicas agree while a deployment reorders the parameters.
-            payload = to_bytes({name: self._pack(name, bound[name]) for name in sorted(bound)})
+            payload = self._encode_payload(
+                {name: self._pack(name, bound[name]) for name in sorted(bound)}
+            )
             build_spec("-", self.kind, payload, self._overrides)
         except (TypeError, ValueError) as error:
             raise StateError(f"{self.kind}.enqueue(): {error}") from None
-        outbox.enqueue(self.kind, payload, to_bytes(self._overrides))
+        outbox.enqueue(self.kind, payload, to_bytes(without_zones(self._overrides)))
 
     def _enqueued_spec(
         self, task_id: str, entry: outbox.Entry, origin: Origin | LegacyOrigin | None
@@ -172,7 +179,7 @@ class TaskFunction(Generic[P, R_co]):
         details = encode_details(
             self._needed_schemas(plain), self._origin, _timeout_s(self._overrides)
         )
-        return build_spec(task_id, self.kind, to_bytes(plain), self.settings)._replace(
+        return build_spec(task_id, self.kind, self._encode_payload(plain), self.settings)._replace(
             details=details
         )
 
@@ -242,7 +249,8 @@ class TaskFunction(Generic[P, R_co]):
     def _decode_arguments(self, payload: bytes, details: bytes = b"") -> dict[str, Any]:
         """Raise ``TypeError`` for another signature, and ``ValueError`` if no function matches."""
         try:
-            raw_arguments = from_bytes(payload) if payload else {}
+            decode = decode_with_zones if self._has_datetimes else from_bytes
+            raw_arguments = decode(payload) if payload else {}
         except Mismatch as error:
             raise ValueError(str(error)) from None
         if type(raw_arguments) is not dict:
@@ -254,14 +262,19 @@ class TaskFunction(Generic[P, R_co]):
         """Return a result and its details."""
         plain = self._pack("return", value)
         schemas = self._needed_schemas({"return": plain})
-        return to_bytes(plain), encode_details(schemas) if schemas else b""
+        plain, zones = split_zones(plain) if self._has_datetimes else (plain, "")
+        return to_bytes(plain), encode_details(schemas, zones=zones) if schemas or zones else b""
 
     def _has_records(self, name: str) -> bool:
         return "{'fields': {" in repr(self._serializers[name].schema)
 
+    def _needs_result_details(self, data: bytes) -> bool:
+        return self._has_records("return") or may_have_aware_datetime(data)
+
     def _decode_result(self, data: bytes, details: bytes = b"") -> Any:
         try:
-            return self._unpack("return", from_bytes(data), details)
+            plain = join_zones(from_bytes(data), decode_details(details).zones)
+            return self._unpack("return", plain, details)
         except Mismatch as error:
             raise TypeError(
                 f"{_describe_parameter(self.kind, 'return')} has another type: {error}"

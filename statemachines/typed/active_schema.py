@@ -10,7 +10,8 @@ can decode, ``result`` is its result type, and ``needs`` is whether it declares 
 it has those of the timers. It is absent if there are none.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
-``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it.
+``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
+and ``needs_level`` if its state has a ``set``.
 For its last version, a generation must match the schema exactly. For an earlier one it may have
 more, because it also serves later versions.
 """
@@ -48,6 +49,10 @@ _NEEDS_OBJECTS_REASON = (
     "mutable values, initial items and SortedMap in the state need feature level 9. With the"
     " previous code on every node, run `paxos upgrade` and then `paxos snapshot`"
 )
+_NEEDS_LEVEL_10_REASON = (
+    "a set in the state needs feature level 10. With the previous code on every node, run"
+    " `paxos upgrade` and then `paxos snapshot`. Or use dict[X, None]"
+)
 _RESTORE_FIELDS_HINT = (
     "Restore it, and add a new field or command instead. To rename a field, keep its wire name with"
     " typed.field(name=...)"
@@ -83,6 +88,8 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
     if "needs_objects" in local and "objects" not in active:
         return _NEEDS_OBJECTS_REASON
+    if local.get("needs_level", 0) > level_of(active):
+        return _NEEDS_LEVEL_10_REASON
     if active["timers"] != local["timers"] and (is_last_version or active["timers"]):
         reason = f"the state's timers were {'removed' if active['timers'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["timers"] else _NEW_VERSION_HINT

@@ -37,14 +37,14 @@ def fire_timers(state: Any, at: Stamp, outbox: Outbox) -> None:
     state.pass_time(at)
 
 
-def run_query(state: Any, request: Any, is_format_2: bool, version: int | None) -> bytes | None:
+def run_query(
+    state: Any, request: Any, convert: Convert | None, version: int | None
+) -> bytes | None:
     """Return the encoded result of a query or watch, or None if a watch has no event."""
     result = request.answer(state) if version is None else request.answer(state, version=version)
     if result is None and isinstance(request, Watch):
         return None
-    return encode_result(
-        request, result, get_codec(type(request)).add_result_defaults if is_format_2 else None
-    )
+    return encode_result(request, result, convert)
 
 
 def _takes_version(request: Any) -> bool:

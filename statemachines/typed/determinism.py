@@ -1,12 +1,14 @@
 """A scan of a machine's code for clocks, randomness, I/O and state outside its fields.
 
-It reads bytecode and runs nothing; only ``set_order`` needs source files. It follows global names,
-attributes of modules and classes, and methods by their name, but does not enter libraries. It finds
-the common mistakes, and proves nothing.
+It reads bytecode and calls nothing, though it imports a library that a function imports. Only
+``set_order`` and exemptions need source files. It follows global names, attributes of modules and
+classes, and methods by their name. It enters a library only to look for a socket; see ``network``.
+It finds the common mistakes, and proves nothing.
 """
 
 from __future__ import annotations
 
+import ast
 import builtins
 import dis
 import inspect
@@ -17,53 +19,46 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from fnmatch import translate
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, lru_cache, partial
 from importlib import import_module
+from importlib.util import find_spec
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
-from statemachines.typed.set_order import find_set_iterations
-
-_TIME = "reads a clock: use at.now for a date, or at.time for a duration"
-_RANDOM = "is random: use at.random. Create a secret in the client, and send it in the command"
-_UUID = "is random: use at.uuid()"
-_HOST = "depends on the host: read it in the client, and send it in the command"
-_EFFECT = "does I/O on every replica, and again at each restart: do it in the client"
-_HASH = "differs between processes: use hashlib or zlib.crc32"
-_SHARED = "is not a field of the state, so a restart would lose the change: make it a field"
-_FROZEN = "changes a frozen record, which would be lost: remove frozen=True from its class"
-
-_SET_ORDER = "is a set, whose order differs between replicas: use sorted(), or dict.fromkeys(items)"
-_LOCAL_ZONE = "uses the host's time zone: pass a zone"
+from statemachines.typed.findings import Finding, Hazard, is_exempt
+from statemachines.typed.names import is_frozen, is_record
+from statemachines.typed.network import is_proxy, uses_network
+from statemachines.typed.records import field_values
+from statemachines.typed.set_order import find_hash_orders
+from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.state import State
 
 _FORBIDDEN = {
-    _TIME: "time.time time.*_ns time.monotonic time.perf_counter time.*_time time.clock_gettime"
-    " *.now *.utcnow *.today",
-    _UUID: "uuid.uuid[14678]",
-    _RANDOM: "random.Random.* random.SystemRandom* posix.urandom posix.getrandom secrets.token_*"
-    " secrets.randbelow numpy.random.*",
-    _HOST: "os._Environ.* os.getenv os.getlogin posix.get* posix.uname posix.cpu_count"
-    " time.localtime time.mktime platform.* getpass.* socket.get*",
-    _EFFECT: "*io.open builtins.input posix.open posix.*dir posix.*stat posix.remove posix.system"
+    Hazard.TIME: "time.time time.*_ns time.monotonic time.perf_counter time.*_time"
+    " time.clock_gettime *.now *.utcnow *.today",
+    Hazard.UUID: "uuid.uuid[14678]",
+    Hazard.RANDOM: "random.Random.* random.SystemRandom* posix.urandom posix.getrandom"
+    " secrets.token_* secrets.randbelow numpy.random.* email.utils.make_msgid",
+    Hazard.HOST: "os._Environ.* os.getenv os.getlogin posix.get* posix.uname posix.cpu_count"
+    " time.localtime time.mktime platform.* getpass.* *socket.gethostname socket.get*",
+    Hazard.IO: "*io.open builtins.input posix.open posix.*dir posix.*stat posix.remove posix.system"
     " posix.unlink posix.rename os.makedirs os.walk genericpath.exists genericpath.is*"
-    " genericpath.get* glob.*glob shutil.* tempfile.* socket.socket socket.create_* subprocess.run"
-    " subprocess.*call subprocess.check_output subprocess.Popen *sqlite3.connect smtplib.SMTP*"
-    " urllib.request.urlopen requests.api.* httpx.get httpx.post httpx.request",
-    _HASH: "builtins.hash",
-    _SHARED: "itertools.count.*",
+    " genericpath.get* glob.*glob shutil.* tempfile.* subprocess.run subprocess.*call"
+    " subprocess.check_output subprocess.Popen *sqlite3.connect asyncio.*.open_*connection",
+    Hazard.HASH: "builtins.hash",
+    Hazard.SHARED: "itertools.count.*",
 }
 """Patterns for the qualified names of functions. ``Class.*`` also matches a shared instance."""
 
 _FORBIDDEN_BY_ARGUMENT_COUNT = {
-    ("random.Random", 0): _RANDOM,
-    ("time.gmtime", 0): _TIME,
-    ("time.ctime", 0): _TIME,
-    ("time.asctime", 0): _TIME,
-    ("astimezone", 0): _LOCAL_ZONE,
-    ("datetime.datetime.fromtimestamp", 1): _LOCAL_ZONE,
-    ("datetime.date.fromtimestamp", 1): "uses the host's time zone: use at.now.date()",
+    ("random.Random", 0): Hazard.RANDOM,
+    ("time.gmtime", 0): Hazard.TIME,
+    ("time.ctime", 0): Hazard.TIME,
+    ("time.asctime", 0): Hazard.TIME,
+    ("astimezone", 0): Hazard.LOCAL_ZONE,
+    ("datetime.datetime.fromtimestamp", 1): Hazard.LOCAL_ZONE,
+    ("datetime.date.fromtimestamp", 1): Hazard.LOCAL_DATE,
 }
-_SET_ANNOTATION = re.compile(r"(typing\.)?(frozen)?set\[(?!int\])", re.IGNORECASE)
 _FILE_METHODS = ("read_text", "read_bytes", "write_text", "write_bytes", "iterdir", "is_file")
 _MUTATING_METHODS = (
     *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
@@ -72,56 +67,55 @@ _MUTATING_METHODS = (
 _CONTAINER_TYPES = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
 _FUNCTION_TYPES = (FunctionType, MethodType, BuiltinFunctionType)
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__setstate__", "model_post_init")
-_IMPORTED_ON_DEMAND = (
-    "time",
-    "random",
-    "secrets",
-    "uuid",
-    "os",
-    "socket",
-    "platform",
-    "subprocess",
-)
 _IGNORED_OPERATIONS = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 _OUR_PACKAGES = ("paxos", "statemachines", "transports")
 
 
-def find_nondeterminism(
+class ScanResult(NamedTuple):
+    """What some code can reach.
+
+    Attributes:
+        findings: The forbidden uses, except those in exempt lines.
+        tasks: The task functions that it enqueues by name.
+        constants: The objects outside the state of which it may store a mutable part.
+    """
+
+    findings: list[Finding]
+    tasks: list[Any]
+    constants: list[Any]
+
+
+def scan_code(
     functions: Iterable[Any], classes: Iterable[type] = (), methods: Iterable[tuple[type, str]] = ()
-) -> list[str]:
-    """Return a sentence for each forbidden use, with its line and its replacement.
+) -> ScanResult:
+    """Scan the code that replicas run.
 
     Args:
         functions: Functions that replicas call.
-        classes: The state and its records. A method counts if any scanned code names it.
+        classes: The state, followed by the classes in its fields. A method of one counts if any
+            scanned code names it.
         methods: The classes and names of methods that replicas call.
     """
-    return list(dict.fromkeys(_run_scan(functions, classes, methods).findings))
-
-
-def find_enqueued_tasks(classes: Iterable[type], methods: Iterable[tuple[type, str]]) -> list[Any]:
-    """Return the task functions that methods enqueue by name; see ``find_nondeterminism``."""
-    return _run_scan((), classes, methods).tasks
-
-
-def _run_scan(
-    functions: Iterable[Any], classes: Iterable[type], methods: Iterable[tuple[type, str]]
-) -> _Scan:
     functions, classes, methods = list(functions), list(classes), list(methods)
     roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
     scan = _Scan({_package(each) for each in roots if not _is_standard(_package(each))})
     for each in classes:
         scan.add_class(each)
     for each in functions:
-        if advice := _find_advice(each):
-            scan.findings.append(f"{_qualified_name(each)} {advice}")
+        if hazard := _find_hazard(each):
+            scan.findings.append(Finding(hazard, _qualified_name(each), _qualified_name(each)))
         scan.visit(each)
     for cls, name in methods:
         scan.visit(inspect.getattr_static(cls, name, None), cls)
     while scan.pending:
         _FunctionScan(scan, *scan.pending.popleft()).run()
-    scan.find_set_iterations([cls for cls, _ in methods])
-    return scan
+    scan.find_hash_orders(
+        [cls for cls, _ in methods],
+        ["apply", *(getattr(each, "__name__", "") for each in functions)],
+        # A plain state keeps the sets that commands build; see ``requests.can_order_sets``.
+        are_fields_ordered=frozenset not in classes or issubclass(classes[0], State),
+    )
+    return ScanResult(list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants)
 
 
 def _package(value: Any) -> str:
@@ -149,25 +143,43 @@ def _qualified_name(value: Any) -> str:
     return f"{cls.__module__}.{cls.__qualname__}.{name}"
 
 
-def _find_advice(value: Any) -> str:
+def _find_hazard(value: Any) -> Hazard | None:
     name = _qualified_name(value)
-    return next((advice for pattern, advice in _compile_patterns() if pattern.match(name)), "")
+    return next((hazard for pattern, hazard in _compile_patterns() if pattern.match(name)), None)
 
 
 @cache
-def _compile_patterns() -> list[tuple[re.Pattern[str], str]]:
+def _compile_patterns() -> list[tuple[re.Pattern[str], Hazard]]:
     return [
-        (re.compile("|".join(map(translate, patterns.split()))), advice)
-        for advice, patterns in _FORBIDDEN.items()
+        (re.compile("|".join(map(translate, patterns.split()))), hazard)
+        for hazard, patterns in _FORBIDDEN.items()
     ]
+
+
+def _import_library(name: str) -> Any:
+    """Return a module. Import it only if it is a library: the user's own may still be loading."""
+    package = name.partition(".")[0]
+    with suppress(Exception):  # the function would fail in the same way
+        spec = None if name in sys.modules else find_spec(package)
+        if spec and (package in sys.stdlib_module_names or "-packages" in str(spec.origin)):
+            import_module(name)
+    return sys.modules.get(name)
+
+
+@lru_cache(4096)
+def _instructions(code: CodeType, filename: str) -> list[dis.Instruction]:
+    """Each command is scanned separately. Code objects of different files can be equal."""
+    return [each for each in dis.get_instructions(code) if each.opname not in _IGNORED_OPERATIONS]
 
 
 class _Scan:
     """The functions that were visited, and the classes and attribute names that they use."""
 
     def __init__(self, packages: set[str]) -> None:
-        self.findings: list[str] = []
+        self.findings: list[Finding] = []
         self.tasks: list[Any] = []
+        self.constants: list[Any] = []
+        self.instances: dict[type, Any] = {}  # a shared instance of each of the user's classes
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
         self._visited: dict[tuple[FunctionType, type | None], None] = {}
@@ -210,21 +222,36 @@ class _Scan:
             if cls is not None
         )
 
-    def find_set_iterations(self, requests: Iterable[type]) -> None:
-        """Report the sets whose order the visited functions keep."""
-        is_set: dict[str, bool] = {"model_fields_set": True}
+    def report(
+        self, function: FunctionType, line: int | None, column: int | None, finding: Finding
+    ) -> None:
+        """Add a finding at a position in a function, unless its line is exempt."""
+        filename = function.__code__.co_filename
+        if not is_exempt(filename, line, function.__globals__):
+            place = f"{filename}, line {line}, in {function.__qualname__}"
+            self.findings.append(finding._replace(place=place, column=column))
+
+    def find_hash_orders(
+        self, requests: Iterable[type], entry_names: list[str], *, are_fields_ordered: bool
+    ) -> None:
+        """Report the sets whose order reaches the state or a result."""
+        annotations: dict[str, str] = {}
         for cls in (base for each in (*self.classes, *requests) for base in each.__mro__):
             for name, annotation in inspect.get_annotations(cls).items():
-                is_set[name] = is_set.get(name, True) and bool(
-                    _SET_ANNOTATION.match(str(annotation))
-                )
-        set_fields = [name for name in is_set if is_set[name]]
-        for function, _ in self._visited:
-            if self.is_user_code(function):
-                self.findings += [
-                    f"{_place(function, line)}: {text} {_SET_ORDER}"
-                    for line, text in find_set_iterations(function, set_fields)
-                ]
+                if annotations.setdefault(name, str(annotation)) != str(annotation):
+                    annotations[name] = ""  # the name does not tell which field it is
+        functions = [each for each, _ in reversed(self._visited) if self.is_user_code(each)]
+        for each, node in find_hash_orders(functions, entry_names, annotations, are_fields_ordered):
+            finding = Finding(Hazard.SET_ORDER, ast.unparse(node), ast.unparse(node))
+            self.report(each, node.lineno, node.col_offset, finding)
+
+    def is_network_client(self, value: Any) -> bool:
+        """Whether a value is a library's means of network I/O, or an instance of a subclass."""
+        if not self.is_user_code(value):
+            return uses_network(value)
+        cls = value if isinstance(value, type) else type(value)
+        bases = [] if is_record(cls) else cls.__mro__
+        return any(uses_network(each) for each in bases if not self.is_user_code(each))
 
     def _visit_method(self, cls: type, name: str) -> None:
         for base in cls.__mro__:  # an override may call ``super()``
@@ -233,7 +260,7 @@ class _Scan:
 
     def visit(self, value: Any, owner: type | None = None) -> None:
         """Scan the user's code that using a value may run."""
-        if _is_proxy(value):
+        if is_proxy(value) or _is_task(value):  # a worker runs a task, not the command
             return
         if isinstance(value, MethodType):
             is_class_method = isinstance(value.__self__, type)
@@ -266,21 +293,41 @@ class _Scan:
                 if self.is_user_code(value):
                     self.pending.append((value, owner))
         elif value is not None and not isinstance(value, ModuleType):
+            self.instances.setdefault(type(value), value)
             self.add_class(type(value))
             self.visit(inspect.getattr_static(value, "__wrapped__", None), owner)
-
-
-def _place(function: FunctionType, line: int | None) -> str:
-    return f"{function.__code__.co_filename}, line {line}, in {function.__qualname__}"
 
 
 def _is_field(cls: type, name: str) -> bool:
     return is_dataclass(cls) and any(each.name == name for each in fields(cls))
 
 
-def _is_proxy(value: object) -> bool:
-    """Whether even ``isinstance`` would run an object's code, as for a web framework's globals."""
-    return any("__class__" in vars(each) for each in type(value).__mro__[:-1])
+def _is_task(value: object) -> bool:
+    return type(value).__name__ == "TaskFunction"  # of paxos.tasks, which is a higher layer
+
+
+def _is_subscript(operation: str, argument: object) -> bool:
+    # From Python 3.14 on, a subscript is the binary operation number 26.
+    return operation == "BINARY_SUBSCR" or (operation, argument) == ("BINARY_OP", 26)
+
+
+def _is_flat(container: Any) -> bool:
+    """Whether a value is a built-in container from which code can take nothing mutable."""
+    if not isinstance(container, _CONTAINER_TYPES):
+        return False
+    return not any(
+        map(_may_be_mutable, container.values() if isinstance(container, dict) else container)
+    )
+
+
+def _may_be_mutable(value: Any) -> bool:
+    """Whether a value is of a type that the state can hold, and that can have mutable parts."""
+    kind = type(value)
+    if issubclass(kind, tuple):
+        return any(map(_may_be_mutable, value))
+    if is_record(kind) and is_frozen(kind):
+        return any(map(_may_be_mutable, field_values(value).values()))
+    return issubclass(kind, (*_CONTAINER_TYPES, SortedMap)) or is_record(kind)
 
 
 class _FunctionScan:
@@ -296,72 +343,101 @@ class _FunctionScan:
         if owner is not None and code.co_argcount:
             self._variables[code.co_varnames[0]] = _SELF
         self._position = dis.Positions()
-        self._task: Any = None  # a task function that the previous instruction has loaded
-        self._module: Any = None  # the last one that was imported
+        self._module: Any = None  # that of the last ``from ... import``
+        self._arguments: deque[Any] = deque(maxlen=2)  # those of the previous instructions
         # The text of each expression that is shared between calls, by its start in the source.
         self._shared: dict[object, str] = {}
         self._loaded: dict[object, tuple[Any, str]] = {}  # likewise, what a call would call
+        self._constants: dict[object, Any] = {}  # likewise, what the function may store
 
     def run(self) -> None:
         """Scan the function and those that are nested in it."""
-        codes = [self._function.__code__]
+        function = self._function
+        defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        codes = [function.__code__]
         for code in codes:
             codes += [each for each in code.co_consts if isinstance(each, CodeType)]
             value, text = None, ""
-            for each in dis.get_instructions(code):
-                if each.opname not in _IGNORED_OPERATIONS:
-                    self._position = each.positions or dis.Positions()
-                    value, text = self._step(each.opname, each.argval, value, text)
-                    if text:
-                        self._loaded[self._position.lineno, self._position.col_offset] = value, text
+            for each in _instructions(code, code.co_filename):
+                self._check_use(each, value, text)
+                self._position = each.positions or dis.Positions()
+                value, text = self._step(each.opname, each.argval, value, text)
+                self._arguments.append(each.argval)
+                if text:
+                    self._loaded[self._start] = value, text
+        self._scan.constants += filter(_may_be_mutable, [*self._constants.values(), *defaults])
 
-    def _report(self, text: str, advice: str) -> None:
-        place = _place(self._function, self._position.lineno)
-        self._scan.findings.append(f"{place}: {text} {advice}")
+    @property
+    def _start(self) -> tuple[int | None, int | None]:
+        return self._position.lineno, self._position.col_offset
+
+    def _report(self, text: str, hazard: Hazard, subject: str = "") -> None:
+        self._scan.report(self._function, *self._start, Finding(hazard, text, subject or text))
+
+    def _check_use(self, instruction: dis.Instruction, value: Any, text: str) -> None:
+        """Check what the next instruction does with a value that was just loaded."""
+        if value is None or value is _SELF or _is_task(value):
+            return
+        operation, name = instruction.opname, instruction.argval
+        is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
+        if (is_attribute or operation in ("GET_ITER", "CONTAINS_OP")) and _is_flat(value):
+            self._constants.pop(self._start, None)
+        if is_attribute:  # an application object may also hold settings and a logger
+            member = inspect.getattr_static(value, name, _SELF)
+            is_data = member is not _SELF and not hasattr(type(member), "__get__")
+            if is_data or name in ("log", "logger"):
+                return
+        if not operation.startswith("STORE_FAST") and self._scan.is_network_client(value):
+            self._report(text, Hazard.IO, _qualified_name(value))
 
     def _step(self, operation: str, argument: Any, value: Any, text: str) -> tuple[Any, str]:
         """Return the value that an instruction loads if it is known, and its source text."""
-        start = self._position.lineno, self._position.col_offset
+        start = self._start
         names = argument if isinstance(argument, tuple) else (argument,)
-        task, self._task = self._task, None
-        is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
-        if task is not None and is_attribute and not argument.startswith("_"):
+        if _is_task(value) and operation in ("LOAD_ATTR", "LOAD_METHOD"):
             if argument in ("enqueue", "options"):
-                self._scan.tasks.append(task)
-            elif argument == "call" or not hasattr(task, argument):
-                self._report(f"{text}.{argument}", f"creates no task here: use {text}.enqueue(...)")
-            return None, ""  # a worker runs it, not the command
-        if task is not None and operation != "STORE_FAST":
-            self._scan.visit(task)
+                self._scan.tasks.append(value)
+            elif argument == "call" or not hasattr(value, argument):
+                self._report(f"{text}.{argument}", Hazard.TASK_METHOD, text)
+            return None, f"{text}.{argument}"
         if operation in ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"):
-            owner = self._module if operation == "IMPORT_FROM" else value
+            owner = (self._module or value) if operation == "IMPORT_FROM" else value
             return self._load_attribute(owner, text, argument, start)
         if operation in ("LOAD_GLOBAL", "LOAD_NAME"):
             value = self._function.__globals__.get(argument, getattr(builtins, argument, None))
             return self._use(value, argument, start)
         if operation == "IMPORT_NAME":
-            is_known = argument in _IMPORTED_ON_DEMAND
-            self._module = import_module(argument) if is_known else sys.modules.get(argument)
-            return sys.modules.get(argument.partition(".")[0]), argument
+            return self._import(argument, *self._arguments), argument
         if operation.startswith(("STORE_FAST", "STORE_DEREF")):
             self._variables[names[0]] = value
         if "LOAD_FAST" in operation or operation == "LOAD_DEREF":
             return self._use(self._variables.get(names[-1]), names[-1], None)
         if operation == "STORE_GLOBAL":
-            self._report(argument, _SHARED)
+            self._report(argument, Hazard.SHARED)
         elif operation in ("STORE_ATTR", "STORE_SUBSCR", "DELETE_SUBSCR") and start in self._shared:
-            self._report(self._shared[start], _SHARED)
+            self._report(self._shared[start], Hazard.SHARED)
         elif operation.startswith("CALL"):
             self._shared.pop(start, None)
-            if operation == "CALL":
-                self._check_call(start, argument)
+            self._check_call(start, argument if operation == "CALL" else -1)
+        elif _is_subscript(operation, argument) and _is_flat(self._constants.get(start)):
+            del self._constants[start]
         return None, ""
+
+    def _import(self, name: str, level: int, members: tuple[str, ...] | None) -> Any:
+        module = None if level else _import_library(name)
+        self._module = module if members else None
+        for member in members or ():
+            if module is not None and member not in vars(module):
+                _import_library(f"{name}.{member}")
+        return module if members else sys.modules.get(name.partition(".")[0])
 
     def _check_call(self, start: object, argument_count: int) -> None:
         value, text = self._loaded.pop(start, (None, ""))
         name = text.rpartition(".")[2] if value is None else _qualified_name(value)
-        if advice := _FORBIDDEN_BY_ARGUMENT_COUNT.get((name, argument_count)):
-            self._report(f"{text}()", advice)
+        if _is_task(value):
+            self._report(f"{text}(...)", Hazard.TASK_CALL, text)
+        elif hazard := _FORBIDDEN_BY_ARGUMENT_COUNT.get((name, argument_count)):
+            self._report(f"{text}()", hazard, name)
 
     def _load_attribute(self, owner: Any, text: str, name: str, start: Any) -> tuple[Any, str]:
         path = f"{text}.{name}".removeprefix(".")
@@ -370,11 +446,11 @@ class _FunctionScan:
             and isinstance(owner, _CONTAINER_TYPES)
             and text in self._shared.values()
         ):
-            self._report(text, _SHARED)
+            self._report(text, Hazard.SHARED)
         elif name in _FILE_METHODS and not self._scan.defines(name, self._owner):
-            self._report(path, _EFFECT)
+            self._report(path, Hazard.IO, name)
         elif owner is object and name == "__setattr__" and not self._may_change_frozen_record():
-            self._report(path, _FROZEN)
+            self._report(path, Hazard.FROZEN)
         if owner is None:
             value = self._scan.add_attribute(name)
         elif owner is _SELF:
@@ -385,14 +461,23 @@ class _FunctionScan:
                 else inspect.getattr_static(self._owner, name, None)
             )
             self._scan.visit(value, self._owner)
+            instance = self._scan.instances.get(self._owner)
+            part = None if instance is None else inspect.getattr_static(instance, name, None)
+            if not (is_proxy(part) or inspect.isroutine(part)) and self._scan.is_network_client(
+                part
+            ):
+                return part, path
             value = value if type(value) in _CONTAINER_TYPES else None
         elif isinstance(owner, ModuleType):
             value = vars(owner).get(name)
+            if value is None and not _is_standard(owner.__name__.partition(".")[0]):
+                with suppress(Exception):  # a library may import its parts on first use
+                    value = getattr(owner, name)
         elif isinstance(owner, type):
             value = getattr(owner, name, None)
         else:
             value = inspect.getattr_static(owner, name, None)
-            if _is_proxy(value) or inspect.isroutine(value) or isinstance(value, property):
+            if is_proxy(value) or inspect.isroutine(value) or isinstance(value, property):
                 self._scan.visit(value, type(owner))
                 value = None
         return self._use(value, path, start)
@@ -402,11 +487,12 @@ class _FunctionScan:
         return self._owner in self._scan.classes or self._function.__name__ in _CONSTRUCTORS
 
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
-        if value is None or value is _SELF or _is_proxy(value):
+        if value is None or value is _SELF or is_proxy(value):
             return _SELF if value is _SELF else None, text
-        if type(value).__name__ == "TaskFunction":  # of paxos.tasks, which is a higher layer
-            self._task = value
+        if _is_task(value):
             return value, text
+        if _may_be_mutable(value):
+            self._constants[self._start] = value
         is_user_code = self._scan.is_user_code(value)
         is_shared = isinstance(value, _CONTAINER_TYPES) or (
             is_user_code and not inspect.isroutine(value)
@@ -417,9 +503,11 @@ class _FunctionScan:
         for each in (
             [] if is_user_code else [value, *(i for i in items if type(i) in _FUNCTION_TYPES)]
         ):
-            advice = _find_advice(each)
-            if advice and not (advice == _HASH and self._function.__name__ == "__hash__"):
-                self._report(text, advice)
+            hazard = _find_hazard(each) or (
+                Hazard.IO if each is not value and uses_network(each) else None
+            )
+            if hazard and not (hazard is Hazard.HASH and self._function.__name__ == "__hash__"):
+                self._report(text, hazard, _qualified_name(each))
                 return None, ""
         self._scan.visit(value)
         return value, text

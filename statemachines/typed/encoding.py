@@ -2,20 +2,25 @@
 
 Plain data consists of the types in ``SCALARS``, tuples, and dictionaries with string keys. Scalars
 that msgpack lacks are extension types, so the bytes identify their type without a schema. Their
-encoding does not depend on the host's time zone, locale or decimal context.
+encoding does not depend on the host's time zone, locale or decimal context. From feature level 10
+on, a ``datetime`` keeps its zone; see ``zones``.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal, InvalidOperation
 from types import NoneType
 from typing import Any
 from uuid import UUID
 
 from msgpack import ExtType, Packer, UnpackException, unpackb
+
+from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.level import level_in_force
+from statemachines.typed.zones import ZoneError, attach_zone, label_of
 
 ITEMS_MAX = 10_000
 """The maximum length of a collection in a request.
@@ -104,6 +109,7 @@ _TIME_STRUCT = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fol
 _UTC_OFFSET_STRUCT = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
 _DURATION_STRUCT = struct.Struct(">iII")
 _MICROSECOND = timedelta(microseconds=1)
+_AWARE_DATETIME_BYTES = _DATE_STRUCT.size + _TIME_STRUCT.size + _UTC_OFFSET_STRUCT.size
 
 
 def _pack_decimal(value: Decimal) -> bytes:
@@ -131,7 +137,6 @@ def _pack_date(value: date) -> bytes:
 
 
 def _pack_time(value: time | datetime) -> bytes:
-    # Only the UTC offset is stored, because a zone's rules differ between hosts.
     data = _TIME_STRUCT.pack(value.hour, value.minute, value.second, value.microsecond, value.fold)
     offset = value.utcoffset()
     if offset is not None:
@@ -148,6 +153,21 @@ def _unpack_time(kind: Callable[..., Any], date_fields: tuple[int, ...], data: b
     return kind(*date_fields, *time_fields, zone, fold=fold)
 
 
+def _pack_datetime(value: datetime) -> bytes:
+    data = _pack_date(value) + _pack_time(value)
+    zone = value.tzinfo
+    if zone is None or zone is UTC or level_in_force() < FEATURE_TYPED_RULES:
+        return data
+    return data + label_of(value).encode(errors="surrogatepass")
+
+
+def _unpack_datetime(data: bytes) -> Any:
+    if len(data) > _AWARE_DATETIME_BYTES and level_in_force() >= FEATURE_TYPED_RULES:
+        label = data[_AWARE_DATETIME_BYTES:].decode(errors="surrogatepass")
+        return attach_zone(_unpack_datetime(data[:_AWARE_DATETIME_BYTES]), label)
+    return _unpack_time(datetime, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :])
+
+
 _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {
     int: (  # only integers beyond msgpack's 64 bits
         1,
@@ -158,13 +178,7 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
     UUID: (3, lambda value: value.bytes, lambda data: UUID(bytes=data)),
     date: (4, _pack_date, lambda data: date(*_DATE_STRUCT.unpack(data))),
     time: (5, _pack_time, lambda data: _unpack_time(time, (), data)),
-    datetime: (
-        6,
-        lambda value: _pack_date(value) + _pack_time(value),
-        lambda data: _unpack_time(
-            datetime, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :]
-        ),
-    ),
+    datetime: (6, _pack_datetime, _unpack_datetime),
     timedelta: (
         7,
         lambda value: _DURATION_STRUCT.pack(value.days, value.seconds, value.microseconds),
@@ -176,11 +190,19 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
 _DECODERS = {code: decode for code, _, decode in _EXTENSION_CODECS.values()}
 
 
+def may_have_aware_datetime(data: bytes) -> bool:
+    """Return False only if encoded data has no ``datetime`` with just a UTC offset."""
+    return bytes([0xC7, _AWARE_DATETIME_BYTES, _EXTENSION_CODECS[datetime][0]]) in data
+
+
 def _pack_extension(value: Any) -> ExtType:
     if type(value) not in _EXTENSION_CODECS:
         raise Mismatch(f"{value!r} cannot be replicated")
     code, encode, _ = _EXTENSION_CODECS[type(value)]
-    return ExtType(code, encode(value))
+    try:
+        return ExtType(code, encode(value))
+    except ZoneError as error:
+        raise Mismatch(str(error)) from None
 
 
 def _unpack_extension(code: int, data: bytes) -> Any:

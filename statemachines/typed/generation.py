@@ -8,21 +8,23 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-import sys
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import chain
 from typing import Any
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import Stamp
 from statemachines.typed.compatibility import find_changed_default, find_conflict
+from statemachines.typed.constants import SharedConstants
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
-from statemachines.typed.determinism import find_enqueued_tasks, find_nondeterminism
+from statemachines.typed.determinism import ScanResult, scan_code
+from statemachines.typed.findings import Finding, Hazard
 from statemachines.typed.hooks import OptionalHooks
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.plain_store import PlainStore
-from statemachines.typed.requests import index_requests, result_annotation
+from statemachines.typed.requests import get_codec, index_requests, result_annotation
 from statemachines.typed.schema import schema_of
 from statemachines.typed.store import ObjectStore
 
@@ -31,8 +33,9 @@ Store = PlainStore | LegacyStore | ObjectStore
 Migration = Callable[[Any, Stamp], Any]
 """Converts the previous version's state. It returns the new state, or None if it changed it."""
 
-_scan_methods = lru_cache(64)(find_nondeterminism)  # a test creates one machine thousands of times
-_scan_tasks = lru_cache(1024)(find_enqueued_tasks)
+_RECORDS = "records"
+
+_scan_cached = lru_cache(1024)(scan_code)  # a test creates one machine thousands of times
 
 
 class Generation:
@@ -73,6 +76,11 @@ class Generation:
         self.hooks = OptionalHooks(self.layout.cls, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
+        self.commands_returning_datetimes = frozenset(
+            name
+            for name, each in self.requests.commands.items()
+            if get_codec(each).returns_datetimes
+        )
         self._command_tasks = {
             name: self._find_tasks(each, "apply") for name, each in self.requests.commands.items()
         }
@@ -87,6 +95,9 @@ class Generation:
         )
         if previous is not None:
             self._check_upgrade(previous)
+        scans = self._scans.values() if self.layout.is_transactional else ()
+        if constants := [each for scan in scans for each in scan.constants]:
+            self.layout.constants = SharedConstants(constants)
 
     @property
     def _scanned_classes(self) -> tuple[type, ...]:
@@ -95,9 +106,10 @@ class Generation:
         return self.layout.cls, *records
 
     def _find_tasks(self, cls: type, method: str) -> list[Any]:
-        if not self.layout.is_transactional or "paxos.tasks" not in sys.modules:
-            return []  # nothing can be enqueued, so a scan for each command would be wasted
-        return _scan_tasks(self._scanned_classes, ((cls, method),))
+        return self._scan_method(cls, method).tasks if self.layout.is_transactional else []
+
+    def _scan_method(self, cls: type, method: str) -> ScanResult:
+        return _scan_cached((), self._scanned_classes, ((cls, method),))
 
     def _check_upgrade(self, previous: Generation) -> None:
         name = self.layout.cls.__qualname__
@@ -126,6 +138,7 @@ class Generation:
             "state": self.layout.schema(),
             **({"transactional": True} if self.layout.is_transactional else {}),
             **({"needs_objects": True} if self.layout.needs_object_store else {}),
+            **({"needs_level": FEATURE_TYPED_RULES} if self.layout.has_sets else {}),
             "timers": self.hooks.has_timers,
             **_describe_tasks(self._timer_tasks),
             "commands": {
@@ -139,21 +152,53 @@ class Generation:
             },
         }
 
-    def find_nondeterminism(self) -> list[str]:
-        """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
+    @cached_property
+    def _scans(self) -> dict[str, ScanResult]:
+        """The scan of each way in which a replica calls the user's code, by a stable name."""
         state, classes = self.layout.cls, self._scanned_classes
         hooks = ["due", "pass_time"] if self.hooks.has_timers else []
-        methods: list[tuple[type, str]] = [
-            (state, name) for name in (*hooks, "skip_numbers", "__post_init__")
-        ]
-        methods += [(each, "apply") for each in self.requests.commands.values()]
-        methods += [(each, "needs") for each in self.hooks.custom_acl_commands.values()]
-        findings = list(_scan_methods((), classes, tuple(methods)))
+        methods = {name: (state, name) for name in (*hooks, "skip_numbers", "__post_init__")}
+        methods |= {f"{n}.apply": (each, "apply") for n, each in self.requests.commands.items()}
+        methods |= {f"{n}.needs": (c, "needs") for n, c in self.hooks.custom_acl_commands.items()}
         factories = [each.default_factory for each in dataclasses.fields(state)]
         functions: list[Any] = [f for f in factories if callable(f) and f not in (dict, list)]
-        if functions := [*self._migrations.values(), *functions]:
-            findings += find_nondeterminism(functions, classes)
-        return list(dict.fromkeys(findings))
+        return {
+            _RECORDS: _scan_cached((), classes),
+            **{name: self._scan_method(*each) for name, each in methods.items()},
+            **{
+                f"migration {n}": scan_code([each], classes) for n, each in self._migrations.items()
+            },
+            **({"defaults": scan_code(functions, classes)} if functions else {}),
+        }
+
+    def _list_findings(self) -> list[tuple[str, Finding]]:
+        # Every scan includes the special methods of the state's records.
+        common = self._scans[_RECORDS].findings
+        findings = [
+            (name, each)
+            for name, scan in self._scans.items()
+            for each in scan.findings
+            if name == _RECORDS or each not in common
+        ]
+        return findings + [
+            ("defaults", Finding(Hazard.ZONED_DEFAULT, field.path, name))
+            for name, field in self.layout.fields.items()
+            if field in self.layout.zoned_defaults
+        ]
+
+    def find_nondeterminism(self) -> list[str]:
+        """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
+        return list(dict.fromkeys(str(each) for _, each in self._list_findings()))
+
+    def index_findings(self) -> dict[str, list[str]]:
+        """Return the same texts by an identity that has no file, line or function name in it.
+
+        It names the command instead, so that another command's use of a helper is a new finding.
+        """
+        index: dict[str, list[str]] = {}
+        for name, each in self._list_findings():
+            index.setdefault(f"{name} {each.hazard.name} {each.subject}", []).append(str(each))
+        return index
 
     def can_reuse_items(self, version: int) -> bool:
         """Whether ``version`` takes over the items of a transactional state as they are."""

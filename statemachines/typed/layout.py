@@ -6,6 +6,8 @@ import dataclasses
 import decimal
 from collections import defaultdict
 from collections.abc import Callable
+from datetime import datetime
+from functools import partial
 from typing import Any, NamedTuple, get_args, get_origin
 
 from paxos.core.errors import ConfigurationInvalid
@@ -17,19 +19,26 @@ from statemachines.typed.arms import (
     schema_content,
     schema_kind,
 )
+from statemachines.typed.constants import SharedConstants
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.names import declared_fields
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import annotation_of_default, form_of, unwrap_annotation
+from statemachines.typed.serialization import (
+    annotation_of_default,
+    encode_default,
+    form_of,
+    unwrap_annotation,
+)
 from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import State, StateError
 from statemachines.typed.stored import StoredForm
+from statemachines.typed.zones import ZoneError, split_zones, without_zones
 
 CHUNK_BYTES_MAX = 16 * 1024
 """The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
 
-_LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # a time zone becomes an offset
+_LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # the legacy store keeps only an offset
 
 _CONTAINER_KINDS: dict[Any, type] = {
     list: list,
@@ -89,12 +98,16 @@ class StateLayout:
         factory: The class.
 
     Attributes:
-        factory: The constructor argument.
+        factory: Creates the initial state.
         cls: The class of its instances.
         is_transactional: Whether the class derives from ``State``.
         fields: The fields by wire name.
         attributes: The names of the fields in the source.
         needs_object_store: Whether a field has a type that only ``ObjectStore`` can hold.
+        has_sets: Whether a field can hold a ``set``, which needs feature level 10.
+        zoned_defaults: The fields whose default has a time zone that the initial state lacks. That
+            state is not in the log, so it must be the same at every feature level.
+        constants: The mutable constants that its commands may store, if the scan has found any.
         decimal_context: The context that each call starts with, so that none can affect another.
 
     Raises:
@@ -108,6 +121,7 @@ class StateLayout:
         self.is_transactional = isinstance(state, State)
         if not dataclasses.is_dataclass(cls):
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
+        self.constants: SharedConstants | None = None
         self.decimal_context = decimal.getcontext().copy()
         self.fields: dict[str, StateField] = {}
         errors = []
@@ -129,6 +143,14 @@ class StateLayout:
             raise TypeError("\n".join(errors))
         self.attributes = tuple(field.attribute for field in self.fields.values())
         self.needs_object_store = any(each.needs_object_store for each in self.fields.values())
+        self.has_sets = any(set in each.value_form.classes for each in self.fields.values())
+        self.zoned_defaults = [
+            each
+            for each in self.fields.values()
+            if self.is_transactional and _has_zones(each, getattr(state, each.attribute))
+        ]
+        if self.zoned_defaults:
+            self.factory = partial(_create_without_zones, factory, self.zoned_defaults)
 
     def schema(self) -> Schema:
         """Describe the state; see ``statemachines.typed.schema.state_schema``."""
@@ -158,6 +180,26 @@ class StateLayout:
         )
 
 
+def _has_zones(field: StateField, value: Any) -> bool:
+    if datetime not in (*field.key_form.classes, *field.value_form.classes):
+        return False
+    try:
+        return bool(split_zones(form_of(field.annotation, default=value).pack(value))[1])
+    except ZoneError:
+        return True
+
+
+def _create_without_zones(
+    factory: Callable[..., Any], fields: list[StateField], **values: Any
+) -> Any:
+    state = factory(**values)
+    for field in (each for each in fields if each.attribute not in values):
+        value = getattr(state, field.attribute)
+        serializer = form_of(field.annotation, (), Decoding.STORED | Decoding.FIELDS_SET, value)
+        setattr(state, field.attribute, serializer.unpack(without_zones(serializer.pack(value))))
+    return state
+
+
 def _build_state_field(name: str, path: str, annotation: Any, value: Any, other: Any) -> StateField:
     """Describe a field, given its values in two new states."""
     annotation = unwrap_annotation(annotation_of_default(annotation, value))
@@ -167,15 +209,15 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
     if kind and value.__class__ is not origin:
         factory = "lambda: defaultdict(...)" if origin is defaultdict else kind.__name__
         raise TypeError(f"declare it as field(default_factory={factory})")
-    # This refuses a set, and whatever else only a request can hold.
+    # This refuses what only a request can hold.
     form_of(annotation, decoding=Decoding.STATE, default=value).pack(value)
-    default = to_bytes(serializer.pack(value))
-    if default != to_bytes(serializer.pack(other)):
+    default = encode_default(serializer.pack(value))
+    if default != encode_default(serializer.pack(other)):
         raise TypeError("its default would differ between replicas: set it in a command")
     item = key = _build_value_codec(inner[-1] if kind else annotation)
-    form = key_form = StoredForm(inner[-1] if kind else annotation)
+    form = key_form = StoredForm(inner[-1] if kind else annotation, list if kind is list else None)
     if kind in (dict, SortedMap):
-        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0])
+        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0], dict)
     if origin is defaultdict:
         form.encode(value.default_factory())
     schema = item.serializer.schema

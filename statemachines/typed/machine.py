@@ -13,7 +13,13 @@ from operator import methodcaller
 from typing import Any, Generic, TypeVar, cast
 from zlib import crc32
 
-from paxos.core.config import FEATURE, FEATURE_EFFECTS, FEATURE_KEY_QUOTA, FEATURE_OBJECT_STATE
+from paxos.core.config import (
+    FEATURE,
+    FEATURE_EFFECTS,
+    FEATURE_KEY_QUOTA,
+    FEATURE_OBJECT_STATE,
+    FEATURE_TYPED_RULES,
+)
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
@@ -49,7 +55,16 @@ from statemachines.typed.pending_fields import PendingFields, end_guarded_call
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
 from statemachines.typed.repetition import check_repeatable
-from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, decode, get_codec, parse
+from statemachines.typed.requests import (
+    NOT_KNOWN,
+    Command,
+    Query,
+    Watch,
+    adapt_result,
+    decode,
+    get_codec,
+    parse,
+)
 from statemachines.typed.schema import defaults_used
 from statemachines.typed.serialization import classes_in
 from statemachines.typed.serializers import Convert
@@ -94,7 +109,7 @@ class Machine(Generic[S]):
             Set it when you delete the code of earlier versions.
         check_determinism: Whether to scan the commands for clocks, randomness, I/O and global
             variables, and to run them twice in ``open_local``. A finding is a warning here, and
-            stops a node from starting unless the machine is already deployed.
+            stops a node from starting unless it is already deployed.
 
     Attributes:
         machine_version: The newest version that this code supports.
@@ -173,7 +188,7 @@ class Machine(Generic[S]):
                 request = self._decode_command(name, fields, is_format_2)
                 if self._repeats_commands:
                     self._check_repeatable(store, type(request).__qualname__, command, at)
-                add_defaults = self._result_default_adder(name) if is_format_2 else None
+                add_defaults = self._result_converter(name, fields, is_format_2)
                 data = store.write(apply_command, request, at, add_defaults, True, outbox)
                 if outbox.staged:
                     self._commit_outbox(at)
@@ -202,10 +217,14 @@ class Machine(Generic[S]):
 
         check_repeatable(store, label, try_command)
 
-    def _result_default_adder(self, name: str) -> Convert:
-        if self._schema_gate is not None:
-            return self._schema_gate.result_default_adders[name]
-        return get_codec(self._commands[name], self._has_objects).add_result_defaults
+    def _result_converter(self, name: str, fields: Any, is_format_2: bool) -> Convert | None:
+        convert = None
+        if is_format_2 and self._schema_gate is not None:
+            convert = self._schema_gate.result_default_adders[name]
+        elif is_format_2:
+            convert = get_codec(self._commands[name], self._has_objects).add_result_defaults
+        has_zones = name in self._generation.commands_returning_datetimes
+        return adapt_result(fields, convert) if has_zones else convert
 
     def _commit_outbox(self, at: Stamp) -> None:
         store, outbox = self._store, self._tables.outbox
@@ -323,9 +342,13 @@ class Machine(Generic[S]):
             return to_bytes(self._key_usage())
         try:
             request = decode(name, fields, is_format_2, classes)
+            codec = get_codec(type(request))
+            convert = codec.add_result_defaults if is_format_2 else None
+            if codec.returns_datetimes:
+                convert = adapt_result(fields, convert)
             if takes_version(type(request)):
-                return self._store.read(run_query, request, is_format_2, self._version)
-            return self._read_guarded(run_query, request, is_format_2, None)
+                return self._store.read(run_query, request, convert, self._version)
+            return self._read_guarded(run_query, request, convert, None)
         except CommandFailed as error:
             if isinstance(error, RetryLater) and classes is self._watches:
                 return None  # it is polled again after the switch
@@ -538,6 +561,8 @@ class Machine(Generic[S]):
         self._switch_store(level, is_transactional="transactional" in active)
 
     def _switch_store(self, level: int, *, is_transactional: bool) -> None:
+        if self._level < FEATURE_TYPED_RULES <= level and isinstance(self._store, PlainStore):
+            self._store = self._store.forget_zones()
         self._set_level(level)
         kind = self._generation.store_class(is_transactional, self._has_objects)
         try:

@@ -40,7 +40,7 @@ class LegacyCommand:
         if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._keeps_set_fields:
             is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
         self._request = request = machine._decode_command(name, fields, is_format_2)
-        self._add_defaults = machine._result_default_adder(name) if is_format_2 else None
+        self._add_defaults = machine._result_converter(name, fields, is_format_2)
         if isinstance(store, PlainStore):
             self.function, self.arguments = request.apply, (store.state, at)
             return

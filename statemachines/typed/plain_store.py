@@ -11,6 +11,7 @@ import copy
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime
 from functools import cached_property
 from typing import Any, TypeVar, get_args
 
@@ -19,8 +20,8 @@ from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.names import is_pydantic_model
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import DATA_TYPES, form_of
-from statemachines.typed.serializers import Serializer, fixed_tuple_serializer
+from statemachines.typed.serialization import DATA_TYPES, encode_default, form_of
+from statemachines.typed.serializers import Convert, Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")
 
@@ -57,6 +58,21 @@ class PlainStore:
         for name, value in self._field_values().items():
             object.__setattr__(state, name, value)  # the class may be frozen
         return PlainStore(self.layout, state)
+
+    def forget_zones(self) -> PlainStore:
+        """Return a store whose times have offsets instead of zones, as after a restore at level 9.
+
+        Snapshots keep zones from feature level 10 on. Without this step at that slot, a replica
+        that has run a command would differ from one that has restored its effect.
+        """
+        forms = [form for f in self.layout.fields.values() for form in (f.key_form, f.value_form)]
+        if not any(datetime in each.classes for each in forms):
+            return self
+        records = self._snapshot_records(self._field_values(in_place=True), True, encode_default)
+        try:
+            return self.restore(self.layout, encode_chunks(records))
+        except Mismatch:
+            return self  # a value has the wrong type, which the next snapshot reports
 
     def _field_values(self, in_place: bool = False) -> dict[str, Any]:
         values = {name: getattr(self.state, name) for name in self.layout.attributes}
@@ -98,7 +114,7 @@ class PlainStore:
                 )
 
     def _snapshot_records(
-        self, values: dict[str, Any], keep_set_fields: bool
+        self, values: dict[str, Any], keep_set_fields: bool, encode: Convert = to_bytes
     ) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
             value, pack = values[field.attribute], snapshot_serializer(field, keep_set_fields).pack
@@ -107,7 +123,7 @@ class PlainStore:
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
                 items = value.items() if field.kind is dict else value if field.kind else (value,)
                 for item in items:
-                    data = to_bytes(pack(item))
+                    data = encode(pack(item))
                     if data != field.default_bytes:
                         yield name, data
             except Mismatch as error:

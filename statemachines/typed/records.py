@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
+from dataclasses import fields
 from enum import Flag, auto
 from typing import Any
 
@@ -29,7 +30,11 @@ class Decoding(Flag):
     """A pydantic model keeps its ``model_fields_set``. Commands need feature level 9 for this."""
     STRICT = auto()
     """A value is refused unless it would come back with the same class and attributes."""
-    STATE = STORED | FIELDS_SET | STRICT
+    ORDERED_SETS = auto()
+    """From feature level 10 on, a set iterates in one order; see ``ordered_sets``."""
+    CACHED = auto()
+    """A value outlives its call, so its sets get that class at a lower level too."""
+    STATE = STORED | FIELDS_SET | STRICT | ORDERED_SETS
 
 
 def make_record_factory(
@@ -65,6 +70,13 @@ def make_record_factory(
         return _set_fields(object.__new__(cls) if record is None else record, values)
 
     return build
+
+
+def field_values(record: Any) -> dict[str, Any]:
+    """Return the fields of any dataclass or pydantic model, even one that cannot be replicated."""
+    cls: Any = type(record)
+    names = cls.model_fields if is_pydantic_model(cls) else [each.name for each in fields(cls)]
+    return {name: getattr(record, name, None) for name in names}
 
 
 def _set_fields(record: Any, values: dict[str, Any]) -> Any:

@@ -13,14 +13,18 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestFailed
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
+from statemachines.typed.level import level_in_force
 from statemachines.typed.state import StateError
+from statemachines.typed.zones import ZoneError, join_zones, split_zones, without_zones
 
 ERROR_CLASS_SEPARATOR = "\x1f"
 """Separates the message from the encoded class."""
 
+_ZONES_KEY = "\0"  # no attribute has this name
 _LIBRARY_PREFIXES = ("paxos.", "statemachines.")
 
 
@@ -31,6 +35,7 @@ def raise_tagged_error(error: CommandFailed) -> None:
         return
     fields = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
     attributes = {name: value for name, value in fields.items() if _is_serializable(value)}
+    attributes = _with_offsets(attributes)
     text = f"{error}{ERROR_CLASS_SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
     raise CommandFailed(text) from error
 
@@ -44,6 +49,7 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
         names, attributes = from_bytes(b64decode(encoded, validate=True), ITEMS_MAX)
         if not separator or type(names) is not tuple or type(attributes) is not dict:
             return failure
+        attributes = join_zones(attributes, str(attributes.pop(_ZONES_KEY, "")))
     except (TypeError, ValueError):
         return failure  # an ordinary message
     classes = [each for each in _subclasses(CommandFailed) if _is_user_error_class(each)]
@@ -58,6 +64,15 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
     return error
 
 
+def _with_offsets(attributes: dict[str, Any]) -> Any:
+    """Return attributes that a client of release 0.8.0 can decode, with their zones apart."""
+    with suppress(ZoneError):  # the rejection must still arrive
+        plain, zones = split_zones(attributes)
+        if zones and level_in_force() >= FEATURE_TYPED_RULES:
+            return plain | {_ZONES_KEY: zones}
+    return without_zones(attributes)
+
+
 def _is_user_error_class(cls: type) -> bool:
     """Whether a class is one that the user's code can raise, and the client would not know."""
     is_user_class = not cls.__module__.startswith(_LIBRARY_PREFIXES) or cls is StateError
@@ -67,8 +82,8 @@ def _is_user_error_class(cls: type) -> bool:
 def _is_serializable(value: object) -> bool:
     if type(value) is tuple:
         return len(value) <= ITEMS_MAX and all(map(_is_serializable, value))
-    with suppress(Mismatch):
-        return type(value) in SCALARS and bool(to_bytes(value))
+    with suppress(Mismatch, ZoneError):
+        return type(value) in SCALARS and bool(to_bytes(without_zones(value)))
     return False
 
 

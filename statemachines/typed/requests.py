@@ -6,16 +6,24 @@ convert the fields again. Format 2 adds the key ``DEFAULT_VALUE_MARKER`` to the 
 exactly what was sent: the request and its result include the sender's defaults (see ``defaults``),
 constructors cannot change a field (see ``records``), and a rejection includes its class (see
 ``rejections``). Commands need feature level 8 for format 2.
+
+A client does not know the cluster's level, so its fields have UTC offsets, which every release can
+decode. If a request or its result can hold a ``datetime``, the marker's value is the text of
+``zones.split_zones``. Replicas ignore it below feature level 10. It also says that the sender can
+decode zones: the result for a client of release 0.8.0 has only offsets.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime
 from enum import Enum, auto
 from functools import cache
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.defaults import (
@@ -24,11 +32,20 @@ from statemachines.typed.defaults import (
     make_default_resolver,
 )
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.names import is_pydantic_model, validate_name, wire_name
+from statemachines.typed.level import level_in_force
+from statemachines.typed.names import (
+    declared_fields,
+    is_pydantic_model,
+    is_record,
+    validate_name,
+    wire_name,
+)
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import classes_in, form_of, record_serializer
-from statemachines.typed.serializers import Serializer
+from statemachines.typed.serializers import Convert, Serializer
+from statemachines.typed.state import State
 from statemachines.typed.validation import validator
+from statemachines.typed.zones import ZoneError, join_zones, split_zones, without_zones
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -67,7 +84,7 @@ class Command(_Request, Generic[S, R]):
         """Change the state. To reject the command, raise ``CommandFailed`` or a subclass.
 
         This method must be deterministic. Use only the state, the command's fields and ``at``. Do
-        not depend on a clock, randomness or the iteration order of a set.
+        not depend on a clock, randomness or the iteration order of a set that the method builds.
         """
 
 
@@ -101,8 +118,6 @@ Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
 
 REQUEST_BASE_CLASSES = (Command, Query, Watch)
 
-_FORMAT_2_MARKER = {DEFAULT_VALUE_MARKER: None}
-
 FORMAT_2_ERROR_SUFFIX = f" has no field {DEFAULT_VALUE_MARKER!a}"
 """Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
 
@@ -131,10 +146,14 @@ class RequestCodec:
     def __init__(self, cls: type, keep_set_fields: bool = True) -> None:
         option = Decoding.FIELDS_SET if keep_set_fields else Decoding(0)
         self.name = wire_name(cls)
-        self.serializer = record_serializer(cls, Decoding.CONVERTING | option)
+        order = Decoding.ORDERED_SETS if can_order_sets(cls) else Decoding(0)
+        self.serializer = record_serializer(cls, Decoding.CONVERTING | option | order)
         self.has_models = any(map(is_pydantic_model, classes_in(cls)))
-        self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option).unpack
+        self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option | order).unpack
         self.result = result_serializer(cls, Decoding.STORED | option)
+        self.has_datetimes = datetime in classes_in(cls)
+        self.returns_datetimes = datetime in classes_in(result_annotation(cls))
+        self.marker = {DEFAULT_VALUE_MARKER: "" if self.returns_datetimes else None}
         self.add_defaults = make_default_adder(self.serializer.schema)
         self.resolve_defaults = make_default_resolver(self.serializer.schema, keep_set_fields)
         self.add_result_defaults = make_default_adder(self.result.schema)
@@ -145,12 +164,25 @@ get_codec: Callable[..., RequestCodec] = cache(RequestCodec)
 """Returns the serializers for a request class."""
 
 
+def can_order_sets(request: type) -> bool:
+    """Whether the sets of a request class are ordered on a replica.
+
+    They are not if its state is a plain dataclass with sets. That would keep an ordered set until
+    a restore replaces it with a built-in one, and only on that replica.
+    """
+    with suppress(TypeError):  # the machine reports an invalid class
+        state = type_arguments(request)[0]
+        if isinstance(state, type) and is_record(state) and not issubclass(state, State):
+            return not any(frozenset in classes_in(f.annotation) for f in declared_fields(state))
+    return True
+
+
 def request_bytes(request: Request) -> bytes:
     """Encode a command, query or watch in the format that every release accepts.
 
     It omits the fields that equal their defaults, so the receiver must have the same class. Use
     ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to
-    its default needs the format of feature level 8.
+    its default, or a time zone, needs the format of feature level 8.
 
     Raises:
         RequestInvalid: A field does not match its annotation.
@@ -159,8 +191,10 @@ def request_bytes(request: Request) -> bytes:
     if isinstance(request, type):
         raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
     data, codec = encode(request, Encoding.COMPACT), get_codec(type(request))
-    if codec.has_models and to_bytes((codec.name, codec.serializer.pack(request))) != data:
-        return encode(request, Encoding.EXACT)
+    if codec.has_models or codec.has_datetimes:
+        exact = encode(request, Encoding.EXACT)
+        if to_bytes((codec.name, codec.serializer.pack(request))) != data:
+            return exact
     return data
 
 
@@ -170,16 +204,18 @@ def encode(request: Request, encoding: Encoding) -> bytes:
     try:
         if encoding is Encoding.EXACT:
             codec = get_codec(cls)
-            data = to_bytes(
-                (codec.name, _FORMAT_2_MARKER | codec.add_defaults(codec.serializer.pack(request)))
-            )
+            fields = codec.marker | codec.add_defaults(codec.serializer.pack(request))
+            if codec.has_datetimes:
+                fields, zones = split_zones(fields)
+                fields[DEFAULT_VALUE_MARKER] = zones or fields[DEFAULT_VALUE_MARKER]
+            data = to_bytes((codec.name, fields))
         else:
             serializer = record_serializer(cls)
-            fields = serializer.pack(request)
+            fields = without_zones(serializer.pack(request))
             if encoding is Encoding.EXPLICIT:
                 fields = make_default_adder(serializer.schema, "")(fields)
             data = to_bytes((wire_name(cls), fields))
-    except Mismatch as error:
+    except (Mismatch, ZoneError) as error:
         raise RequestInvalid(str(error)) from None
     if len(data) > ITEMS_MAX:  # each item takes at least one byte
         try:
@@ -204,7 +240,22 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
     name, fields = plain
-    return name, fields, type(fields) is dict and DEFAULT_VALUE_MARKER in fields
+    if type(fields) is not dict or DEFAULT_VALUE_MARKER not in fields:
+        return name, fields, False
+    zones = fields[DEFAULT_VALUE_MARKER]
+    if zones and type(zones) is str and level_in_force() >= FEATURE_TYPED_RULES:
+        try:
+            fields = join_zones(fields, zones)
+        except (ValueError, RecursionError):
+            raise unknown_request_error(is_format_2=True) from None
+    return name, fields, True
+
+
+def adapt_result(fields: Any, convert: Convert | None) -> Convert | None:
+    """Extend the conversion of a plain result, so that the sender of ``fields`` can decode it."""
+    if type(fields.get(DEFAULT_VALUE_MARKER)) is str:
+        return convert
+    return without_zones if convert is None else lambda plain: without_zones(convert(plain))
 
 
 def decode(

@@ -10,6 +10,7 @@ from __future__ import annotations
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from enum import Enum, Flag
 from functools import cache, cached_property, partial
 from types import NoneType, UnionType
@@ -28,7 +29,7 @@ from typing import (
 
 from statemachines.typed import serializers
 from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
-from statemachines.typed.determinism import find_nondeterminism
+from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.names import (
     DeclaredField,
@@ -40,8 +41,9 @@ from statemachines.typed.names import (
     is_record,
 )
 from statemachines.typed.records import Decoding, make_record_factory
-from statemachines.typed.serializers import Serializer
+from statemachines.typed.serializers import Serializer, orders_sets
 from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.zones import without_zones
 
 __all__ = [
     "ITEMS_MAX",
@@ -66,7 +68,7 @@ _SUPPORTED_TYPES_TEXT = (
     "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
     " Literal, dataclasses, pydantic models, named tuples, unions, tuple[X, ...], tuple[X, Y],"
     " list[X], deque[X], dict[K, V], defaultdict[K, V], OrderedDict[K, V], Counter[K],"
-    " typed.SortedMap[K, V], frozenset[X], and outside the state set[X]"
+    " typed.SortedMap[K, V], set[X] and frozenset[X]"
 )
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 _MAPPING_TYPES = (dict, defaultdict, OrderedDict, Counter, SortedMap)
@@ -126,13 +128,8 @@ def form_of(
         return serializers.list_serializer(build(inner[0]), is_strict=is_strict)
     if kind is deque and len(inner) == 1:
         return serializers.deque_serializer(build(inner[0]))
-    if kind is set and is_strict:
-        raise TypeError(
-            "a set's iteration order differs between replicas: use dict[X, None], which keeps"
-            " insertion order"
-        )
     if kind in (set, frozenset) and len(inner) == 1:
-        return serializers.set_serializer(kind, build(inner[0]))
+        return serializers.set_serializer(kind, build(inner[0]), decoding)
     if kind in _MAPPING_TYPES and len(inner) == (1 if kind is Counter else 2):
         key, item = map(build, (*inner, int)[:2])
         if kind is SortedMap and not _is_sortable(key.schema):
@@ -260,7 +257,7 @@ class _Field(NamedTuple):
     serializer: Serializer
     default: Any = None
     default_bytes: bytes | None = None
-    """None if there is no default."""
+    """None if there is no default. It is part of the schema, so it has no time zones."""
 
 
 @cache
@@ -280,8 +277,8 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
     long as the field is not used.
     """
     packers = [
-        (name, wire_name, serializer.pack, default, encoded)
-        for name, wire_name, _, serializer, default, encoded in fields
+        (f.name, f.wire_name, f.serializer.pack, f.default, _encodings_of_default(f))
+        for f in fields
     ]
     unpackers = {field.wire_name: (field.name, field.serializer.unpack) for field in fields}
     required_names = frozenset(field.wire_name for field in fields if field.default_bytes is None)
@@ -291,6 +288,15 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
         for field in fields
         if field.serializer.mutable and field.default_bytes is not None
     }
+    # So is one with a set, which would otherwise be the built-in set of the class definition.
+    defaults_with_sets = mutable_defaults | {
+        field.wire_name: field.serializer.pack(field.default)
+        for field in fields
+        if field.default_bytes is not None
+        and not field.serializer.mutable
+        and frozenset in classes_in(field.annotation)
+    }
+    has_sets, is_ordered = len(defaults_with_sets) > len(mutable_defaults), orders_sets(decoding)
     defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
     build = make_record_factory(
         cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields)
@@ -300,12 +306,12 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
         if value.__class__ is not cls:  # ``type`` would differ for the state itself
             raise Mismatch(f"{value!r} is not {cls.__name__}")
         packed = {}
-        for name, wire_name, pack_field, default, default_bytes in packers:
+        for name, wire_name, pack_field, default, encodings in packers:
             item = getattr(value, name)
             try:
                 plain = pack_field(item)
                 # Compare the bytes too: True == 1 in Python, but they encode differently.
-                if default_bytes is None or to_bytes(plain) != default_bytes or item != default:
+                if not encodings or to_bytes(plain) not in encodings or item != default:
                     packed[wire_name] = plain
             except Mismatch as error:
                 raise Mismatch(f"{cls.__name__}.{name}: {error}") from None
@@ -325,8 +331,8 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
             return build(plain)
         if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
             raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
-        values = {}
-        for wire_name, each in (mutable_defaults | plain if mutable_defaults else plain).items():
+        values, omitted = {}, defaults_with_sets if has_sets and is_ordered() else mutable_defaults
+        for wire_name, each in (omitted | plain if omitted else plain).items():
             name, unpack_field = unpackers[wire_name]
             values[name] = unpack_field(each)
         return build(values)
@@ -347,6 +353,17 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
     if Decoding.FIELDS_SET in decoding and is_pydantic_model(cls):
         serializer = _keep_fields_set(serializer, fields, is_strict=Decoding.STRICT in decoding)
     return _refuse_extra_attributes(serializer, cls) if Decoding.STRICT in decoding else serializer
+
+
+def _encodings_of_default(field: _Field) -> tuple[bytes, ...]:
+    """Return the encodings of the values that need not be written, if they equal the default."""
+    if field.default_bytes is None:
+        return ()
+    if not field.serializer.mutable:  # it is decoded as the default itself, which has its zones
+        with suppress(Mismatch):
+            exact = to_bytes(field.serializer.pack(field.default))
+            return tuple(dict.fromkeys([field.default_bytes, exact]))
+    return (field.default_bytes,)
 
 
 def _keep_fields_set(base: Serializer, fields: Sequence[_Field], *, is_strict: bool) -> Serializer:
@@ -478,11 +495,11 @@ def _build_field(
     if default is dataclasses.MISSING:
         return _Field(name, wire_name, annotation, serializer)
     plain = serializer.pack(default)
-    data = to_bytes(plain)
+    data = encode_default(plain)
     if (
         has_factory
         and not is_empty
-        and (find_nondeterminism([factory]) or to_bytes(serializer.pack(factory())) != data)
+        and (scan_code([factory]).findings or encode_default(serializer.pack(factory())) != data)
     ):
         raise TypeError(
             "its default_factory would return a different value on each replica: pass the value"
@@ -490,6 +507,11 @@ def _build_field(
         )
     default = serializer.unpack(plain) if serializer.mutable else default
     return _Field(name, wire_name, annotation, serializer, default, data)
+
+
+def encode_default(plain: Any) -> bytes:
+    """Encode a default for a schema, which must be the same in every release."""
+    return to_bytes(without_zones(plain))
 
 
 # Names of earlier releases.

@@ -13,6 +13,7 @@ from functools import partial
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, get_origin
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import (
     TAG_KEY,
     Schema,
@@ -23,7 +24,10 @@ from statemachines.typed.arms import (
     wire_types,
 )
 from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, to_bytes
+from statemachines.typed.level import level_in_force
 from statemachines.typed.names import validate_name, wire_name
+from statemachines.typed.ordered_sets import ORDERED_CLASSES, OrderedSet
+from statemachines.typed.records import Decoding
 
 Convert = Callable[[Any], Any]
 
@@ -205,19 +209,28 @@ def deque_serializer(item: Serializer) -> Serializer:
     )
 
 
-def set_serializer(kind: type[Any], item: Serializer) -> Serializer:
+def orders_sets(decoding: Decoding) -> Callable[[], bool]:
+    """Return a function that tells whether a set that is decoded now gets an ordered class."""
+    if Decoding.ORDERED_SETS in decoding and Decoding.CACHED not in decoding:
+        return lambda: level_in_force() >= FEATURE_TYPED_RULES
+    is_ordered = Decoding.ORDERED_SETS in decoding
+    return lambda: is_ordered
+
+
+def set_serializer(kind: type[Any], item: Serializer, decoding: Decoding) -> Serializer:
     """Return the serializer for a set or frozenset, whose items are sorted by their bytes."""
     if item.mutable:
         raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
+    ordered_kind, is_ordered = ORDERED_CLASSES[kind], orders_sets(decoding)
 
     def pack(value: Any) -> Any:
-        if type(value) is kind:
-            return tuple(sorted(map(item.pack, value), key=to_bytes))
+        if type(value) is kind or type(value) is ordered_kind:
+            return tuple(sorted(map(item.pack, kind.__iter__(value)), key=to_bytes))
         raise Mismatch(f"{value!r} is not a {kind.__name__}")
 
     return Serializer(
         pack,
-        lambda plain: kind(_convert_items(item.unpack, plain)),
+        lambda plain: (ordered_kind if is_ordered() else kind)(_convert_items(item.unpack, plain)),
         {"set": item.schema},
         "a set is mutable: use frozenset[X]" if kind is set else "",
     )
@@ -231,6 +244,8 @@ def dict_serializer(
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
     pack_item, pair = item.pack, fixed_tuple_serializer([key, item])
     kind, factory = type(empty), getattr(empty, "default_factory", None)
+    # Only a state of feature level 10 is strict and has sets.
+    decoded_factory = OrderedSet if is_strict and _function_key(factory) is set else factory
 
     def pack_checked_key(value: Any) -> Any:
         plain = key.pack(value)
@@ -250,7 +265,7 @@ def dict_serializer(
     def unpack(plain: Any) -> Any:
         items = dict(_convert_items(pair.unpack, plain))
         if kind is defaultdict:
-            return defaultdict(factory, items)
+            return defaultdict(decoded_factory, items)
         return items if kind is dict else kind(items)
 
     return Serializer(
@@ -275,7 +290,7 @@ def _function_key(function: Any) -> object:
     if isinstance(function, partial):
         return function.func, function.args, function.keywords
     if not isinstance(function, FunctionType):
-        return get_origin(function) or function
+        return set if function is OrderedSet else get_origin(function) or function
     code = function.__code__
     constants = [each if isinstance(each, CodeType) else repr(each) for each in code.co_consts]
     variables = function.__closure__, function.__defaults__

@@ -172,6 +172,8 @@ class ObjectStore:
         access, used = self._access, None
         setcontext(self.layout.decimal_context.copy())
         access.is_writing = mode != "read"
+        if constants := access.is_writing and self.layout.constants:
+            constants.begin()
         try:
             result = function(self._live_state, *arguments)
             if access.failure is not None:
@@ -181,6 +183,8 @@ class ObjectStore:
                 changes, checksum = self._prepare(used), self.checksum
                 for name, (_, change) in changes.items():
                     checksum += self._cells[name].checksum(change, self._seeds[name])
+                if constants:  # before the commit drops the call's objects
+                    constants.end(used.values())
                 for commit, change in changes.values():
                     commit(change)
                 self.checksum = checksum
@@ -198,6 +202,8 @@ class ObjectStore:
             raise
         finally:
             access.is_writing, access.failure = False, None
+            if constants and (used is None or mode == "discard"):
+                constants.end(self._find_used_fields().values())
             for name in self._find_used_fields() if used is None else used:
                 if name in self._cells:
                     self._cells[name].close()

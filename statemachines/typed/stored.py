@@ -9,16 +9,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from datetime import datetime
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
 from statemachines.typed.encoding import SCALARS, Mismatch, from_bytes, round_trip, to_bytes
+from statemachines.typed.level import level_in_force
 from statemachines.typed.names import field_names, is_frozen, is_record
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import classes_in, form_of
 from statemachines.typed.serializers import Convert, Serializer
+from statemachines.typed.zones import ZoneError, pin_ambiguous
 
 Owners = dict[int, tuple[object, str]]
 """The mutable objects that a commit has stored so far, and their fields, by identity."""
@@ -32,6 +36,11 @@ def identity(value: object) -> int:
 class StoredForm:
     """Converts the values of one annotation to and from their stored form.
 
+    Args:
+        annotation: The annotation.
+        container: ``dict`` for the keys of a top-level mapping, and ``list`` for the items of a
+            top-level list. Those stay decoded between calls, if they are immutable.
+
     Attributes:
         serializer: Converts them to and from plain data.
         is_encoded: Whether the stored form is bytes, and not plain data.
@@ -42,10 +51,15 @@ class StoredForm:
         pack_key: Returns the plain data of a committed key, for a snapshot.
     """
 
-    def __init__(self, annotation: Any) -> None:
-        self.serializer = serializer = form_of(annotation, (), Decoding.STATE)
-        self.is_encoded = not is_plain(serializer.schema)
+    def __init__(self, annotation: Any, container: type | None = None) -> None:
         self.classes = list(classes_in(annotation))
+        serializer = form_of(annotation, (), Decoding.STATE)
+        if container and frozenset in self.classes and not serializer.mutable:
+            serializer = form_of(annotation, (), Decoding.STATE | Decoding.CACHED)
+        if container is dict and datetime in self.classes:
+            serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
+        self.serializer = serializer
+        self.is_encoded = not is_plain(serializer.schema)
         self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
         self.pack_key: Convert = serializer.pack
         if self.can_change and not serializer.mutable:
@@ -78,6 +92,14 @@ class StoredForm:
         if not self.is_encoded:
             return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
         return bool(old == new or self.encode(self.value_of(old)) == new)
+
+
+def _pack_key(pack: Convert, key: Any) -> Any:
+    plain = pack(key)
+    try:
+        return pin_ambiguous(plain) if level_in_force() >= FEATURE_TYPED_RULES else plain
+    except ZoneError as error:
+        raise Mismatch(str(error)) from None
 
 
 def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
@@ -122,6 +144,8 @@ def _claim_all(value: Any, path: str, owners: Owners) -> None:
         children, is_mutable = value, not isinstance(value, tuple)
     elif isinstance(value, Mapping):
         children, is_mutable = value.values(), True
+    elif isinstance(value, set):
+        children, is_mutable = (), True  # its items are immutable
     elif is_record(cls) and not isinstance(value, Enum):
         children, is_mutable = [getattr(value, n) for n in field_names(cls)], not is_frozen(cls)
     else:

@@ -18,6 +18,7 @@ from typing import Any, ClassVar, NoReturn, Self
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.level import level_in_force
+from statemachines.typed.ordered_sets import make_ordered
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError, read_only_error
 
@@ -337,7 +338,7 @@ class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
     def __missing__(self, key: Any) -> Any:
         require_call(self._path)
         assert self.default_factory is not None
-        value = self.default_factory()
+        value = make_ordered(self.default_factory())
         # Not an assignment, because a query may read a missing key.
         self._key_changes += 1
         self._touched[key] = False

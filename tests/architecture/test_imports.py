@@ -104,6 +104,7 @@ BOUNDARIES = (
         # Typed machines serialize these. test_determinism.py rejects calls that read a clock.
         value_types=(
             *(f"datetime.{name}" for name in ("date", "datetime", "time", "timedelta", "timezone")),
+            *("datetime.UTC", "datetime.tzinfo"),
             "uuid.UUID",
             # Several nodes and background queries may share a process. None starts a thread here.
             *("threading.local", "threading.RLock"),

@@ -142,7 +142,7 @@ def test_scan_still_reports_a_task_that_a_command_calls_directly() -> None:
         def apply(self, shop: Shop, at: Stamp) -> float:
             return mail(1)
 
-    with pytest.warns(RuntimeWarning, match=r"time\.time"):
+    with pytest.warns(RuntimeWarning, match=r"mail\(\.\.\.\) runs the task.*mail\.enqueue"):
         typed.Machine(Shop, Call)
 
 

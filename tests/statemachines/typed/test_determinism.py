@@ -2,6 +2,7 @@
 
 # ruff: noqa: F401 - the commands in strings use these modules
 
+import contextlib
 import datetime
 import decimal
 import functools
@@ -10,11 +11,13 @@ import itertools
 import json
 import linecache
 import logging
+import logging.handlers
 import os
 import pathlib
 import random
 import re
 import secrets
+import socket
 import time
 import uuid
 from dataclasses import dataclass, field
@@ -22,12 +25,15 @@ from datetime import UTC
 from datetime import datetime as DateTime
 from typing import ClassVar
 
+import httpx
 import pydantic
 import pytest
+import requests
 
 import paxos
 from paxos import Stamp, typed
 from paxos.cluster.machines import MachineInvalid
+from paxos.tasks import task
 from paxos.testing.processes import free_base_port
 from tests.core.serving.deployments import Fleet
 
@@ -98,6 +104,31 @@ def token():
     return secrets.token_hex()
 
 
+def unique(items):
+    return list(set(items))
+
+
+@task
+def mail(address: str) -> None:
+    SESSION.post(address)
+
+
+class Api(httpx.Client):
+    pass
+
+
+class Mailer:
+    def __init__(self):
+        self.session = requests.Session()
+
+    def send(self):
+        self.session.post("/")
+
+
+SESSION, MAILER, REMOTE_LOG = requests.Session(), Mailer(), logging.Logger("remote")
+REMOTE_LOG.addHandler(logging.handlers.SocketHandler("127.0.0.1", 0))  # nothing is logged to it
+
+
 def machine_with(body, **options):
     source = "def apply(self, state, at):\n    " + body.replace("\n", "\n    ")
     namespace = dict(globals())
@@ -149,19 +180,41 @@ def machine_with(body, **options):
         ("DateTime.fromtimestamp(at.calendar // 10**6)", "host's time zone"),
         ("datetime.date.fromtimestamp(int(at.time))", "host's time zone"),
         ("Dated(day='')", "in Dated.fill"),
-        ("list(set(state.orders))", r"line 2, in apply: set.state.orders. is a set.*sorted"),
+        ("return list(set(state.orders))", r"line 2, in apply: set.state.orders. is a set.*sorted"),
         ("names = {o for o in state.orders}\nreturn ','.join(names)", "line 3.*names is a set"),
         ("for key in state.orders.keys() - {'a'}: state.ids.append(key)", "is a set"),
-        ("for tag in state.tags: state.orders[tag] = Order()", "state.tags is a set"),
-        ("return [tag.upper() for tag in state.tags | {'a'}]", "is a set"),
+        ("for tag in set(state.tags): state.orders[tag] = Order()", r"set\(state.tags\) is a set"),
+        ("return [tag.upper() for tag in {'a'} | state.tags]", "is a set"),
+        ("state.tags = frozenset('ab')\nstate.ids += state.tags", "state.tags is a set"),
+        ("return min(set(state.orders), key=len)", "is a set"),
+        ("for key in set(state.orders):\n  if key: return key", "is a set"),
+        ("for key in set(state.orders):\n  if key: break\nstate.ids.append(key)", "is a set"),
+        ("keys = []\nfor key in set(state.orders): keys.append(key)\nreturn keys[:3]", "is a set"),
+        ("state.orders['a'] = Order(unique(state.ids))", "in unique: set.items. is a set"),
+        ("mail.enqueue(str(set(state.orders)))", "is a set"),
         ("return [*Money(cents=1).model_fields_set]", "is a set"),
-        ("set(state.orders).union('a').pop()", "is a set"),
+        ("return set(state.orders).union('a').pop()", "is a set"),
         ("return tuple(COLORS)", "COLORS is a set"),
         ("os.environ.get('X')", "os.environ depends on the host"),
         ("os.getenv('X')", "depends on the host"),
         ("open('x')", "open does I/O"),
         ("os.path.exists('x')", "does I/O"),
         ("pathlib.Path('x').read_text()", "does I/O"),
+        ("mail('a')", r"mail\(...\) runs the task on every replica.*mail.enqueue"),
+        ("send = mail\nsend(*'a')", "runs the task"),
+        ("httpx.Client().post('/')", "httpx.Client does I/O.*enqueue"),
+        ("httpx.put('/')", "httpx.put does I/O"),
+        ("SESSION.post('/')", "SESSION does I/O"),
+        ("unique(SESSION)", "SESSION does I/O"),
+        ("MAILER.send()", "in Mailer.send: self.session does I/O"),
+        ("Api().get('/')", "Api does I/O"),
+        ("import http.client\nhttp.client.HTTPConnection('a')", "HTTPConnection does I/O"),
+        ("from smtplib import SMTP\nSMTP()", "line 3.*SMTP does I/O"),
+        ("import xmlrpc.client as rpc\nrpc.ServerProxy('a')", "does I/O"),
+        ("import urllib.request\nurllib.request.urlopen('a')", "does I/O"),
+        ("from http import client\nclient.HTTPSConnection('a')", "does I/O"),
+        ("import socket\nsocket.socket()", "does I/O"),
+        ("import urllib3\nurllib3.PoolManager()", "does I/O"),
         ("hash('a') % 3", "hash differs between processes"),
         ("next(COUNTER)", "COUNTER is not a field of the state"),
         ("SEEN.add(1)", "SEEN is not a field"),
@@ -201,6 +254,24 @@ def test_scan_names_the_line_and_the_replacement(body, finding):
         "state.tags = frozenset(tag.lower() for tag in state.tags) | {*COLORS}",
         "names = set(state.orders); names = sorted(names); state.ids.extend(names)",
         "state.ids.append(state.tags); 'a' in COLORS; [each for each in state.ids]",
+        "for tag in state.tags: state.orders[tag] = Order()",
+        "return [tag for tag in state.tags | {'a'}], min(state.tags, key=len), str(state.tags)",
+        "raise paxos.CommandFailed(', '.join(set(state.orders) - state.tags))",
+        "names = list(set(state.orders)); LOG.info(str(names)); names.sort(); return names",
+        "return sorted(unique(state.ids)), len(list(set(state.ids))), list(set(range(9)) - {1})",
+        "for key in set(state.orders): state.orders[key] = Order(state.orders[key].number)",
+        "for key in set(state.orders): state.orders[key].tags.append(1)",
+        "return min(set(state.orders), key=lambda name: (len(name), name))",
+        "names = set(state.orders)\nif len(names) == 1: return names.pop()",
+        "mail.enqueue('a'); mail.options(priority=1).enqueue('a'); unique([mail])",
+        "import urllib.parse, ipaddress; urllib.parse.quote('a'); ipaddress.ip_network('::/0')",
+        "import http, email.utils; http.HTTPStatus(200).phrase; email.utils.parseaddr('a')",
+        "import email.message, socket; email.message.EmailMessage(); socket.inet_aton('0')",
+        "httpx.URL('/').host; httpx.codes.OK; httpx.HTTPError('a'); SESSION.max_redirects",
+        "import jinja2, jsonschema, yaml; jinja2.Template(''); jsonschema.validate; yaml.safe_load",
+        "import structlog; structlog.get_logger().info('a'); REMOTE_LOG.info('a')",
+        "started = time.monotonic()  # paxos: deterministic",
+        "return list(set(state.orders))  # noqa # paxos: deterministic, because it has one key",
         "os.path.join('a', 'b'); pathlib.PurePosixPath('a').name; print(id(self))",
     ],
 )
@@ -305,6 +376,36 @@ def test_open_local_fails_a_command_whose_two_runs_differ(replicas):
         shop.submit(Draw([1, 2]))
         ids, _, _ = shop.submit(Draw())
     assert len(set(ids)) == len(ids) == 6
+
+
+@pytest.mark.slow
+def test_open_local_fails_a_command_that_connects_but_not_one_that_logs():
+    @dataclass(frozen=True)
+    class Connect(typed.Command[Shop, None]):
+        function: str = "create_connection"
+
+        def apply(self, state, at):
+            with contextlib.suppress(Exception):
+                getattr(socket, self.function)(address).close()
+
+    @dataclass(frozen=True)
+    class Log(typed.Command[Shop, None]):
+        def apply(self, state, at):
+            logger.warning("a")
+
+    machines = {"m": lambda: typed.Machine(Shop, Connect, Log)}
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address, logger = server.getsockname(), logging.Logger("remote")
+        logger.addHandler(handler := logging.handlers.SocketHandler(*address))
+        with contextlib.closing(handler), paxos.blocking.open_local(machines) as client:
+            shop = typed.BlockingClient(client, "m")
+            with pytest.raises(typed.StateError, match=r"Connect uses the network.*enqueue"):
+                shop.submit(Connect())
+            server.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                server.accept()
+            shop.submit(Log())
+            assert handler.sock is not None
 
 
 def test_timer_migration_and_command_of_one_slot_get_different_uuids():

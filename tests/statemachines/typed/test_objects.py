@@ -32,6 +32,7 @@ from tests.core.serving.deployments import Fleet
 
 AT = Stamp(1, 0, 0)
 REPEATED_HOUR = datetime(2026, 10, 25, 0, 30, tzinfo=UTC).astimezone(ZoneInfo("Europe/Berlin"))
+UNCACHED_BERLIN = ZoneInfo.no_cache("Europe/Berlin")  # it comes back as the cached one
 
 
 @dataclass
@@ -157,7 +158,10 @@ def test_initial_items_stay_deleted_after_a_restart():
         ("s.groups = defaultdict(dict)", "another factory"),
         ("s.groups.default_factory = None", "default_factory of Hall.groups cannot be changed"),
         ("s.rates[float('nan')] = 1", "does not equal its stored copy"),
-        ("s.shows['first'].seats[0].visits[REPEATED_HOUR] = 1", "does not equal its stored copy"),
+        (
+            "s.shows['first'].seats[0].visits[REPEATED_HOUR.replace(tzinfo=UNCACHED_BERLIN)] = 1",
+            "does not equal its stored copy",
+        ),
         ("dict.__setitem__(s.rates, 1.0, 1)", "changed without its methods"),
         ("s.log['a', 'b'] = Seat()", r"log\[\('a', 'b'\)\]: 'b' is not int"),
         ("for k in s.money: s.money[k + 'x'] = s.money.pop(k)", "changed during a loop over it"),
@@ -409,14 +413,14 @@ def test_every_unsupported_field_is_reported_at_once():
 
     @dataclass
     class League(typed.State):
-        tags: set[str] = field(default_factory=set)
+        tags: set[list[str]] = field(default_factory=set)
         teams: dict[str, Team] = field(default_factory=dict)
         cached: Cached | None = None
         index: typed.SortedMap[int | str, int] = field(default_factory=typed.SortedMap)
 
     with pytest.raises(TypeError) as caught:
         typed.Machine(League)
-    for part in ("tags: a set's iteration", "Team.score", "total would cache", "has no order"):
+    for part in ("tags: the items of a set", "Team.score", "total would cache", "has no order"):
         assert part in str(caught.value)
 
 

@@ -19,6 +19,7 @@ from msgpack import ExtType
 import paxos
 from paxos import typed
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.level import LoweredLevel
 from statemachines.typed.schema import find_difference, schema_of
 from statemachines.typed.serialization import Mismatch, form_of, from_bytes, to_bytes
 
@@ -202,8 +203,9 @@ class Zone(tzinfo):
         return moment and timedelta(hours=1)
 
 
-def test_time_zone_is_stored_as_its_offset() -> None:
-    read = decode(datetime, encode(datetime, datetime(2000, 1, 1, 1, tzinfo=Zone())))
+def test_time_zone_is_stored_as_its_offset_below_level_10() -> None:
+    with LoweredLevel(9):
+        read = decode(datetime, encode(datetime, datetime(2000, 1, 1, 1, tzinfo=Zone())))
     assert (read, read.tzinfo) == (datetime(2000, 1, 1, tzinfo=UTC), EAST)
 
 
@@ -291,9 +293,9 @@ def test_oversized_collection_is_rejected_before_it_is_sent() -> None:
 @pytest.mark.parametrize(
     ("annotation", "factory", "text"),
     [
-        (set[str], set, r"iteration order differs between replicas: use dict\[X, None\]"),
+        (set[str], set, r"typed\.State.*a set is mutable: use frozenset\[X\]"),
         (dict[str, list[int]], dict, r"a list is mutable: use tuple\[X, \.\.\.\]"),
-        (list[set[int]], list, r"a set's iteration order differs.*use dict\[X, None\]"),
+        (list[set[int]], list, r"typed\.State.*a set is mutable: use frozenset\[X\]"),
         (dict[str, int] | None, dict, "a dict is mutable"),
         (list[Options], list, r"in Options\.extra, a list is mutable"),
         (list[tuple[int] | tuple[str]], list, "cannot be told apart"),

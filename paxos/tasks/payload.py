@@ -1,0 +1,42 @@
+"""The payload of a task whose arguments can hold a ``datetime``: a map of the arguments by name.
+
+A worker of release 0.8.0 decodes only UTC offsets, refuses a name that is no parameter, and drops
+everything but the payload when it relays an enqueued task. So the time zones are in an additional
+first entry, under the name of the first argument. That worker keeps the later entry of the two.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgpack import Packer, Unpacker
+
+from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.level import level_in_force
+from statemachines.typed.zones import join_zones, split_zones
+
+
+def encode_with_zones(arguments: dict[str, Any]) -> bytes:
+    """Encode plain arguments, or raise ValueError if a zone cannot be stored."""
+    if level_in_force() < FEATURE_TYPED_RULES:
+        return to_bytes(arguments)
+    arguments, zones = split_zones(arguments)
+    if not zones:
+        return to_bytes(arguments)
+    entries = [(next(iter(arguments)), zones), *arguments.items()]
+    header: bytes = Packer().pack_map_header(len(entries))
+    return header + b"".join(to_bytes(each) for entry in entries for each in entry)
+
+
+def decode_with_zones(payload: bytes) -> Any:
+    """Decode any payload. Raise ``Mismatch`` or ValueError if it is malformed."""
+    arguments = from_bytes(payload)
+    if type(arguments) is not dict:
+        return arguments
+    reader = Unpacker(max_buffer_size=len(payload), unicode_errors="surrogatepass")
+    reader.feed(payload)
+    if reader.read_map_header() == len(arguments):
+        return arguments
+    reader.skip()
+    return join_zones(arguments, str(reader.unpack()))

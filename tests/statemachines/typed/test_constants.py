@@ -1,0 +1,122 @@
+"""A mutable constant that a command stores and changes does not carry items to the next command."""
+
+import contextlib
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+import pydantic
+import pytest
+
+import paxos
+from paxos import Stamp, typed
+from statemachines.typed.requests import decode_request_result
+
+EMPTY, PRICES, AUDIT = [], {"tea": 2}, []
+TEMPLATES = {"basic": {"items": []}}
+
+
+@dataclass
+class Cart:
+    items: list[str] = field(default_factory=lambda: EMPTY)
+    note: str = ""
+
+
+class Model(pydantic.BaseModel):
+    items: list[str] = []
+    note: str = ""
+
+
+GUEST, MODEL = Cart([]), Model()
+
+
+@dataclass
+class Shop(typed.State):
+    lists: dict[str, list[str]] = field(default_factory=dict)
+    carts: typed.SortedMap[str, Cart | Model] = field(default_factory=typed.SortedMap)
+    tables: dict[str, dict[str, list[str]]] = field(default_factory=dict)
+    lazy: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(lambda: EMPTY))
+    NOTHING: ClassVar[list[str]] = []
+
+
+def record(cart):
+    cart.note += "x"
+    assert cart.note == "x"
+    return cart.items
+
+
+def with_default(shop, user, items=[]):  # noqa: B006 - the mistake under test
+    return shop.lists.setdefault(user, items)
+
+
+WAYS = {
+    "list": lambda shop, user: shop.lists.setdefault(user, EMPTY),
+    "class variable": lambda shop, user: shop.lists.setdefault(user, shop.NOTHING),
+    "default argument": with_default,
+    "factory of a record": lambda shop, user: shop.carts.setdefault(user, Cart()).items,
+    "factory of a defaultdict": lambda shop, user: shop.lazy[user],
+    "record": lambda shop, user: record(shop.carts.setdefault(user, GUEST)),
+    "model": lambda shop, user: record(shop.carts.setdefault(user, MODEL)),
+    "part": lambda shop, user: shop.lists.setdefault(user, TEMPLATES["basic"]["items"]),
+    "shallow copy": lambda s, user: s.tables.setdefault(user, TEMPLATES["basic"].copy())["items"],
+}
+
+
+def define(find_items):
+    @dataclass(frozen=True)
+    class Add(typed.Command[Shop, list[str]]):
+        user: str
+        item: str
+
+        def apply(self, shop, at):
+            items = find_items(shop, self.user)
+            items.append(self.item)
+            if self.item == "poison":
+                raise paxos.CommandFailed("not for sale")
+            return items
+
+    return typed.Machine(Shop, Add), Add
+
+
+def submit(machine, command):
+    at = Stamp(1, 0, 0)
+    at.feature = 9
+    return decode_request_result(command, machine.apply(typed.request_bytes(command), at))
+
+
+@pytest.mark.parametrize("find_items", WAYS.values(), ids=WAYS)
+def test_each_user_gets_only_their_own_item(find_items):
+    machine, add = define(find_items)
+    assert submit(machine, add("ann", "tea")) == ["tea"]
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert submit(machine, add("bob", "milk")) == ["milk"]
+    assert "['tea']" in repr(machine.state)
+    assert (EMPTY, GUEST, MODEL.model_fields_set) == ([], Cart([]), set())
+
+
+def test_slot_of_level_9_replays_with_the_changed_constant():
+    machine, add = define(WAYS["list"])
+    for level, user, items in [(9, "a", ["a"]), (9, "b", ["a", "b"]), (10, "c", ["c"])]:
+        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+        assert submit(machine, add(user, user)) == items
+
+
+def test_object_that_is_not_stored_keeps_its_changes():
+    machine, add = define(lambda shop, user: AUDIT)
+    submit(machine, add("ann", "tea"))
+    assert AUDIT.pop() == "tea"
+
+
+def test_table_that_commands_only_read_costs_them_nothing():
+    @dataclass
+    class Till(typed.State):
+        total: int = 0
+
+    @dataclass(frozen=True)
+    class Pay(typed.Command[Till, None]):
+        def apply(self, till, at):
+            till.total += PRICES["tea"] + PRICES.get("a", 0) + ("a" in PRICES)
+            till.total += len([each for each in PRICES if each])
+
+    assert typed.Machine(Till, Pay)._store.layout.constants is None
