@@ -50,6 +50,7 @@ CODES: Final = {
     "a command gave other results": "result_diverged",
     "the log replays to different results": "replay_mismatch",
     "the replay check was skipped": "replay_check_skipped",
+    "the code has no fingerprint": "code_fingerprint_failed",
     "results cannot be recorded": "results_not_recorded",
     # Connections and TLS
     "cannot connect to peer": "peer_unreachable",

@@ -34,6 +34,7 @@ from paxos.replay.record import (
     truncate_result,
     value_checksum,
 )
+from statemachines.typed import Machine
 
 if TYPE_CHECKING:
     from paxos.core.config import Configurations
@@ -191,7 +192,7 @@ class ResultsRecorder:
     def _compute_digests(self, bytes_max: int | None) -> dict[str, bytes]:
         digests = {}
         for name, machine in self._machines.items():
-            if records_effects(machine):
+            if records_effects(machine) and type(machine) is Machine:  # a subclass may hold more
                 continue
             try:
                 if digest := chunks_digest(read_snapshot(machine), bytes_max):
@@ -248,8 +249,10 @@ class ResultsRecorder:
         is_run_trusted = (
             is_past_probation and self._confirmed_slot >= self._last_catch_up_slot
         ) or (self._is_first_run and not self._last_catch_up_slot)
-        same_code_count = sum(replica.has_same_code.get(voter.node, False) for voter in voters)
-        self._has_shared_code |= 2 * (same_code_count + 1) > len(voters)
+        same_code = [
+            v for v in voters if v in self._sole_voter or replica.has_same_code.get(v.node)
+        ]
+        self._has_shared_code |= 2 * len(same_code) > len(voters)
         confirmed = self._confirmed_slot, min(self._confirmed_slot, self._trusted_slots[1])
         if snapshots.diverged_peers:
             return confirmed

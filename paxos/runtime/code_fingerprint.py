@@ -5,7 +5,8 @@ fingerprints are equal. A difference merely costs latency, so in doubt, more is 
 
 The fingerprint follows the state machines' classes to the functions, constants and settings that
 they name, with the values that those have when the node starts. For example, it includes a limit
-that was read from the environment at import time. It leaves out file names and line numbers.
+that was read from the environment at import time. No such walk finds everything, so it also
+includes the source files of the user's packages that it reaches.
 """
 
 from __future__ import annotations
@@ -19,11 +20,20 @@ from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from hashlib import blake2b
 from pathlib import Path
 from re import Pattern
-from types import CodeType, FunctionType, MethodType, ModuleType, NoneType
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    FunctionType,
+    MappingProxyType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    NoneType,
+)
 from typing import Any
 from uuid import UUID
 
@@ -39,7 +49,10 @@ _OUR_PACKAGES = ("paxos", "statemachines", "transports")
 
 
 def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
-    """Return the fingerprint of state machines that are still in their initial state."""
+    """Return the fingerprint of state machines that are still in their initial state.
+
+    The walk may run the user's code, such as a ``__repr__``, and passes on its exceptions.
+    """
     roots: list[object] = []
     for name, machine in sorted(machines.items()):
         roots += [name, type(machine)]
@@ -63,7 +76,7 @@ class _Walk:
         self._hash = blake2b(digest_size=8)
         self._pending: deque[Any] = deque()
         self._visited: dict[int, tuple[int, object]] = {}  # a number for each, and a reference
-        self._hashed_files: set[str] = set()
+        self._hashed_paths: set[str] = set()
         # Of a module or instance, only the attributes count that some visited code names. Each
         # owner has the number of names that were looked up in it so far.
         self._names: dict[str, None] = {}
@@ -95,14 +108,14 @@ class _Walk:
             self._visit_object(value, kind)
 
     def _visit_collection(self, value: Any) -> None:
-        items = list(value.items() if isinstance(value, dict) else value)
+        items = list(value.items() if isinstance(value, Mapping) else value)
         self._add(len(items))
         self._pending += sorted(items, key=repr) if isinstance(value, set | frozenset) else items
         if type(value) is not tuple:
             self._pending.append(type(value))
 
     def _visit_object(self, value: Any, kind: type) -> None:
-        if issubclass(kind, list | set | dict | deque):
+        if issubclass(kind, list | set | dict | deque | MappingProxyType):
             self._visit_collection(value)
         elif kind is CodeType:
             self._add(value.co_code, value.co_names, value.co_exceptiontable)
@@ -122,7 +135,7 @@ class _Walk:
             self._pending += [value.func, value.args, value.keywords]
         elif kind is Pattern:
             self._add(value.pattern, value.flags)
-        elif inspect.isbuiltin(value):
+        elif kind is BuiltinFunctionType:
             self._add(value.__qualname__)
         else:
             self._owners.append([value, 0])
@@ -165,13 +178,13 @@ class _Walk:
         )
         if is_standard or package in _OUR_PACKAGES:
             return False
-        if package in self._user_packages or "-packages" not in path:
-            return True
-        if path not in self._hashed_files:
-            self._hashed_files.add(path)
-            with suppress(OSError):  # it is in a zip file, for example
-                self._hash.update(Path(path).read_bytes())
-        return False
+        is_user_module = package in self._user_packages or "-packages" not in path
+        directories = getattr(sys.modules.get(package), "__path__", ()) if is_user_module else ()
+        for each in list(directories) or [path]:
+            if each and each not in self._hashed_paths:
+                self._hashed_paths.add(each)
+                self._hash.update(_digest_sources(each))
+        return is_user_module
 
     def _visit_named_attributes(self) -> None:
         names = [name for name in self._names if not name.startswith("__")]
@@ -183,13 +196,27 @@ class _Walk:
                     self._pending += [name, value]
 
 
+@cache  # a running process keeps the code that it has imported
+def _digest_sources(path: str) -> bytes:
+    """Return a digest of a file, or of the Python files below a directory."""
+    digest = blake2b(digest_size=8)
+    for file in sorted(Path(path).rglob("*.py")) if Path(path).is_dir() else [Path(path)]:
+        with suppress(OSError):  # it is in a zip file, for example
+            digest.update(file.read_bytes())
+    return digest.digest()
+
+
 def _read_attribute(owner: Any, name: str) -> object:
     """Return an object's own data, or None. The members of its class are visited with the class."""
     kind = type(owner)
     if issubclass(kind, ModuleType):
         return None if owner is sys else vars(owner).get(name)
-    member = getattr(kind, name, None)
-    if member is None or inspect.ismemberdescriptor(member) or not hasattr(member, "__get__"):
+    member = next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
+    if (
+        member is None
+        or type(member) is MemberDescriptorType
+        or not hasattr(type(member), "__get__")
+    ):
         # This may run ``__getattr__``, as the lazy settings of a web framework need.
         with suppress(Exception):
             value = getattr(owner, name)

@@ -813,4 +813,9 @@ class ConnectionManager:
         python = next((remote for key, remote, _ in mismatches if key == PYTHON_VERSION_KEY), "")
         is_same_code = self._handshake_handler.has_same_code(settings)
         self.events.append(PeerUp(peer, connection.feature, python, is_same_code))
-        self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)
+        self._log.info(
+            "peer connected",
+            peer=peer.node,
+            remote=connection.channel.remote,
+            has_same_code=is_same_code,
+        )

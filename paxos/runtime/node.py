@@ -146,7 +146,8 @@ if TYPE_CHECKING:
     from paxos.client.client import Client
     from paxos.core.consensus.value import Value
     from paxos.core.serving.executor import Executor
-    from paxos.core.serving.results import Applied
+    from paxos.core.serving.hooks import summarize_error
+from paxos.core.serving.results import Applied
 
 
 def read_wall_clock_us() -> int:
@@ -373,7 +374,11 @@ class Node(StepOrder):
             has_roster = starts_with_roster or ROSTER_NAME in self._replica.executor.versions.active
             return "" if has_roster else format_machine_names(machines)
 
-        code = fingerprint_code(machines)
+        try:
+            code = fingerprint_code(machines)
+        except Exception as error:  # noqa: BLE001 - without one, only the leader answers writes
+            code = ""
+            self._log.warning("the code has no fingerprint", why=summarize_error(error))
         return ConnectionManager(
             identity=setup.identity,
             boot_id=setup.rng.getrandbits(62),

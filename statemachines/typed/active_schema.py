@@ -22,7 +22,8 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
+from paxos.core.config import FEATURE_EFFECTS, FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
+from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
 from statemachines.typed.compatibility import (
     find_conflict,
     find_difference,
@@ -88,6 +89,13 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
     if "needs_objects" in local and "objects" not in active:
         return _NEEDS_OBJECTS_REASON
+    if (
+        level_of(active) >= FEATURE_EFFECTS
+        and "transactional" in active
+        and (name := _find_reencoded_field(active["state"], local["state"]))
+    ):
+        reason = f"the values of state.{name} can now be records, so they are stored differently"
+        return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
     if local.get("needs_level", 0) > level_of(active):
         return _NEEDS_LEVEL_10_REASON
     if active["timers"] != local["timers"] and (is_last_version or active["timers"]):
@@ -108,6 +116,17 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
             )
             if reason:
                 return reason
+    return ""
+
+
+def _find_reencoded_field(active: Schema, local: Schema) -> str:
+    """Return a container whose items one schema keeps as plain data, and the other one encoded."""
+    for name, (old, _) in schema_content(active).items():
+        kind, new = schema_kind(old), schema_content(local)[name][0]
+        if kind.startswith("state_"):
+            items = [schema_content(each) for each in (old, new)]
+            if len({is_plain(each if kind == "state_list" else each[1]) for each in items}) > 1:
+                return str(name)
     return ""
 
 

@@ -21,6 +21,7 @@ from statemachines.typed.effects import (
     checksum_of,
     dict_checksum,
     find_removed_keys,
+    find_stored_key,
     is_unchanged,
     list_checksum,
 )
@@ -312,11 +313,8 @@ class DictCell(Cell):
         return dict_checksum(self.stored, change[0], change[1], self._pack_key, seed)
 
     def _pack_key(self, key: Any) -> Any:
-        try:
-            return self.field.key_form.pack_key(key)
-        except Mismatch:
-            # A command may find an item by an equal key of another type, such as a ``StrEnum``.
-            return key if isinstance(key, str | int | float) else None
+        """Return the plain data of an item's key, whichever equal key the command has used."""
+        return self.field.key_form.pack_key(find_stored_key(self.stored, key))
 
     def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
         self.table._commit(change[0])

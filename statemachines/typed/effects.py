@@ -15,6 +15,7 @@ Each is the square of a CRC-32, because a CRC is linear: two swapped values coul
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import compress, count, takewhile
 from operator import is_not
 from typing import Any
@@ -89,6 +90,34 @@ def dict_checksum(
         plain_key = key if type(key) in _EXACT_TYPES else pack_key(key)
         total += crc32(to_bytes((plain_key, value, position)), seed) ** 2
     return total
+
+
+class _KeyProbe:
+    """Finds the same item as ``key``, and takes on the key that the dictionary has for it."""
+
+    def __init__(self, key: Any) -> None:
+        self.key = key
+
+    def __hash__(self) -> int:
+        return hash(self.key)
+
+    def __eq__(self, other: object) -> bool:
+        if is_equal := bool(other == self.key):
+            self.key = other
+        return is_equal
+
+
+def find_stored_key(items: Mapping[Any, Any], key: Any) -> Any:
+    """Return the key of ``items`` that equals ``key``, or ``key`` if it is new.
+
+    A command may find an item by a key that could not be stored, such as a ``StrEnum`` for a
+    string.
+    """
+    probe = _KeyProbe(key)
+    # A record's own ``__eq__`` may fail on the probe. Only a record of that class equals it anyway.
+    with suppress(AttributeError, TypeError, AssertionError):
+        items.get(probe)
+    return probe.key
 
 
 def find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:

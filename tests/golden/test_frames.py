@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 
 from paxos import codec
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import Record
-from paxos.core.consensus.value import Value
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.messages import (
     NO_LOG_END,
     Accept,
@@ -138,6 +138,8 @@ def test_message_without_newer_features_round_trips_through_release_0_2(
 def test_record_without_newer_features_round_trips_through_release_0_2(
     echo: Echo, record: Record
 ) -> None:
+    change = getattr(record, "value", NOOP).change
+    assume(change is None or change.configuration.feature < 10)  # that is in a newer format
     payload = codec.encode_record(record)
     assert ask(echo, "record", payload) == payload.hex()
 
@@ -151,7 +153,9 @@ def test_message_of_a_newer_feature_level_is_rejected_by_release_0_2(
     assert ask(echo, "message", codec.encode(message)).startswith("refused: not a message")
 
 
-@pytest.mark.parametrize("record", [*examples.RECORDS_3, *examples.RECORDS_DATED], ids=repr)
+@pytest.mark.parametrize(
+    "record", [*examples.RECORDS_3, *examples.RECORDS_DATED, *examples.RECORDS_10], ids=repr
+)
 def test_record_of_a_newer_feature_level_is_rejected_by_release_0_2(
     echo: Echo, record: Record
 ) -> None:

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from importlib import import_module
 
 import pytest
 
@@ -21,11 +22,15 @@ from paxos import CommandFailed, typed
 
 LIMIT = 100
 BLOCKED = {"ann", "bob", "cy"}
-FEES = {"wire": Decimal("0.5")}
+FEES = types.MappingProxyType({"wire": Decimal("0.5")})
 log = logging.getLogger("bank")
 settings = types.SimpleNamespace(daily=7, database="db-1")
 
 class LazySettings:
+    @property
+    def __class__(self):
+        raise RuntimeError("not configured")
+
     def __getattr__(self, name):
         return {"WEEKLY": 8}[name]
 
@@ -97,8 +102,20 @@ def test_edit_that_can_change_a_result_changes_the_fingerprint(old, new):
 @pytest.mark.parametrize(
     ("old", "new"), [("LIMIT = ", "# a comment\n\nLIMIT = "), ("db-1", "db-2"), ("+ 12", "+ 13")]
 )
-def test_moved_lines_unused_settings_and_queries_keep_the_fingerprint(old, new):
+def test_values_that_no_command_names_are_no_part_of_the_fingerprint(old, new):
     assert fingerprint(old, new) == fingerprint()
+
+
+def test_module_that_a_command_imports_later_is_part_of_the_fingerprint(tmp_path, monkeypatch):
+    prints = []
+    for number, rate in enumerate([900, 900, 950]):
+        (package := tmp_path / f"bank_{number}").mkdir()
+        (package / "__init__.py").write_text(BANK)
+        (package / "pricing.py").write_text(f"RATE = {rate}")
+        monkeypatch.syspath_prepend(tmp_path)
+        prints.append(fingerprint_code({"bank": import_module(package.name).machine()}))
+        del sys.modules[package.name]
+    assert prints[0] == prints[1] != prints[2]
 
 
 def test_constructor_arguments_are_part_of_the_fingerprint():

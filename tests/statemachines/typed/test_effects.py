@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
+from datetime import time
 from decimal import Decimal
 from enum import StrEnum
 from fractions import Fraction  # noqa: F401 - used by the code under test
+from zoneinfo import ZoneInfo  # noqa: F401 - likewise
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos import CommandFailed, Stamp, typed
+from paxos import CommandFailed, MachineIncompatible, Stamp, typed
+from paxos.core.config import FEATURE
 
 AT = Stamp(1, 0, 1)
 
@@ -30,6 +33,8 @@ class Depot(typed.State):
     journal: list[float] = field(default_factory=list)
     prices: dict[Decimal, int] = field(default_factory=dict)
     total: float = 0
+    pairs: dict[tuple[str, int], int] = field(default_factory=lambda: {("a", 1): 0, ("b", 1): 0})
+    hours: dict[time, int] = field(default_factory=lambda: {time(9): 0})
     other: float = 0
 
 
@@ -71,6 +76,9 @@ FILL = code(
         ("d.total = 1; d.other = 2", "d.other = 2; d.total = 1"),
         ("d.numbers.update(a=5, b=6)", "d.numbers.update(b=6, a=5)"),
         ("d.numbers['a'] = 5", "d.numbers[Letter.A] = 5"),
+        ("d.pairs['a', 1] = 5", "d.pairs[Letter.A, 1.0] = 5"),
+        ("d.prices[Decimal('1.00')] = 5", "d.prices[Fraction(1)] = 5"),
+        ("d.hours[time(9)] = 5", "d.hours[time(9, tzinfo=ZoneInfo('Europe/Berlin'))] = 5"),
         ("d.numbers['c'] = 5", "d.numbers = {**d.numbers, 'c': 5}"),
         ("del d.numbers['a']", "d.numbers = {'b': 2}"),
         ("d.numbers['a'] = d.numbers.pop('a')", "d.numbers = {'b': 2, 'a': 1}"),
@@ -156,3 +164,17 @@ def test_checksums_never_change():
     """Results records and archives hold them."""
     change = code("del d.numbers['a']; d.ordered['b'] = 3; d.journal.pop(1); d.total = 7")
     assert [run(FILL)[0], run(FILL, change)[0]] == [1706457099, 68863424]
+
+
+def test_container_whose_values_gain_a_record_needs_the_old_classes_until_the_switch():
+    """Its integers would be stored encoded, and so have other checksums than on the old nodes."""
+
+    def machine(value_type, version):
+        fields = [("values", dict[str, value_type], field(default_factory=dict))]
+        return typed.Machine(make_dataclass("S", fields, bases=(typed.State,)), version=version)
+
+    old = machine(int, 1)
+    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    machine(int | str, 2).adopt(1, schema)
+    with pytest.raises(MachineIncompatible, match=r"state\.values can now be records.*previous="):
+        machine(int | Item, 2).adopt(1, schema)
