@@ -17,6 +17,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from jepsen_like.harness.cluster_warnings import ClusterTestWarning
     from jepsen_like.harness.clustertest import ClusterTest, cluster_test
     from jepsen_like.harness.crashes import StateMachineCrashWarning
     from jepsen_like.harness.scenario import Scenario
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 __all__ = [
     "FAULTS",
     "ClusterTest",
+    "ClusterTestWarning",
     "InsufficientCoverage",
     "PropertyViolated",
     "Scenario",
@@ -43,6 +45,7 @@ __all__ += ["PromiseBroken", "ProvedNothing"]
 
 _MODULE_BY_EXPORT = {
     "ClusterTest": "clustertest",
+    "ClusterTestWarning": "cluster_warnings",
     "FAULTS": "strategies",
     "InsufficientCoverage": "verdicts",
     "PromiseBroken": "verdicts",

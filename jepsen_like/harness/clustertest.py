@@ -13,13 +13,13 @@ import shlex
 import sys
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from types import FrameType
 from typing import Any
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import crashes, failure_text, properties
+from jepsen_like.harness import cluster_warnings, crashes, failure_text, properties
 from jepsen_like.harness import cross_process as other_processes
 from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
@@ -50,21 +50,17 @@ from jepsen_like.harness.standalone_checks import (
 from jepsen_like.harness.strategies import FAULTS, scenarios
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.harness.typed_strategies import derive_strategies, legacy_command_strategy
+from jepsen_like.harness.value_reuse import fill_standalone
 from jepsen_like.harness.verdicts import InsufficientCoverage, PropertyViolated
+from jepsen_like.harness.warm_up import WARM_UP_COMMAND_COUNT, plan_warm_up
 from paxos.core.state_machine import StateMachine, Watchable, supported_versions
 from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import at_newest
-from paxos.testing.typed_requests import Request, encode_request, has_timers
+from paxos.testing.typed_requests import Request, command_schemas, encode_request, has_timers
 from statemachines import typed
 
 TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
 """The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
-
-WARM_UP_COMMAND_COUNT = 12
-"""The number of commands at the start of each scenario, if the strategy is derived.
-
-Many derived commands are rejected, so it takes several to reach a state such as a reservation.
-"""
 
 
 def cluster_test(
@@ -94,7 +90,8 @@ def cluster_test(
         machine: A class or function that creates a new state machine when called without arguments.
         commands: A Hypothesis strategy for the commands, as bytes or typed requests. Commands need
             not be unique, and the state machine may reject some of them. If it is omitted for a
-            typed state machine, all omitted strategies are derived from the annotations.
+            typed state machine, all omitted strategies are derived from the annotations, and
+            their requests reuse the arguments and results of earlier ones, such as IDs.
         queries: A strategy for the queries passed to ``query``. Without one, no reads are tested.
         watches: A strategy for the queries passed to ``watch``. Without one, no watches are tested.
         faults: The fault types to inject, from ``jepsen_like.harness.FAULTS``. Defaults to all.
@@ -146,6 +143,7 @@ def cluster_test(
     frame = inspect.currentframe()
     if frame is not None and frame.f_back is not None:
         _set_source_location(function, frame.f_back)
+        test.source_location = function.__code__.co_filename, function.__code__.co_firstlineno
     return function
 
 
@@ -167,6 +165,7 @@ class ClusterTest:
         name: The name of the state machine.
         options: The seed, replay, report and budget options. The pytest plugin sets them.
         tally: Statistics of the last ``run``.
+        source_location: The file and line that warnings refer to.
     """
 
     def __init__(
@@ -202,6 +201,7 @@ class ClusterTest:
         self.name = getattr(machine, "__name__", type(machine).__name__)
         self.options = Options()
         self.tally = Tally()
+        self.source_location = (self.name, 0)
         self._machine = machine
         self._upgrade_from = upgrade_from
         self._strategies = {Ask: commands, Read: queries, Watch: watches}
@@ -242,6 +242,7 @@ class ClusterTest:
             self._replay(subject, stages, location)
             return
         upgrade = self._upgrade_from is not None
+        omitted = [kind for kind, strategy in self._strategies.items() if strategy is None]
         strategy = scenarios(
             sources[Ask],
             sources[Read],
@@ -252,8 +253,13 @@ class ClusterTest:
             timers=has_timers(sample)
             or (self._upgrade_from is not None and has_timers(self._upgrade_from())),
             upgrade=upgrade,
-            warm_up=WARM_UP_COMMAND_COUNT if self._strategies[Ask] is None else 0,
+            warm_up=WARM_UP_COMMAND_COUNT if Ask in omitted else 0,
+            reuse=omitted if Ask in omitted else (),
         )
+        if Ask in omitted:
+            # Cached, because Hypothesis must get the same plan again from nondeterministic code.
+            plan = cache(partial(plan_warm_up, factory=at_newest(self._machine)))
+            strategy = strategy.map(plan)
         name = f"{self.options.test or self._machine.__module__} {self.name}"
         failure, self.tally = search(
             name,
@@ -264,7 +270,7 @@ class ClusterTest:
             self._example_count,
             self.options,
         )
-        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
+        self._warn(self._expected_commands(sample) if failure is None else ())
         if failure is not None:
             self._add_divergence_cause(failure.run, location)
             raise self._failure_error(subject, failure.run, _format_search_summary(failure))
@@ -278,6 +284,19 @@ class ClusterTest:
             raise InsufficientCoverage(
                 failure_text.format_inconclusive(self.name, gaps, self.tally)
             )
+
+    def _expected_commands(self, sample: StateMachine) -> list[str]:
+        """Return the commands that should have succeeded. The user's strategy may omit some."""
+        names = command_schemas(sample) if isinstance(sample, typed.Machine) else ()
+        return [n for n in names if self._strategies[Ask] is None or self.tally.rejections[n]]
+
+    def _warn(self, expected_commands: Sequence[str]) -> None:
+        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
+        for text in (
+            *cluster_warnings.describe_untested_commands(self.name, expected_commands, self.tally),
+            *cluster_warnings.describe_disturbed_queries(self.name, self.tally),
+        ):
+            cluster_warnings.warn(text, *self.source_location)
 
     def _build_strategies(self, sample: StateMachine) -> dict[type[Step], Any]:
         """Return the strategy for the encoded requests of each type of step, or None."""
@@ -337,7 +356,8 @@ class ClusterTest:
     ) -> None:
         """Add to the report which environment setting causes a cross-process difference."""
         if run.promise == properties.SAME_ACROSS_PROCESSES and location is not None:
-            cause = other_processes.find_divergence_cause(location, *split_requests(run.scenario))
+            requests = split_requests(fill_standalone(run.scenario, at_newest(self._machine)))
+            cause = other_processes.find_divergence_cause(location, *requests)
             run.text += f"; the two processes differ in {cause}"
 
     def _replay(
@@ -355,7 +375,7 @@ class ClusterTest:
                 self._add_divergence_cause(runs[-1], location)
                 raise self._failure_error(subject, runs[-1], "")
         self.tally = runs[0].tally
-        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
+        self._warn(())
         sys.stdout.write(failure_text.format_success(self.name, runs[0]) + "\n")
 
     def _failure_error(

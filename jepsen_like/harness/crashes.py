@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import traceback
-import warnings
 from collections.abc import Iterable
 from typing import NamedTuple
+
+from jepsen_like.harness.cluster_warnings import show_warning
 
 _LIBRARY_PREFIXES = ("jepsen_like.harness.", "paxos.", "statemachines.typed")
 
@@ -43,18 +44,11 @@ def describe_crash(text: str, error: BaseException) -> Crash:
 
 
 def warn_about_crashes(name: str, crashes: Iterable[Crash]) -> None:
-    """Show a warning for each crash: in pytest's summary, or else on standard error.
-
-    A filter can ignore the warning, but not turn it into an error. With ``filterwarnings = error``,
-    a test that was written for an earlier release would otherwise start to fail.
-    """
+    """Show a warning for each crash."""
     for crash in crashes:
         warning = StateMachineCrashWarning(
             f"{name} CRASHED during the cluster test: {crash.text}\n{crash.traceback}\n"
             "To reject a request, raise paxos.CommandFailed. To fail the test on any other"
             " exception, pass fail_on_exception=True to cluster_test."
         )
-        try:
-            warnings.warn_explicit(warning, type(warning), crash.file, crash.line)
-        except StateMachineCrashWarning:
-            warnings.showwarning(warning, type(warning), crash.file, crash.line)
+        show_warning(warning, crash.file, crash.line)

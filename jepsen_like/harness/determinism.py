@@ -18,6 +18,7 @@ from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario
 from jepsen_like.harness.shared_state import SharedStateDetector, find_shared_attribute
+from jepsen_like.harness.value_reuse import ValuePool
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamp_for, stamps
 
@@ -81,10 +82,13 @@ class DeterminismCheck:
         with seeder:
             try:
                 pair = _MachinePair(self._factory, self._shared_state, seeder)
-                for number, (submit, at) in enumerate(zip(commands, stamps(), strict=False), 1):
-                    text = f"two machines in the same state apply {RequestText(submit.command)}"
+                for number, (step, at) in enumerate(zip(commands, stamps(), strict=False), 1):
+                    command = pair.values.fill(step.command, step.reuse_seed)
+                    text = f"two machines in the same state apply {RequestText(command)}"
                     run.lines.append(Line(number, 0.0, "machine", text))
-                    pair.run(submit.command, at, run.lines[-1].results)
+                    answer = pair.run(command, at, run.lines[-1].results)
+                    if answer is not None and not answer.failed:
+                        pair.values.record(command, step.reuse_seed, answer.data)
             except PropertyViolation as violation:
                 run.promise, run.text = violation.property_name, violation.text
                 run.scenario = Scenario(1, 1, tuple(commands[: len(run.lines) - 1]))
@@ -94,7 +98,8 @@ class DeterminismCheck:
 
 def command_steps(scenario: Scenario) -> list[Ask]:
     """Return the commands of a scenario, all assigned to client 1."""
-    return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
+    commands = (step for step in scenario.steps if isinstance(step, Ask))
+    return [Ask(1, step.command, reuse_seed=step.reuse_seed) for step in commands]
 
 
 class _RandomSeeder:
@@ -140,12 +145,13 @@ class _MachinePair:
         self._first_machine = factory()
         seeder.reseed()
         self._second_machine = factory()
+        self.values = ValuePool([self._first_machine])
         self._shared_state = shared_state
         self._state = snapshot_bytes(self._second_machine)
         self._compare_states("two fresh state machines have")
 
-    def run(self, command: bytes, at: Stamp, results: list[str]) -> None:
-        """Apply a command to both state machines.
+    def run(self, command: bytes, at: Stamp, results: list[str]) -> Answer | None:
+        """Apply a command to both state machines, and return its result.
 
         Raises:
             PropertyViolation: They share state, or their results or snapshots differ.
@@ -166,6 +172,7 @@ class _MachinePair:
                 raise PropertyViolation(properties.NO_SHARED_STATE, text)
             raise PropertyViolation(properties.DETERMINISTIC, text)
         self._compare_states(f"{what} led to")
+        return first
 
     def _check_isolation(self, command: bytes) -> None:
         before, after = self._state, snapshot_bytes(self._second_machine)

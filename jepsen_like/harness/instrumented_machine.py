@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
+from zlib import crc32
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
@@ -20,6 +21,7 @@ from jepsen_like.harness.machine_calls import (
     restore_machine,
     snapshot_bytes,
     snapshot_chunks,
+    take_effect,
 )
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import (
@@ -85,6 +87,7 @@ class InstrumentedMachine:
         self._reference_machine = reference
         self._machine = reference.factory()
         self._version = 1
+        self._effect = 0  # of the entries since the replica last took it
         self._restore_label = ""  # text for failure reports that mentions a restore
         self._snapshot_reader: LazySnapshotReader | None = None  # advances one chunk per log entry
 
@@ -117,6 +120,11 @@ class InstrumentedMachine:
         due, at = self.next_timer(), self._oracle.time.shift_stamp(at)
         if due is not None and due <= at.time:
             self._run(Timers(at))
+
+    def _take_effect(self) -> int:
+        """Return the checksum of the latest changes, for the replica's results digest."""
+        effect, self._effect = self._effect, 0
+        return effect
 
     def _run(self, entry: LogEntry) -> Answer:
         before = snapshot_bytes(self._machine)
@@ -151,6 +159,12 @@ class InstrumentedMachine:
         text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
         args = (entry, self._node, self._restore_label, *diff_snapshots(after, expected.state))
         require(after == expected.state, property_name, text, *args)
+        effect = take_effect(self._machine)
+        text = "{} makes other changes on {}{} than on a standalone machine with the same log"
+        args = (entry, self._node, self._restore_label)
+        require(effect == expected.effect, property_name, text, *args)
+        if effect:
+            self._effect = crc32(b"%d" % effect, self._effect)
         invariant = self._oracle.subject.invariant
         if (
             invariant is not None

@@ -96,8 +96,9 @@ LogEntry = Command | Timers | Migration | Adoption
 
 
 class Logged(NamedTuple):
-    """A log entry, with its result and the resulting state."""
+    """A log entry, with its result, the resulting state, and the checksum of its changes."""
 
     entry: LogEntry
     answer: Answer
     state: bytes
+    effect: int = 0

@@ -81,6 +81,12 @@ def snapshot_chunks(machine: StateMachine) -> list[bytes]:
     return chunks
 
 
+def take_effect(machine: StateMachine) -> int:
+    """Return the checksum of what a typed state machine has changed since the last call, or 0."""
+    take = getattr(machine, "_take_effect", None)
+    return 0 if take is None else int(take())
+
+
 def restore_machine(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
     """Return a new state machine, restored from ``chunks``.
 

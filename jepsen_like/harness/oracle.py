@@ -145,3 +145,5 @@ def _compare_releases(old: Logged, new: Logged) -> None:
         old.entry,
         *diff_snapshots(old.state, new.state),
     )
+    text = "{} makes other changes in the new code than in the old code" + _VERSION_HINT
+    require(old.effect == new.effect, property_name, text, old.entry)

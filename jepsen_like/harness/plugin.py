@@ -8,7 +8,9 @@ tests alone, and uses only APIs that are available from pytest 7 on.
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Generator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -111,6 +113,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 # An old-style hook wrapper: the new style makes every test run fail with pluggy before 1.2.
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call() -> Generator[None, Any, None]:
+    """Show the warnings of a cluster test after the test function has returned."""
+    module = sys.modules.get("jepsen_like.harness.cluster_warnings")
+    with nullcontext() if module is None else module.defer_warnings():
+        yield
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 
 from jepsen_like.harness.log_entries import Command, LogEntry, Logged, Timers
-from jepsen_like.harness.machine_calls import Answer, Factory, call, snapshot_bytes
+from jepsen_like.harness.machine_calls import Answer, Factory, call, snapshot_bytes, take_effect
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine, Watchable
 
@@ -38,7 +38,8 @@ class ReferenceMachine:
         if entry.key not in self.index_by_key:
             response = entry.run(self.machine)
             self.index_by_key[entry.key] = len(self.log)
-            self.log.append(Logged(entry, response, snapshot_bytes(self.machine)))
+            state, effect = snapshot_bytes(self.machine), take_effect(self.machine)
+            self.log.append(Logged(entry, response, state, effect))
             if isinstance(entry, Command | Timers):
                 self.steps.append(self.log[-1])
         return self.log[self.index_by_key[entry.key]]
@@ -57,14 +58,15 @@ class ReferenceMachine:
 
     def query(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a query after the first ``through`` entries."""
-        return call(self._replay_prefix(through).query, query)
+        return call(self.replay_prefix(through).query, query)
 
     def watch(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a watch after the first ``through`` entries, or None."""
-        machine = self._replay_prefix(through)
+        machine = self.replay_prefix(through)
         return call(machine.watch, query) if isinstance(machine, Watchable) else None
 
-    def _replay_prefix(self, through: int) -> StateMachine:
+    def replay_prefix(self, through: int) -> StateMachine:
+        """Return a state machine after the first ``through`` entries. Do not change it."""
         if through == len(self.log):
             return self.machine
         machine = self.factory()

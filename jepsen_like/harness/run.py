@@ -6,14 +6,15 @@ The runner fills in these plain data classes. Failure reports and verdicts are d
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from jepsen_like.harness.crashes import Crash
-from jepsen_like.harness.log_entries import Logged
+from jepsen_like.harness.log_entries import Command, Logged
 from jepsen_like.harness.scenario import Scenario
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import Band, Slots
+from paxos.core.state_machine import request_name
 
 APPLY, QUERY, WATCH = "apply", "query", "watch"
 """The operation names in a history: commands, linearizable reads and watches.
@@ -62,6 +63,11 @@ class Tally:
         before_upgrade: Successful commands that the old code applied.
         after_upgrade: Successful commands that were applied after an upgrade was complete.
         crashes: The first unexpected exception from each place in the state machine's code.
+        successes: The commands that succeeded, by the wire name of a typed command.
+        rejections: The commands that failed, likewise.
+        rejection_examples: The first error message of each such name.
+        unavailable_queries: The queries that were refused until a new version took effect.
+        changed_queries: An example of each query whose answer changed without a new version.
     """
 
     runs: int = 0
@@ -78,6 +84,20 @@ class Tally:
     before_upgrade: int = 0
     after_upgrade: int = 0
     crashes: dict[str, Crash] = field(default_factory=dict)
+    successes: Counter[str] = field(default_factory=Counter)
+    rejections: Counter[str] = field(default_factory=Counter)
+    rejection_examples: dict[str, str] = field(default_factory=dict)
+    unavailable_queries: set[str] = field(default_factory=set)
+    changed_queries: dict[str, str] = field(default_factory=dict)
+
+    def count_commands(self, log: Iterable[Logged]) -> None:
+        """Count the outcomes of the commands in a log, by name."""
+        for entry, answer, *_ in log:
+            if isinstance(entry, Command):
+                name = request_name(entry.data).decode(errors="replace")
+                (self.rejections if answer.failed else self.successes)[name] += 1
+                if answer.failed:
+                    self.rejection_examples.setdefault(name, answer.data.decode(errors="replace"))
 
     def add(self, other: Tally) -> None:
         """Add the statistics of other runs."""
@@ -96,6 +116,11 @@ class Tally:
         self.after_upgrade += other.after_upgrade
         for site, crash in other.crashes.items():
             self.crashes.setdefault(site, crash)
+        self.successes.update(other.successes)
+        self.rejections.update(other.rejections)
+        self.rejection_examples = other.rejection_examples | self.rejection_examples
+        self.unavailable_queries |= other.unavailable_queries
+        self.changed_queries = other.changed_queries | self.changed_queries
 
     def counts(self) -> Mapping[str, int]:
         """Return the counters by display name, for a report."""

@@ -20,6 +20,7 @@ from jepsen_like.harness.log_check import LogChecker
 from jepsen_like.harness.log_entries import Command, Migration, Timers
 from jepsen_like.harness.machine_calls import Answer
 from jepsen_like.harness.oracle import Oracle
+from jepsen_like.harness.pending_queries import PendingQueryCheck, Query
 from jepsen_like.harness.properties import (
     PropertyViolation,
     RequestText,
@@ -41,6 +42,7 @@ from jepsen_like.harness.scenario import (
 )
 from jepsen_like.harness.simulator_plan import build_plan
 from jepsen_like.harness.subject import MachineUnderTest
+from jepsen_like.harness.value_reuse import ValuePool
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import INVARIANT_NAMES, Violation
@@ -83,6 +85,7 @@ class _Operation:
     text: bytes
     min_slot: Slot
     line: Line
+    reuse_seed: int
     number: int = 0  # the command number
     linearizable: bool = False  # whether it is a linearizable read
     is_done: bool = False
@@ -123,8 +126,10 @@ class _Runner:
         self, scenario: Scenario, subject: MachineUnderTest, sink: TraceSink | None
     ) -> None:
         self._scenario = scenario
+        self._reuses_values = scenario.reuses_values
         self._world = World(scenario.seed, build_plan(scenario), sink)
         self._oracle = Oracle(subject, upgrade=scenario.upgrades)
+        self._values = ValuePool((self._oracle.new.machine, self._oracle.old.machine))
         self._checker = LogChecker(self._oracle)
         self._deployment = Deployment(self._world, self._oracle)
         self._cluster = self._deployment.cluster
@@ -285,12 +290,11 @@ class _Runner:
         return all_up and not self._deployment.pending_activation()
 
     def _submit(self, number: int, step: Ask) -> None:
-        caller, what = self._clients[step.client - 1], f"submits {RequestText(step.command)}"
-        operation = self._start_operation(
-            number, step.client, APPLY, step.command, what, step.patience
-        )
+        command = self._values.fill(step.command, step.reuse_seed)
+        caller, what = self._clients[step.client - 1], f"submits {RequestText(command)}"
+        operation = self._start_operation(number, step, APPLY, command, what, step.patience)
         operation.number = number
-        data = prepend_command_id(number, step.command)
+        data = prepend_command_id(number, command)
         caller.submit(
             MACHINE_NAME, [data], _timeout_s(step.patience), [self._make_callback(operation)]
         )
@@ -299,34 +303,41 @@ class _Runner:
     def _read(self, number: int, step: Read) -> None:
         caller, level = self._clients[step.client - 1], _CONSISTENCY_LEVELS[step.level]
         suffix = "" if level is Level.LINEARIZABLE else f" ({step.level})"
-        what = f"queries {RequestText(step.query)}{suffix}"
+        query = self._values.fill(step.query, step.reuse_seed)
+        what = f"queries {RequestText(query)}{suffix}"
         f = QUERY if level is Level.LINEARIZABLE else f"{step.level} {QUERY}"
-        operation = self._start_operation(number, step.client, f, step.query, what, step.patience)
+        operation = self._start_operation(number, step, f, query, what, step.patience)
         operation.linearizable = level is Level.LINEARIZABLE
         if not operation.linearizable:
             operation.min_slot = caller.seen_through if level is Level.SESSION else 0
         timeout_s = _timeout_s(step.patience)
-        caller.read(level, MACHINE_NAME, step.query, timeout_s, self._make_callback(operation))
+        caller.read(level, MACHINE_NAME, query, timeout_s, self._make_callback(operation))
         self._send(caller, operation, step.patience)
 
     def _watch(self, number: int, step: Watch) -> None:
-        caller, what = self._clients[step.client - 1], f"watches {RequestText(step.query)}"
-        operation = self._start_operation(number, step.client, WATCH, step.query, what, "waits")
-        caller.watch(MACHINE_NAME, step.query, TIMEOUT_S, self._make_callback(operation))
+        query = self._values.fill(step.query, step.reuse_seed)
+        caller, what = self._clients[step.client - 1], f"watches {RequestText(query)}"
+        operation = self._start_operation(number, step, WATCH, query, what, "waits")
+        caller.watch(MACHINE_NAME, query, TIMEOUT_S, self._make_callback(operation))
         self._send(caller, operation, "goes on")
 
     def _start_operation(
-        self, number: int, client: int, f: str, text: bytes, what: str, wait_mode: Patience
+        self,
+        number: int,
+        step: Ask | Read | Watch,
+        f: str,
+        text: bytes,
+        what: str,
+        wait_mode: Patience,
     ) -> _Operation:
-        name = f"c{client}"
+        name = f"c{step.client}"
         suffixes = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
         self._current_report_line = self._add_report_line(
             number, name, f"{name} {what}{suffixes[wait_mode]}"
         )
-        process = self._find_idle_process(client)
-        operation = _Operation(
-            name, process, f, text, self._checker.min_slot(), self._current_report_line
-        )
+        process = self._find_idle_process(step.client)
+        min_slot, line = self._checker.min_slot(), self._current_report_line
+        operation = _Operation(name, process, f, text, min_slot, line, step.reuse_seed)
         self._operations.append(operation)
         value = text.decode("latin-1")
         self._run.history.append(self._make_entry(process, "invoke", f, value))
@@ -362,6 +373,8 @@ class _Runner:
             operation.line.results.append(self._annotate_timing(operation, text))
             self._record(operation, "fail" if response.failed else "ok", response.data)
             self._check_response(operation, outcome.slot, response)
+            if self._reuses_values and not response.failed:
+                self._values.record(operation.text, operation.reuse_seed, response.data)
             return
         is_refused = isinstance(outcome, Refused)
         text = f"{'refused' if is_refused else 'outcome unknown'}: {outcome.reason}"
@@ -438,6 +451,8 @@ class _Runner:
         self._cluster.check_final_state(self._cluster.nodes)
         self._check_states()
         self._checker.check_final()
+        queries = (Query(op.text, op.f == WATCH) for op in self._operations if op.f != APPLY)
+        PendingQueryCheck(self._oracle, queries, self._run.tally).run()
 
     def _wait_for_convergence(self) -> None:
         progress = -1
@@ -523,6 +538,7 @@ class _Runner:
         self._record_log_events()
         run.log = self._oracle.latest_reference.log
         run.tally.timers = sum(isinstance(record.entry, Timers) for record in run.log)
+        run.tally.count_commands(run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(

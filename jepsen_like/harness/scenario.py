@@ -25,6 +25,7 @@ LEADER = 0
 NODES_MAX = 7
 CLIENTS_MAX = 9
 WAIT_MS_MAX = 60_000
+REUSE_SEED_MAX = 0xFFFF
 TOKEN_PREFIX = "p1-"  # noqa: S105 - not a secret
 """The prefix of a replay token. The digit is the format version."""
 TOKEN_BYTES_MAX = 1 << 20
@@ -60,11 +61,16 @@ class BadScenario(PaxosError):
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A client submits a command."""
+    """A client submits a command.
+
+    Unless ``reuse_seed`` is 0, the run replaces some of the command's values with those of earlier
+    requests; see ``jepsen_like.harness.value_reuse``. The same holds for a query or watch.
+    """
 
     client: int
     command: bytes
     patience: Patience = "waits"
+    reuse_seed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +81,7 @@ class Read:
     query: bytes
     level: LevelName = "linearizable"
     patience: Patience = "waits"
+    reuse_seed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +93,7 @@ class Watch:
 
     client: int
     query: bytes
+    reuse_seed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +254,11 @@ class Scenario:
         return any(isinstance(step, Upgrade) for step in self.steps)
 
     @property
+    def reuses_values(self) -> bool:
+        """Whether any request takes values from earlier ones."""
+        return any(isinstance(step, Ask | Read | Watch) and step.reuse_seed for step in self.steps)
+
+    @property
     def size(self) -> tuple[int, int, int, int, int]:
         """The sort key that shrinking minimizes, most significant component first."""
         length = sum(len(str(step)) for step in self.steps)
@@ -271,7 +284,9 @@ class Scenario:
 
 
 def _encode_step(step: Step) -> list[Any]:
-    values = (getattr(step, field.name) for field in fields(step))
+    values = [getattr(step, field.name) for field in fields(step)]
+    if isinstance(step, Ask | Read | Watch) and not step.reuse_seed:
+        values.pop()
     json_values = [
         value.decode("latin-1") if isinstance(value, bytes) else value for value in values
     ]
@@ -360,6 +375,8 @@ def _read_step(packed: Any, nodes: int, clients: int) -> Step:
         raise BadScenario(f"unknown step: {packed!r}")
     kind = STEP_TYPES[packed[0]]
     names = [field.name for field in fields(kind)]
+    if len(packed) <= len(names) and "reuse_seed" in names:
+        names.remove("reuse_seed")  # it is omitted if it is 0
     if len(packed) != len(names) + 1:
         raise BadScenario(f"{packed[0]!r} takes {', '.join(names) or 'no fields'}, not {packed!r}")
     values: dict[str, Any] = {}
@@ -384,6 +401,7 @@ def _read_field(name: str, value: Any, nodes: int, clients: int) -> Any:
         "client": (1, clients),
         "node": (LEADER, nodes),
         "milliseconds": (0, WAIT_MS_MAX),
+        "reuse_seed": (0, REUSE_SEED_MAX),
         "seconds": (-(10**9), 10**9),
     }
     _require_number(name, value, *bounds[name])

@@ -151,7 +151,11 @@ def _simplifications(scenario: Scenario) -> Iterator[Scenario]:
     if scenario.seed:
         yield replace(scenario, seed=0)
     for index, step in enumerate(steps):
-        for candidate in _step_simplifications(step):
+        candidates = list(_step_simplifications(step))
+        # Not in ``_minimize_step``: a failure that needs a returned ID is lost without its seed.
+        if isinstance(step, Ask | Read | Watch) and step.reuse_seed:
+            candidates.append(replace(step, reuse_seed=0))
+        for candidate in candidates:
             yield replace(scenario, steps=(*steps[:index], candidate, *steps[index + 1 :]))
 
 

@@ -16,6 +16,7 @@ from jepsen_like.harness.machine_calls import Factory
 from jepsen_like.harness.properties import PropertyViolation, RequestText, current_formatter
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Read, Scenario, Snapshot, Step, Watch
+from jepsen_like.harness.value_reuse import fill_standalone
 from jepsen_like.sim.exception_site import exception_site
 from paxos.testing.state_machine_suite import (
     MALFORMED,
@@ -47,8 +48,8 @@ def to_standalone_scenario(scenario: Scenario) -> Scenario:
 
 def _simplify(step: Ask | Read | Watch) -> Step:
     if isinstance(step, Ask):
-        return Ask(1, step.command)
-    return Read(1, step.query) if isinstance(step, Read) else Watch(1, step.query)
+        return Ask(1, step.command, reuse_seed=step.reuse_seed)
+    return type(step)(1, step.query, reuse_seed=step.reuse_seed)
 
 
 def insert_midpoint_restore(scenario: Scenario) -> Scenario:
@@ -65,10 +66,10 @@ def iter_restore_variants(scenario: Scenario) -> Iterator[Scenario]:
 
 
 def _insert_restore(scenario: Scenario, through: int) -> Scenario:
-    commands, queries = split_requests(scenario)
-    steps: list[Step] = [Ask(1, command) for command in commands]
+    requests = to_standalone_scenario(scenario).steps
+    steps: list[Step] = [step for step in requests if isinstance(step, Ask)]
     steps.insert(through, Snapshot(1))
-    return Scenario(1, 1, (*steps, *(Read(1, query) for query in queries)))
+    return Scenario(1, 1, (*steps, *(step for step in requests if isinstance(step, Read))))
 
 
 def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocation | None) -> Run:
@@ -79,7 +80,7 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
         factory: Creates the state machine.
         location: The factory's import location, or None to skip the cross-process check.
     """
-    commands, queries = split_requests(scenario)
+    commands, queries = split_requests(fill_standalone(scenario, factory))
     run = Run(scenario)
     for property_name, check in _build_checks(factory, commands):
         try:

@@ -8,6 +8,7 @@ the steps remain valid when the cluster shrinks.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from typing import get_args
 
 from hypothesis import strategies as st
@@ -17,6 +18,7 @@ from jepsen_like.harness.scenario import (
     LEADER,
     NETWORK_FAULTS,
     NODES_MAX,
+    REUSE_SEED_MAX,
     Ask,
     ClockJump,
     Cut,
@@ -82,6 +84,7 @@ _BOOL_STRATEGY = st.booleans()
 _CLIENT_STRATEGY = st.integers(0, CLIENTS_MAX - 1)
 _NODE_STRATEGY = st.integers(0, NODES_MAX)
 _SEED_STRATEGY = st.integers(0, 255)
+_REUSE_SEED_STRATEGY = st.integers(1, REUSE_SEED_MAX)
 _WAIT_MODE_STRATEGY = st.sampled_from(get_args(Patience))
 _CONSISTENCY_STRATEGY = st.sampled_from(get_args(LevelName))
 _PARTITION_SHAPE_STRATEGY = st.sampled_from(get_args(Shape))
@@ -103,6 +106,7 @@ def scenarios(
     timers: bool = False,
     upgrade: bool = False,
     warm_up: int = 0,
+    reuse: Collection[type[Step]] = (),
 ) -> Scenario:
     """Generate one scenario.
 
@@ -117,6 +121,7 @@ def scenarios(
         timers: Whether time sometimes jumps to the state machine's next timer.
         upgrade: Whether each node restarts with the new code at some point.
         warm_up: The number of commands that build up a state before the first fault.
+        reuse: The types of step whose typed requests may take values from earlier requests.
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))
@@ -132,6 +137,12 @@ def scenarios(
     rounds = draw(st.lists(round_strategy, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
     steps: list[Step] = [Ask(1, encode_request(draw(commands))) for _ in range(warm_up)]
     steps += [step for steps in rounds for step in steps]
+    steps = [
+        replace(step, reuse_seed=draw(_REUSE_SEED_STRATEGY))
+        if isinstance(step, Ask | Read | Watch) and type(step) in reuse
+        else step
+        for step in steps
+    ]
     if upgrade:
         steps = _insert_upgrades(draw, steps, nodes)
     return Scenario(

@@ -77,9 +77,9 @@ class NodeSetup:
 
 VERSIONING_ATTRIBUTES = (
     *("machine_version", "oldest_version", "migrate"),
-    *("describe", "common_schema", "adopt", "disabled"),
+    *("describe", "common_schema", "adopt", "disabled", "_take_effect"),
 )
-"""The members of ``Versioned`` and ``HasSchema``. A wrapper has those that its machine has."""
+"""The members of versioned and typed machines. A wrapper has those that its machine has."""
 
 
 class ObservedMachine:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from enum import Enum
 from typing import Any
 
-from paxos.core.state_machine import Timed
+from paxos.core.state_machine import CommandFailed, Timed
 from statemachines import typed
 from statemachines.typed import requests
+from statemachines.typed.names import declared_fields, is_record
+from statemachines.typed.pending_fields import NOT_IN_FORCE_PREFIX
 
 Request = bytes | requests.Request
 """A command, query or watch: either a typed request or its encoding."""
@@ -55,3 +60,73 @@ def decode_request(machine: typed.Machine[Any], data: bytes) -> Any:
 def decode_result(request: Any, data: bytes) -> object:
     """Return the result of ``request`` that ``data`` encodes."""
     return requests.decode_request_result(request, data)
+
+
+def is_known_request(machine: object, data: bytes) -> bool:
+    """Return whether the version in force can decode a request. Hand-written code gets them all."""
+    try:
+        return not isinstance(machine, typed.Machine) or decode_request(machine, data) is not None
+    except CommandFailed:
+        return False
+
+
+def uses_pending_field(machine: object, data: bytes) -> bool:
+    """Return whether a query or watch reads a field that is not in force yet."""
+    try:
+        if isinstance(machine, typed.Machine):
+            # Not ``watch``, which reports such a watch as one without an event.
+            machine._read(data, machine._queries | machine._watches)
+    except Exception as error:  # noqa: BLE001 - any other failure is the query's answer
+        return isinstance(error, CommandFailed) and str(error).startswith(NOT_IN_FORCE_PREFIX)
+    return False
+
+
+@contextmanager
+def pretend_version(machine: typed.Machine[Any], version: int) -> Iterator[None]:
+    """Pass ``version`` to the queries that take one, without migrating the state."""
+    in_force, machine._version = machine._version, version
+    try:
+        yield
+    finally:
+        machine._version = in_force
+
+
+def are_results_equivalent(
+    request: bytes, one: object, first: bytes, other: object, second: bytes
+) -> bool:
+    """Return whether two releases give equal results, apart from fields that only one has."""
+    if not (isinstance(one, typed.Machine) and isinstance(other, typed.Machine)):
+        return first == second
+    return _are_equivalent(
+        decode_result(decode_request(one, request), first),
+        decode_result(decode_request(other, request), second),
+    )
+
+
+def _are_equivalent(first: Any, second: Any) -> bool:
+    if is_record(type(first)) and is_record(type(second)):
+        one, other = (
+            {field.wire_name: getattr(each, field.name) for field in declared_fields(type(each))}
+            for each in (first, second)
+        )
+        shared = one.keys() & other.keys()
+        # Records without a shared field are different alternatives of a union.
+        return (bool(shared) or one == other) and all(
+            _are_equivalent(one[name], other[name]) for name in shared
+        )
+    # Each release has its own classes, so their instances are never equal.
+    if isinstance(first, Enum) and isinstance(second, Enum):
+        return bool(first.value == second.value)
+    one_items, other_items = _items(first), _items(second)
+    if one_items is None or other_items is None:
+        return bool(first == second)
+    return len(one_items) == len(other_items) and all(map(_are_equivalent, one_items, other_items))
+
+
+def _items(value: object) -> list[object] | None:
+    """Return the items of a collection in a comparable order, or None for any other value."""
+    if isinstance(value, Mapping):
+        return [(key, value[key]) for key in sorted(value, key=repr)]
+    if isinstance(value, set | frozenset):
+        return sorted(value, key=repr)
+    return list(value) if isinstance(value, list | tuple | deque) else None

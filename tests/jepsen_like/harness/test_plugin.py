@@ -205,3 +205,28 @@ def test_all_plugin_options_have_the_paxos_prefix() -> None:
 def test_plugin_is_registered_as_a_pytest_entry_point() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     assert project["entry-points"]["pytest11"] == {"paxos": "jepsen_like.harness.plugin"}
+
+
+@pytest.mark.slow
+def test_command_that_never_succeeds_is_shown_and_fails_no_test(run_pytest: Run) -> None:
+    text = """\
+import warnings
+import pytest
+from hypothesis import strategies as st
+from jepsen_like.harness import cluster_test
+from tests.jepsen_like.harness.typed_shop import Add, Hold, machine
+
+commands = st.sampled_from([Add("a"), Hold("never added")])
+test_shop = cluster_test(machine, commands, faults=(), elsewhere=False, examples=4)
+
+
+def test_that_expects_another_warning():
+    with pytest.warns(DeprecationWarning):
+        test_shop()
+        warnings.warn("old", DeprecationWarning)
+"""
+    done = run_pytest(text, "-q", "-W", "error", "--paxos-seed", "1")
+    assert "2 passed, 2 warnings" in done.stdout
+    assert re.search(
+        r"test_user.py:8: ClusterTestWarning: .*\n +Hold: .*not available", done.stdout
+    )

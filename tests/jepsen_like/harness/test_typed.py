@@ -33,6 +33,7 @@ from jepsen_like.harness.scenario import (
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import typed
+from paxos.core.serving import executor
 from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import (
     Exercise,
@@ -360,3 +361,37 @@ def test_mutable_state_and_values_derived_from_the_stamp_pass_a_cluster_test():
     test.options = Options(replay=Scenario(3, 1, steps).token())
     test.run()
     assert (test.tally.commands, test.tally.refusals) == (6, 0)
+
+
+# --- effects --------------------------------------------------------------------------------------
+
+
+class MiscountsAfterRestore(typed.Machine):
+    is_restored = False
+
+    def restore(self, chunks):
+        super().restore(chunks)
+        self.is_restored = True
+
+    def _take_effect(self):
+        return super()._take_effect() + self.is_restored
+
+
+OPEN_AND_RESTORE = Scenario(3, 1, (Snapshot(2), Ask(1, encode_request(Open(Ticket())))))
+
+
+def test_every_replica_gets_the_effect_of_a_command(monkeypatch):
+    effects = []
+    monkeypatch.setattr(executor, "pack_effect", lambda effect: effects.append(effect) or b"")
+    done = run_scenario(OPEN_AND_RESTORE, MachineUnderTest(lambda: typed.Machine(Desk, Open)))
+    assert (done.text, len(effects), len(set(effects))) == ("", 3, 1)
+
+
+def test_effect_that_differs_between_replicas_is_reported_with_its_command():
+    def machine():
+        return MiscountsAfterRestore(Desk, Open)
+
+    steps = OPEN_AND_RESTORE.steps
+    with properties.use_formatters(None, make_formatter(machine)):
+        done = run_scenario(Scenario(3, 1, (steps[1], *steps)), MachineUnderTest(machine))
+    assert done.text.startswith("Open(ticket=Ticket(notes=[])) makes other changes on n2")

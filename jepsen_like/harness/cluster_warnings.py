@@ -1,0 +1,88 @@
+"""The warnings of a cluster test: findings that the user must see, but that do not fail it."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from jepsen_like.harness.run import Tally
+
+
+class ClusterTestWarning(UserWarning):
+    """A cluster test left a command untested, or found a query that a deployment disturbs."""
+
+
+_deferred: ContextVar[list[tuple[Warning, str, int]] | None] = ContextVar("deferred", default=None)
+
+
+@contextmanager
+def defer_warnings() -> Iterator[None]:
+    """Show each ``ClusterTestWarning`` only when the context ends.
+
+    The pytest plugin puts this around a test. Otherwise a ``pytest.warns`` for another warning
+    would catch it and issue it again, which is an error with ``filterwarnings = error``.
+    """
+    deferred: list[tuple[Warning, str, int]] = []
+    token = _deferred.set(deferred)
+    try:
+        yield
+    finally:
+        _deferred.reset(token)
+        for each in deferred:
+            show_warning(*each)
+
+
+def warn(text: str, file: str, line: int) -> None:
+    """Show a ``ClusterTestWarning``, or defer it."""
+    if (deferred := _deferred.get()) is None:
+        show_warning(ClusterTestWarning(text), file, line)
+    else:
+        deferred.append((ClusterTestWarning(text), file, line))
+
+
+def show_warning(warning: Warning, file: str, line: int) -> None:
+    """Show a warning in pytest's summary, or else on standard error.
+
+    A filter can ignore the warning, but not turn it into an error. With ``filterwarnings = error``,
+    a test that was written for an earlier release would otherwise start to fail.
+    """
+    try:
+        warnings.warn_explicit(warning, type(warning), file, line)
+    except type(warning):
+        warnings.showwarning(warning, type(warning), file, line)
+
+
+def describe_untested_commands(name: str, commands: Iterable[str], tally: Tally) -> list[str]:
+    """Return a warning text if some of ``commands``, given by wire name, never succeeded."""
+    lines = [
+        f"  {each}: {tally.rejections[each]} rejected, for example with"
+        f" {tally.rejection_examples[each]!r}"
+        if tally.rejections[each]
+        else f"  {each}: never applied"
+        for each in commands
+        if not tally.successes[each]
+    ]
+    heading = f"these commands of {name} never succeeded, so their effects were not tested:"
+    fix = "Raise --paxos-budget, or pass commands= with arguments that the state machine accepts."
+    return ["\n".join([heading, *lines, fix])] if lines else []
+
+
+def describe_disturbed_queries(name: str, tally: Tally) -> list[str]:
+    """Return the warning texts for the queries that behave differently during a deployment."""
+    texts = [
+        f"{query} of {name} has changed, so during a deployment its answer depends on the node:"
+        f" {difference}"
+        for query, difference in sorted(tally.changed_queries.items())
+    ]
+    if tally.unavailable_queries:
+        texts.append(
+            f"these queries of {name} are unavailable during a deployment, because they read a"
+            f" field that is not in force yet: {', '.join(sorted(tally.unavailable_queries))}."
+            " Declare each as `def answer(self, state, *, version: int = 1)`, and use the new field"
+            " only from its version on."
+        )
+    return texts
