@@ -2,9 +2,10 @@
 
 After ``state.carts[user] = EMPTY``, an ``append`` to that cart also changes the constant. The state
 keeps only an encoded copy, but the next user's cart would start with the item, until a restart. So
-a constant that a call has put into the state gets its content back when the call ends.
+a constant that a call has put into the state gets its content back when the call ends. So does the
+default in ``state.carts.get(user, EMPTY)``, which a command may change and then fail to store.
 
-A constant that is not in the state is left alone, because the program may change it on purpose.
+Any other object is left alone, because the program may change it on purpose.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ _CONTAINER_TYPES = (list, deque, set, dict, SortedMap)
 class SharedConstants:
     """The mutable objects outside the state that a machine's commands can reach."""
 
-    def __init__(self, constants: list[Any]) -> None:
-        self._constants = constants
+    def __init__(self, constants: list[Any], fallbacks: list[Any]) -> None:
+        self._constants, self._fallbacks = constants, fallbacks
         self._originals: dict[int, tuple[Any, list[Any]]] | None = None  # with their content
         self._exposed: dict[int, tuple[Any, list[Any]]] = {}  # those that may have changed
 
@@ -45,7 +46,7 @@ class SharedConstants:
     def end(self, values: Iterable[Any]) -> None:
         """End a call, given the fields that it has used, after they were encoded."""
         assert self._originals is not None
-        for key in map(identity, _mutable_parts(values)):
+        for key in map(identity, _mutable_parts([*values, *self._fallbacks])):
             if key in self._originals:
                 self._exposed[key] = self._originals[key]
         self._restore()

@@ -78,11 +78,13 @@ class ScanResult(NamedTuple):
         findings: The forbidden uses, except those in exempt lines.
         tasks: The task functions that it enqueues by name.
         constants: The objects outside the state of which it may store a mutable part.
+        fallbacks: Those that it uses in place of a missing value, as in ``get(key, EMPTY)``.
     """
 
     findings: list[Finding]
     tasks: list[Any]
     constants: list[Any]
+    fallbacks: list[Any]
 
 
 def scan_code(
@@ -115,7 +117,9 @@ def scan_code(
         # A plain state keeps the sets that commands build; see ``requests.can_order_sets``.
         are_fields_ordered=frozenset not in classes or issubclass(classes[0], State),
     )
-    return ScanResult(list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants)
+    return ScanResult(
+        list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants, scan.fallbacks
+    )
 
 
 def _package(value: Any) -> str:
@@ -179,6 +183,7 @@ class _Scan:
         self.findings: list[Finding] = []
         self.tasks: list[Any] = []
         self.constants: list[Any] = []
+        self.fallbacks: list[Any] = []
         self.instances: dict[type, Any] = {}  # a shared instance of each of the user's classes
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
@@ -382,6 +387,10 @@ class _FunctionScan:
         is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
         if (is_attribute or operation in ("GET_ITER", "CONTAINS_OP")) and _is_flat(value):
             self._constants.pop(self._start, None)
+        if operation == "CALL" and name == 2 and (call := instruction.positions):
+            _, called = self._loaded.get((call.lineno, call.col_offset), (None, ""))
+            if called.rpartition(".")[2] in ("get", "pop", "setdefault") and _may_be_mutable(value):
+                self._scan.fallbacks.append(value)
         if is_attribute:  # an application object may also hold settings and a logger
             member = inspect.getattr_static(value, name, _SELF)
             is_data = member is not _SELF and not hasattr(type(member), "__get__")

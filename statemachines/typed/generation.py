@@ -97,7 +97,8 @@ class Generation:
             self._check_upgrade(previous)
         scans = self._scans.values() if self.layout.is_transactional else ()
         if constants := [each for scan in scans for each in scan.constants]:
-            self.layout.constants = SharedConstants(constants)
+            fallbacks = [each for scan in scans for each in scan.fallbacks]
+            self.layout.constants = SharedConstants(constants, fallbacks)
 
     @property
     def _scanned_classes(self) -> tuple[type, ...]:

@@ -8,6 +8,7 @@ and the answer must not depend on what the process has imported so far.
 
 from __future__ import annotations
 
+import dis
 import inspect
 import logging
 import sys
@@ -105,6 +106,15 @@ def _used_names(code: CodeType) -> list[str]:
     return [*code.co_names, *(name for each in nested for name in _used_names(each))]
 
 
+def _has_attribute_use(code: CodeType, name: str) -> bool:
+    """Whether code has ``x.name``. ``socket.inet_aton`` names the module, but not its class."""
+    return any(
+        (each.argval == name and each.opname in ("LOAD_ATTR", "LOAD_METHOD"))
+        or (isinstance(each.argval, CodeType) and _has_attribute_use(each.argval, name))
+        for each in dis.get_instructions(code)
+    )
+
+
 def _imports_socket(function: FunctionType) -> bool:
     """Whether a function imports ``ssl`` itself, to create a context for its connections."""
     code = function.__code__
@@ -122,7 +132,11 @@ def _parts(code: FunctionType | type) -> Iterator[Any]:
         # It imports from its own package to avoid a cycle. What the package exports is loaded.
         namespaces.append(getattr(sys.modules.get(_package(code)), "__dict__", {}))
     for namespace in namespaces:
-        for value in (namespace[name] for name in names if name in namespace):
+        for name in (each for each in names if each in namespace):
+            value = namespace[name]
+            is_own_name = name == namespace.get("__name__") and namespace is not code.__globals__
+            if is_own_name and not _has_attribute_use(code.__code__, name):
+                continue
             if type(value) is dict:  # a table of classes, such as the pool for each URL scheme
                 yield from (each for each in list(value.values()) if _is_class_near(each, code))
             elif not issubclass(type(value), ModuleType):

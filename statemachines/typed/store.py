@@ -202,7 +202,7 @@ class ObjectStore:
             raise
         finally:
             access.is_writing, access.failure = False, None
-            if constants and (used is None or mode == "discard"):
+            if constants and (not used or mode == "discard"):
                 constants.end(self._find_used_fields().values())
             for name in self._find_used_fields() if used is None else used:
                 if name in self._cells:

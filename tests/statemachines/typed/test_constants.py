@@ -95,6 +95,13 @@ def test_each_user_gets_only_their_own_item(find_items):
     assert (EMPTY, GUEST, MODEL.model_fields_set) == ([], Cart([]), set())
 
 
+def test_constant_that_stands_in_for_a_missing_value_is_restored_although_it_is_not_stored():
+    machine, add = define(lambda shop, user: shop.lists.get(user, EMPTY))
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
+
+
 def test_slot_of_level_9_replays_with_the_changed_constant():
     machine, add = define(WAYS["list"])
     for level, user, items in [(9, "a", ["a"]), (9, "b", ["a", "b"]), (10, "c", ["c"])]:
@@ -117,6 +124,7 @@ def test_table_that_commands_only_read_costs_them_nothing():
     class Pay(typed.Command[Till, None]):
         def apply(self, till, at):
             till.total += PRICES["tea"] + PRICES.get("a", 0) + ("a" in PRICES)
-            till.total += len([each for each in PRICES if each])
+            for each in PRICES:
+                till.total += len(each)
 
     assert typed.Machine(Till, Pay)._store.layout.constants is None

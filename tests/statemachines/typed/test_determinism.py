@@ -28,13 +28,13 @@ from typing import ClassVar
 import httpx
 import pydantic
 import pytest
-import requests
 
 import paxos
 from paxos import Stamp, typed
 from paxos.cluster.machines import MachineInvalid
 from paxos.tasks import task
 from paxos.testing.processes import free_base_port
+from statemachines.typed.network import uses_network
 from tests.core.serving.deployments import Fleet
 
 LOG = logging.getLogger(__name__)
@@ -119,13 +119,13 @@ class Api(httpx.Client):
 
 class Mailer:
     def __init__(self):
-        self.session = requests.Session()
+        self.session = httpx.Client(verify=False)
 
     def send(self):
         self.session.post("/")
 
 
-SESSION, MAILER, REMOTE_LOG = requests.Session(), Mailer(), logging.Logger("remote")
+SESSION, MAILER, REMOTE_LOG = httpx.Client(verify=False), Mailer(), logging.Logger("remote")
 REMOTE_LOG.addHandler(logging.handlers.SocketHandler("127.0.0.1", 0))  # nothing is logged to it
 
 
@@ -214,7 +214,6 @@ def machine_with(body, **options):
         ("import urllib.request\nurllib.request.urlopen('a')", "does I/O"),
         ("from http import client\nclient.HTTPSConnection('a')", "does I/O"),
         ("import socket\nsocket.socket()", "does I/O"),
-        ("import urllib3\nurllib3.PoolManager()", "does I/O"),
         ("hash('a') % 3", "hash differs between processes"),
         ("next(COUNTER)", "COUNTER is not a field of the state"),
         ("SEEN.add(1)", "SEEN is not a field"),
@@ -277,6 +276,23 @@ def test_scan_names_the_line_and_the_replacement(body, finding):
 )
 def test_scan_accepts_deterministic_code(body):
     assert machine_with(body).nondeterminism == []
+
+
+def test_library_that_picks_its_connection_from_a_table_or_has_a_driver_uses_the_network():
+    library = {"__name__": "pools", "socket": socket, "paramstyle": "qmark"}
+    exec(
+        "class Pool:\n  def open(self): socket.create_connection(self)\n"
+        "POOLS = {'http': Pool}\n"
+        "def request(scheme): POOLS[scheme]()\n"
+        "def connect(): pass\n"
+        "def parse(address): socket.inet_aton(address)",
+        library,
+    )
+    assert [uses_network(library[n]) for n in ("request", "connect", "parse")] == [
+        True,
+        True,
+        False,
+    ]
 
 
 def test_scan_accepts_fields_that_are_named_like_file_methods():
