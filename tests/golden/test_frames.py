@@ -160,4 +160,5 @@ def test_record_of_a_newer_feature_level_is_rejected_by_release_0_2(
     echo: Echo, record: Record
 ) -> None:
     answer = ask(echo, "record", codec.encode_record(record))
-    assert answer.startswith("refused: not a record: it begins with 3")
+    tag = codec.encode_record(record)[0]
+    assert answer.startswith(f"refused: not a record: it begins with {tag:02x}")
