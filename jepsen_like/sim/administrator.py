@@ -191,6 +191,8 @@ class Administrator:
         if attempt != self._attempt or self._task is None:
             return
         nodes = self.cluster.nodes if self._reachable_nodes is None else list(self._reachable_nodes)
+        if not nodes:
+            return  # no node was healed, so only the clients' timeouts are checked
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
         candidates = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
         # The leader may be a node that is still faulty, so it may never respond.
