@@ -17,6 +17,7 @@ after a downgrade, they would not describe the code that has run since.
 from __future__ import annotations
 
 import json
+import sys
 from collections import Counter
 from collections.abc import Mapping
 from itertools import takewhile
@@ -41,8 +42,11 @@ from paxos.storage.read_only import open_snapshot, read_directory
 
 SCHEMAS_FILE_NAME = "machines.json"
 
-_FINDINGS_KEY = "\0findings 1"
-"""No machine has this name. Raise its number when the scan reports more, or in other terms."""
+_FINDINGS_KEY = f"\0findings 1, Python {sys.version_info.major}.{sys.version_info.minor}"
+"""No machine has this name. Raise its number when the scan reports more, or in other terms.
+
+Another Python has other bytecode and other names, such as ``_io.open`` for ``io.open``.
+"""
 
 FindingCounts = dict[str, int]
 """How often a machine's code has each finding, by its identity."""

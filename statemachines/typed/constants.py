@@ -3,7 +3,8 @@
 After ``state.carts[user] = EMPTY``, an ``append`` to that cart also changes the constant. The state
 keeps only an encoded copy, but the next user's cart would start with the item, until a restart. So
 a constant that a call has put into the state gets its content back when the call ends. So does the
-default in ``state.carts.get(user, EMPTY)``, which a command may change and then fail to store.
+default in ``state.carts.get(user, EMPTY)``, and after a failure any constant that the code assigns
+to a variable: a command may change those before it stores them.
 
 Any other object is left alone, because the program may change it on purpose.
 """
@@ -17,6 +18,7 @@ from operator import is_not
 from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.determinism import ScanResult
 from statemachines.typed.encoding import SCALARS
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import is_frozen, is_pydantic_model, is_record
@@ -29,10 +31,18 @@ _CONTAINER_TYPES = (list, deque, set, dict, SortedMap)
 
 
 class SharedConstants:
-    """The mutable objects outside the state that a machine's commands can reach."""
+    """The mutable objects outside the state that a machine's commands can reach.
 
-    def __init__(self, constants: list[Any], fallbacks: list[Any]) -> None:
-        self._constants, self._fallbacks = constants, fallbacks
+    Args:
+        scans: The scans of its code.
+        flat_fields: The fields of the state whose items are immutable, and need no search.
+    """
+
+    def __init__(self, scans: list[ScanResult], flat_fields: list[str]) -> None:
+        self._constants = [each for scan in scans for each in scan.constants]
+        self._fallbacks = [each for scan in scans for each in scan.fallbacks]
+        self._aliased = [each for scan in scans for each in scan.aliased]
+        self._flat_fields = flat_fields
         self._originals: dict[int, tuple[Any, list[Any]]] | None = None  # with their content
         self._exposed: dict[int, tuple[Any, list[Any]]] = {}  # those that may have changed
 
@@ -43,10 +53,12 @@ class SharedConstants:
             self._originals = {identity(each): (each, _content(each)) for each in parts}
         self._restore()
 
-    def end(self, values: Iterable[Any]) -> None:
+    def end(self, used: dict[str, Any], *, has_failed: bool = False) -> None:
         """End a call, given the fields that it has used, after they were encoded."""
         assert self._originals is not None
-        for key in map(identity, _mutable_parts([*values, *self._fallbacks])):
+        searched = [value for name, value in used.items() if name not in self._flat_fields]
+        searched += self._fallbacks + self._aliased if has_failed else self._fallbacks
+        for key in map(identity, chain(used.values(), _mutable_parts(searched))):
             if key in self._originals:
                 self._exposed[key] = self._originals[key]
         self._restore()

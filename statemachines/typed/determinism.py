@@ -79,12 +79,14 @@ class ScanResult(NamedTuple):
         tasks: The task functions that it enqueues by name.
         constants: The objects outside the state of which it may store a mutable part.
         fallbacks: Those that it uses in place of a missing value, as in ``get(key, EMPTY)``.
+        aliased: Those that it assigns to a variable.
     """
 
     findings: list[Finding]
     tasks: list[Any]
     constants: list[Any]
     fallbacks: list[Any]
+    aliased: list[Any]
 
 
 def scan_code(
@@ -118,7 +120,7 @@ def scan_code(
         are_fields_ordered=frozenset not in classes or issubclass(classes[0], State),
     )
     return ScanResult(
-        list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants, scan.fallbacks
+        list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants, scan.fallbacks, scan.aliased
     )
 
 
@@ -184,6 +186,7 @@ class _Scan:
         self.tasks: list[Any] = []
         self.constants: list[Any] = []
         self.fallbacks: list[Any] = []
+        self.aliased: list[Any] = []
         self.instances: dict[type, Any] = {}  # a shared instance of each of the user's classes
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
@@ -391,6 +394,8 @@ class _FunctionScan:
             _, called = self._loaded.get((call.lineno, call.col_offset), (None, ""))
             if called.rpartition(".")[2] in ("get", "pop", "setdefault") and _may_be_mutable(value):
                 self._scan.fallbacks.append(value)
+        if operation.startswith(("STORE_FAST", "JUMP_FORWARD")) and _may_be_mutable(value):
+            self._scan.aliased.append(value)
         if is_attribute:  # an application object may also hold settings and a logger
             member = inspect.getattr_static(value, name, _SELF)
             is_data = member is not _SELF and not hasattr(type(member), "__get__")

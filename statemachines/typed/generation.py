@@ -23,6 +23,7 @@ from statemachines.typed.findings import Finding, Hazard
 from statemachines.typed.hooks import OptionalHooks
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.legacy import LegacyStore
+from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import get_codec, index_requests, result_annotation
 from statemachines.typed.schema import schema_of
@@ -95,10 +96,11 @@ class Generation:
         )
         if previous is not None:
             self._check_upgrade(previous)
-        scans = self._scans.values() if self.layout.is_transactional else ()
-        if constants := [each for scan in scans for each in scan.constants]:
-            fallbacks = [each for scan in scans for each in scan.fallbacks]
-            self.layout.constants = SharedConstants(constants, fallbacks)
+        scans = list(self._scans.values()) if self.layout.is_transactional else []
+        if any(each.constants for each in scans):
+            fields = self.layout.fields.values()
+            flat_fields = [each.attribute for each in fields if not each.value_form.can_change]
+            self.layout.constants = SharedConstants(scans, flat_fields)
 
     @property
     def _scanned_classes(self) -> tuple[type, ...]:
@@ -262,17 +264,23 @@ def _describe_tasks(tasks: Iterable[Any]) -> dict[str, Any]:
 
 
 def convert_store(store: Store, kind: type[Store]) -> Store:
-    """Return a store of another kind with the same state.
+    """Return a store of this kind, for the level in force, with the same state.
 
     Raises:
         StateError: A plain state has a value that the other store refuses.
     """
-    if isinstance(store, kind):
+    if isinstance(store, kind) and not _has_sets_of_other_level(store):
         return store
     if kind is PlainStore or isinstance(store, PlainStore):
         return kind(store.layout, copy.copy(store.state))
     # A restored replica must not differ from this one, even in which strings are one object.
     return kind.restore(store.layout, store.snapshot(in_place=True))
+
+
+def _has_sets_of_other_level(store: Store) -> bool:
+    if not isinstance(store, ObjectStore) or not store.layout.caches_sets:
+        return False
+    return store.orders_sets != (level_in_force() >= FEATURE_TYPED_RULES)
 
 
 def _index_migrations(

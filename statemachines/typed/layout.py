@@ -105,6 +105,7 @@ class StateLayout:
         attributes: The names of the fields in the source.
         needs_object_store: Whether a field has a type that only ``ObjectStore`` can hold.
         has_sets: Whether a field can hold a ``set``, which needs feature level 10.
+        caches_sets: Whether a key or list item can hold a set. Those stay decoded between calls.
         zoned_defaults: The fields whose default has a time zone that the initial state lacks. That
             state is not in the log, so it must be the same at every feature level.
         constants: The mutable constants that its commands may store, if the scan has found any.
@@ -144,6 +145,9 @@ class StateLayout:
         self.attributes = tuple(field.attribute for field in self.fields.values())
         self.needs_object_store = any(each.needs_object_store for each in self.fields.values())
         self.has_sets = any(set in each.value_form.classes for each in self.fields.values())
+        self.caches_sets = any(
+            f.kind and frozenset in f.key_form.classes for f in self.fields.values()
+        )
         self.zoned_defaults = [
             each
             for each in self.fields.values()
@@ -215,9 +219,9 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
     if default != encode_default(serializer.pack(other)):
         raise TypeError("its default would differ between replicas: set it in a command")
     item = key = _build_value_codec(inner[-1] if kind else annotation)
-    form = key_form = StoredForm(inner[-1] if kind else annotation, list if kind is list else None)
+    form = key_form = StoredForm(inner[-1] if kind else annotation)
     if kind in (dict, SortedMap):
-        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0], dict)
+        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0], is_key=True)
     if origin is defaultdict:
         form.encode(value.default_factory())
     schema = item.serializer.schema

@@ -81,9 +81,7 @@ class OrderedFrozenSet(frozenset[Any]):
         return frozenset
 
     def __iter__(self) -> Iterator[Any]:
-        items = frozenset.__iter__(self)
-        # A key or list item outlives its call, so a slot of a lower level can meet this class.
-        return iter(_sort(items)) if level_in_force() >= FEATURE_TYPED_RULES else items
+        return iter(_sort(frozenset.__iter__(self)))
 
     def __repr__(self) -> str:
         return f"frozenset({{{repr([*self])[1:-1]}}})" if self else "frozenset()"

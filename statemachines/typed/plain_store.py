@@ -15,12 +15,14 @@ from datetime import datetime
 from functools import cached_property
 from typing import Any, TypeVar, get_args
 
+from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
+from statemachines.typed.level import LoweredLevel, level_in_force
 from statemachines.typed.names import is_pydantic_model
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import DATA_TYPES, encode_default, form_of
+from statemachines.typed.serialization import DATA_TYPES, form_of
 from statemachines.typed.serializers import Convert, Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")
@@ -68,9 +70,10 @@ class PlainStore:
         forms = [form for f in self.layout.fields.values() for form in (f.key_form, f.value_form)]
         if not any(datetime in each.classes for each in forms):
             return self
-        records = self._snapshot_records(self._field_values(in_place=True), True, encode_default)
+        records = self._snapshot_records(self._field_values(in_place=True), keep_set_fields=True)
         try:
-            return self.restore(self.layout, encode_chunks(records))
+            with LoweredLevel(FEATURE_OBJECT_STATE):
+                return self.restore(self.layout, encode_chunks(records))
         except Mismatch:
             return self  # a value has the wrong type, which the next snapshot reports
 
@@ -114,7 +117,7 @@ class PlainStore:
                 )
 
     def _snapshot_records(
-        self, values: dict[str, Any], keep_set_fields: bool, encode: Convert = to_bytes
+        self, values: dict[str, Any], keep_set_fields: bool
     ) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
             value, pack = values[field.attribute], snapshot_serializer(field, keep_set_fields).pack
@@ -123,7 +126,7 @@ class PlainStore:
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
                 items = value.items() if field.kind is dict else value if field.kind else (value,)
                 for item in items:
-                    data = encode(pack(item))
+                    data = _encode_item(pack, item)
                     if data != field.default_bytes:
                         yield name, data
             except Mismatch as error:
@@ -165,6 +168,17 @@ def snapshot_serializer(field: StateField, keep_set_fields: bool = False) -> Ser
         annotations = get_args(field.annotation) if field.kind else [field.annotation]
         parts = [form_of(each, (), Decoding.STORED | Decoding.FIELDS_SET) for each in annotations]
     return parts[-1] if field.kind in (None, list) else fixed_tuple_serializer(parts)
+
+
+def _encode_item(pack: Convert, item: Any) -> bytes:
+    try:
+        return to_bytes(pack(item))
+    except Mismatch:
+        if level_in_force() < FEATURE_TYPED_RULES:
+            raise
+    # It is too late to refuse a zone without a key: the command is acknowledged. Keep its offset.
+    with LoweredLevel(FEATURE_OBJECT_STATE):
+        return to_bytes(pack(item))
 
 
 def _shallow_copy(value: Any) -> Any:

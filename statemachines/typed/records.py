@@ -32,8 +32,6 @@ class Decoding(Flag):
     """A value is refused unless it would come back with the same class and attributes."""
     ORDERED_SETS = auto()
     """From feature level 10 on, a set iterates in one order; see ``ordered_sets``."""
-    CACHED = auto()
-    """A value outlives its call, so its sets get that class at a lower level too."""
     STATE = STORED | FIELDS_SET | STRICT | ORDERED_SETS
 
 

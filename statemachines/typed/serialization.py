@@ -27,10 +27,12 @@ from typing import (
     get_origin,
 )
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed import serializers
 from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
+from statemachines.typed.level import level_in_force
 from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
@@ -41,7 +43,7 @@ from statemachines.typed.names import (
     is_record,
 )
 from statemachines.typed.records import Decoding, make_record_factory
-from statemachines.typed.serializers import Serializer, orders_sets
+from statemachines.typed.serializers import Serializer
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.zones import without_zones
 
@@ -129,7 +131,9 @@ def form_of(
     if kind is deque and len(inner) == 1:
         return serializers.deque_serializer(build(inner[0]))
     if kind in (set, frozenset) and len(inner) == 1:
-        return serializers.set_serializer(kind, build(inner[0]), decoding)
+        return serializers.set_serializer(
+            kind, build(inner[0]), is_ordered=Decoding.ORDERED_SETS in decoding
+        )
     if kind in _MAPPING_TYPES and len(inner) == (1 if kind is Counter else 2):
         key, item = map(build, (*inner, int)[:2])
         if kind is SortedMap and not _is_sortable(key.schema):
@@ -296,7 +300,7 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
         and not field.serializer.mutable
         and frozenset in classes_in(field.annotation)
     }
-    has_sets, is_ordered = len(defaults_with_sets) > len(mutable_defaults), orders_sets(decoding)
+    has_sets = Decoding.ORDERED_SETS in decoding and len(defaults_with_sets) > len(mutable_defaults)
     defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
     build = make_record_factory(
         cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields)
@@ -331,7 +335,9 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
             return build(plain)
         if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
             raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
-        values, omitted = {}, defaults_with_sets if has_sets and is_ordered() else mutable_defaults
+        values, omitted = {}, mutable_defaults
+        if has_sets and level_in_force() >= FEATURE_TYPED_RULES:
+            omitted = defaults_with_sets
         for wire_name, each in (omitted | plain if omitted else plain).items():
             name, unpack_field = unpackers[wire_name]
             values[name] = unpack_field(each)

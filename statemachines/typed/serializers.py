@@ -27,7 +27,6 @@ from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, to_bytes
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import validate_name, wire_name
 from statemachines.typed.ordered_sets import ORDERED_CLASSES, OrderedSet
-from statemachines.typed.records import Decoding
 
 Convert = Callable[[Any], Any]
 
@@ -209,28 +208,24 @@ def deque_serializer(item: Serializer) -> Serializer:
     )
 
 
-def orders_sets(decoding: Decoding) -> Callable[[], bool]:
-    """Return a function that tells whether a set that is decoded now gets an ordered class."""
-    if Decoding.ORDERED_SETS in decoding and Decoding.CACHED not in decoding:
-        return lambda: level_in_force() >= FEATURE_TYPED_RULES
-    is_ordered = Decoding.ORDERED_SETS in decoding
-    return lambda: is_ordered
-
-
-def set_serializer(kind: type[Any], item: Serializer, decoding: Decoding) -> Serializer:
+def set_serializer(kind: type[Any], item: Serializer, *, is_ordered: bool) -> Serializer:
     """Return the serializer for a set or frozenset, whose items are sorted by their bytes."""
     if item.mutable:
         raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
-    ordered_kind, is_ordered = ORDERED_CLASSES[kind], orders_sets(decoding)
+    ordered_kind = ORDERED_CLASSES[kind]
 
     def pack(value: Any) -> Any:
         if type(value) is kind or type(value) is ordered_kind:
             return tuple(sorted(map(item.pack, kind.__iter__(value)), key=to_bytes))
         raise Mismatch(f"{value!r} is not a {kind.__name__}")
 
+    def unpack(plain: Any) -> Any:
+        cls = ordered_kind if is_ordered and level_in_force() >= FEATURE_TYPED_RULES else kind
+        return cls(_convert_items(item.unpack, plain))
+
     return Serializer(
         pack,
-        lambda plain: (ordered_kind if is_ordered() else kind)(_convert_items(item.unpack, plain)),
+        unpack,
         {"set": item.schema},
         "a set is mutable: use frozenset[X]" if kind is set else "",
     )

@@ -17,6 +17,8 @@ from functools import lru_cache
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from statemachines.typed.names import is_pydantic_model
+
 _SET_METHODS = ("union", "intersection", "difference", "symmetric_difference", "copy")
 _ITERATING_CALLS = (
     *("list", "tuple", "deque", "dict", "Counter", "enumerate", "zip", "map", "filter", "iter"),
@@ -224,6 +226,15 @@ class _Flow:
     def _assign(self, target: ast.expr, value: ast.expr, loop: HashOrder | None) -> None:
         text, order = ast.unparse(target), self._order(value)
         self._sets[text] = self._set_kind(value)
+        model: Any = self._function.__globals__.get(_last_name(value))
+        if (
+            isinstance(value, ast.Call)
+            and issubclass(type(model), type)
+            and is_pydantic_model(model)
+        ):
+            # Validation copies an ordered set to a built-in one.
+            for name in model.model_fields:
+                self._sets[f"{text}.{name}"] = self._field_kind(ast.Attribute(target, name))
         match target:
             case ast.Name(name):
                 self._orders.pop(name, None)

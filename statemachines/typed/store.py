@@ -14,12 +14,14 @@ from operator import is_not
 from typing import Any, Literal, TypeVar
 from zlib import crc32
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.errors import Interrupted
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.cells import Cell, Change, DictCell, make_cell
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateLayout
 from statemachines.typed.lazy_state import make_lazy_state, read_only_copy
+from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import snapshot_serializer
 from statemachines.typed.snapshots import encode_batches, restore_batch
 from statemachines.typed.state import StateError, read_only_error
@@ -39,6 +41,7 @@ class ObjectStore:
         source: The instance whose values are copied.
 
     Attributes:
+        orders_sets: Whether the keys and list items that it keeps decoded have ordered sets.
         checksum: The sum of the committed changes' checksums. The machine takes and resets it.
 
     Raises:
@@ -47,6 +50,7 @@ class ObjectStore:
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
         self.layout, self._access, self.checksum = layout, Access(), 0
+        self.orders_sets = level_in_force() >= FEATURE_TYPED_RULES
         self._seeds = {f.attribute: crc32(name.encode()) for name, f in layout.fields.items()}
         # Each call has its own context variables, such as the precision of ``Decimal``.
         context = Context()
@@ -78,7 +82,12 @@ class ObjectStore:
 
     def _install(self, values: dict[str, Any]) -> None:
         for name, stored in values.items():
-            self._cells[name].install(stored)
+            cell = self._cells[name]
+            cell.install(stored)
+            if self.layout.caches_sets and not (self.orders_sets or cell.form.can_change):
+                # Decode a list's items now, because a query would do it by the current rules.
+                cell.open()
+                cell.close()
         self._reset_attributes()
 
     def _reset_attributes(self) -> None:
@@ -184,7 +193,7 @@ class ObjectStore:
                 for name, (_, change) in changes.items():
                     checksum += self._cells[name].checksum(change, self._seeds[name])
                 if constants:  # before the commit drops the call's objects
-                    constants.end(used.values())
+                    constants.end(used)
                 for commit, change in changes.values():
                     commit(change)
                 self.checksum = checksum
@@ -203,7 +212,7 @@ class ObjectStore:
         finally:
             access.is_writing, access.failure = False, None
             if constants and (not used or mode == "discard"):
-                constants.end(self._find_used_fields().values())
+                constants.end(self._find_used_fields(), has_failed=used is None)
             for name in self._find_used_fields() if used is None else used:
                 if name in self._cells:
                     self._cells[name].close()

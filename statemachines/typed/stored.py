@@ -38,8 +38,7 @@ class StoredForm:
 
     Args:
         annotation: The annotation.
-        container: ``dict`` for the keys of a top-level mapping, and ``list`` for the items of a
-            top-level list. Those stay decoded between calls, if they are immutable.
+        is_key: Whether the values are the keys of a top-level mapping.
 
     Attributes:
         serializer: Converts them to and from plain data.
@@ -51,12 +50,10 @@ class StoredForm:
         pack_key: Returns the plain data of a committed key, for a snapshot.
     """
 
-    def __init__(self, annotation: Any, container: type | None = None) -> None:
+    def __init__(self, annotation: Any, *, is_key: bool = False) -> None:
         self.classes = list(classes_in(annotation))
         serializer = form_of(annotation, (), Decoding.STATE)
-        if container and frozenset in self.classes and not serializer.mutable:
-            serializer = form_of(annotation, (), Decoding.STATE | Decoding.CACHED)
-        if container is dict and datetime in self.classes:
+        if is_key and datetime in self.classes:
             serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
         self.serializer = serializer
         self.is_encoded = not is_plain(serializer.schema)

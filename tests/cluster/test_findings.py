@@ -2,6 +2,7 @@
 
 import json
 import runpy
+import sys
 from dataclasses import replace
 
 import pytest
@@ -105,6 +106,14 @@ def test_code_that_was_deployed_during_a_downgrade_is_accepted(file, load):
     start(file, load())
     start_with_release_0_8(file, load("uuid4()"))
     start(file, load("uuid4()"))
+
+
+@pytest.mark.slow
+def test_findings_of_another_python_version_are_not_compared(file, load):
+    start(file, load())
+    python = "Python {}.{}".format(*sys.version_info)
+    record_path(file).write_text(record_path(file).read_text().replace(python, "Python 3.0"))
+    start(file, load("open('a')"))
 
 
 @pytest.mark.slow

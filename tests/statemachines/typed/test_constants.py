@@ -10,6 +10,7 @@ import pytest
 
 import paxos
 from paxos import Stamp, typed
+from statemachines.typed import constants
 from statemachines.typed.requests import decode_request_result
 
 EMPTY, PRICES, AUDIT = [], {"tea": 2}, []
@@ -100,6 +101,35 @@ def test_constant_that_stands_in_for_a_missing_value_is_restored_although_it_is_
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
+
+
+def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored():
+    def find_items(shop, user):
+        items = shop.lists.get(user) or EMPTY
+        return items
+
+    machine, add = define(find_items)
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert EMPTY == []
+
+
+def test_items_of_an_immutable_list_are_not_searched_for_constants(monkeypatch):
+    @dataclass
+    class Log(typed.State):
+        lines: list[tuple[int, int]] = field(default_factory=lambda: [(1, 2)] * 100)
+
+    @dataclass(frozen=True)
+    class Append(typed.Command[Log, None]):
+        def apply(self, log, at):
+            log.lines.append((len(TEMPLATES["basic"]), 0))
+
+    machine, visited, content = typed.Machine(Log, Append), [], constants._content
+    monkeypatch.setattr(
+        constants, "_content", lambda value: visited.append(value) or content(value)
+    )
+    submit(machine, Append())
+    assert (1, 2) not in visited
 
 
 def test_slot_of_level_9_replays_with_the_changed_constant():

@@ -65,6 +65,10 @@ class Money(pydantic.BaseModel):
         return abs(value)
 
 
+class Tagged(pydantic.BaseModel):
+    tags: frozenset[str]
+
+
 class Dated(pydantic.BaseModel):
     day: str
 
@@ -200,6 +204,7 @@ def machine_with(body, **options):
         ("open('x')", "open does I/O"),
         ("os.path.exists('x')", "does I/O"),
         ("pathlib.Path('x').read_text()", "does I/O"),
+        ("tagged = Tagged(tags=state.tags)\nreturn ''.join(tagged.tags)", "tagged.tags is a set"),
         ("mail('a')", r"mail\(...\) runs the task on every replica.*mail.enqueue"),
         ("send = mail\nsend(*'a')", "runs the task"),
         ("httpx.Client().post('/')", "httpx.Client does I/O.*enqueue"),

@@ -17,9 +17,8 @@ from hypothesis import strategies as st
 from paxos import Stamp, typed
 from paxos.core.errors import MachineIncompatible
 from statemachines.typed.layout import StateLayout
-from statemachines.typed.level import LoweredLevel
 from statemachines.typed.ordered_sets import OrderedFrozenSet, OrderedSet
-from statemachines.typed.requests import decode_request
+from statemachines.typed.requests import decode_request_result
 from statemachines.typed.store import ObjectStore
 
 NAMES = [f"agent {letter}" for letter in "abcdefghijkl"]
@@ -159,31 +158,52 @@ def test_set_is_changed_in_place_and_cannot_be_in_two_places():
         store.read(lambda desk: desk.agents.clear())
 
 
+@dataclass(frozen=True)
+class Route:
+    stops: frozenset[int] = frozenset([16, 8, 0])  # they collide, so their order is this one
+
+
 @dataclass
 class Lift(typed.State):
     floors: frozenset[int] = frozenset(NUMBERS)
     trips: list[frozenset[int]] = field(default_factory=lambda: [frozenset(NUMBERS)])
+    counts: dict[frozenset[int], int] = field(default_factory=lambda: {frozenset(NUMBERS): 1})
+    routes: list[Route] = field(default_factory=lambda: [Route()])
 
 
 @dataclass(frozen=True)
-class Ride(typed.Command[Lift, None]):
+class Ride(typed.Command[Lift, list[tuple[bool, list[int]]]]):
     floors: set[int]
     skipped: frozenset[int] = frozenset(NUMBERS)
 
-    def apply(self, state, at):
-        pass
+    def apply(self, lift, at):
+        sets = (
+            self.floors,
+            self.skipped,
+            lift.floors,
+            *lift.trips,
+            *lift.counts,
+            lift.routes[0].stops,
+        )
+        return [(type(each) in (set, frozenset), list(each)) for each in sets]
 
 
-def test_integers_keep_their_hash_order_below_level_10():
-    def orders(lift):
-        ride = decode_request(typed.request_bytes(Ride(set(NUMBERS))), {"Ride": Ride})
-        return [list(each) for each in (lift.floors, lift.trips[0], ride.floors, ride.skipped)]
+@dataclass(frozen=True)
+class Trips(typed.Query[Lift, int]):
+    def answer(self, lift):
+        return len(lift.trips) + len(lift.routes)
 
-    store = ObjectStore(StateLayout(Lift), Lift())
-    for _ in range(2):  # the list's items are decoded once, at either level
-        with LoweredLevel(9):
-            assert store.write(orders) == [list(frozenset(NUMBERS))] * 4 != [list(NUMBERS)] * 4
-        assert store.write(orders) == [list(NUMBERS)] * 4
+
+def test_sets_are_built_in_ones_below_level_10_and_ordered_from_then_on():
+    def switch_to(level):
+        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+        machine.query(typed.request_bytes(Trips()))  # this must not decode them for commands
+        at = Stamp(1, 0, 0)
+        return decode_request_result(ride, machine.apply(typed.request_bytes(ride), at))
+
+    machine, ride = typed.Machine(Lift, Ride, Trips), Ride(set(NUMBERS))
+    assert switch_to(9) == [*[(True, list(frozenset(NUMBERS)))] * 5, (True, [16, 8, 0])]
+    assert switch_to(10) == [*[(False, list(NUMBERS))] * 5, (False, [0, 8, 16])]
 
 
 def test_plain_state_with_sets_keeps_built_in_ones_and_their_findings():

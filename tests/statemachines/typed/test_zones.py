@@ -23,6 +23,11 @@ REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN)
 TWO_DAYS = timedelta(days=2)
 
 
+class Seasonal(tzinfo):
+    def utcoffset(self, value):
+        return value and timedelta(hours=value.month > 3)
+
+
 class TooLate(paxos.CommandFailed):
     def __init__(self, when):
         super().__init__("too late")
@@ -129,10 +134,6 @@ def test_every_standard_kind_of_zone_comes_back_exactly(zone):
 
 
 def test_zone_without_a_key_is_refused_with_the_fix():
-    class Seasonal(tzinfo):
-        def utcoffset(self, value):
-            return value and timedelta(hours=value.month > 3)
-
     with pytest.raises(typed.RequestInvalid, match=r"Seasonal without a key.*ZoneInfo"):
         encode(Note(FRIDAY.replace(tzinfo=Seasonal())), Encoding.EXACT)
     with pytest.raises(typed.StateError, match=r"Diary.last: .*Seasonal without a key"):
@@ -240,6 +241,18 @@ def test_plain_state_is_the_same_at_level_10_whether_it_was_replayed_or_restored
     submit(replayed, Set())
     other.restore(replayed.snapshot())
     assert other.state.last.tzinfo is BERLIN
+
+
+def test_plain_state_with_a_zone_without_a_key_can_still_be_snapshotted():
+    @dataclass
+    class Plain:
+        times: frozenset[datetime] = frozenset()
+
+    machine, other = typed.Machine(Plain), typed.Machine(Plain)
+    machine.state.times = frozenset([FRIDAY.replace(tzinfo=Seasonal())])
+    other.restore(machine.snapshot())
+    assert other.state == machine.state
+    assert list(other.snapshot()) == list(machine.snapshot())
 
 
 def test_task_payload_and_result_have_offsets_for_a_worker_of_release_0_8():
