@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from hashlib import blake2b
 from random import Random
 from types import ModuleType
+from zlib import crc32
 
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.state_machine import pass_time
@@ -217,12 +217,12 @@ def encode(module: ModuleType, request: Request, key: str) -> bytes:
     return make_key_wrapper(command, key, 3600)(typed.request_bytes(command))
 
 
-def contents(machine: typed.Machine) -> bytes:
-    """Return a digest of the data, the enqueued tasks, and the results of the keyed commands."""
-    digest = blake2b()
+def contents(machine: typed.Machine) -> int:
+    """Return a checksum of the data, the enqueued tasks, and the results of the keyed commands."""
+    checksum = 0
     for chunk in machine.snapshot():
-        digest.update(chunk)
-    return digest.digest()
+        checksum = crc32(chunk[4:], checksum)  # a chunk starts with its own CRC, which could cancel
+    return checksum
 
 
 def first_difference(edit: Edit, requests: list[Request], start: int) -> int | str | None:
