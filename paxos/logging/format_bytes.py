@@ -76,7 +76,8 @@ def _format_array(data: bytes) -> str:
 
 def _format_item(item: Any) -> str:
     if isinstance(item, bytes):
-        return _format_text(item) or repr(item)
+        # A command with an idempotency key holds the encoded command.
+        return _format_text(item) or (item[:1] == b"\x92" and _format_array(item)) or repr(item)
     if isinstance(item, list):
         return f"[{', '.join(map(_format_item, item))}]"
     return repr(item)

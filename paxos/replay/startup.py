@@ -112,6 +112,8 @@ def _raise_if_diverged(history: History, comparison: ReplayComparison) -> None:
         )
         if comparison.result is not None and NOT_KNOWN in comparison.result.recorded:
             fix_hint = "To add this command, start the previous code and run `paxos snapshot` first"
+        else:
+            fix_hint += ". To undo an edit that has already run, make that a new version too"
         raise MachineIncompatible(
             f"this code does not reproduce the log in {history.directory}:"
             f" {comparison.differences[0]}. Running it would change acknowledged writes, so nothing"

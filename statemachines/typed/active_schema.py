@@ -7,7 +7,8 @@ from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models kee
 ``commands`` has the commands that every member knows. For each, ``fields`` is what every member
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 ``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
-it has those of the timers. It is absent if there are none.
+it has those of the timers. It is absent if there are none. From level 10, ``task_modules`` has the
+module of each such task that is identified by its module and name.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
@@ -109,6 +110,13 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         return f"{reason}. {hint.format(next_version)}"
     if reason := _find_renamed_task("pass_time", active, local, next_version):
         return reason
+    for kind, module in local.get("task_modules", {}).items():
+        if not _is_same_module(old := active.get("task_modules", {}).get(kind, module), module):
+            return (
+                f"the enqueued task {kind} is now {module}.{kind}, which would run the waiting"
+                f" calls of {old}.{kind}. If it has moved, declare it with @task(kind={kind!r}). If"
+                " it is another task, give it another kind, and enqueue that from a new version on"
+            )
     for name, command in active["commands"].items():
         if name in local["commands"]:
             reason = _find_command_change(
@@ -117,6 +125,11 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
             if reason:
                 return reason
     return ""
+
+
+def _is_same_module(one: str, other: str) -> bool:
+    """A module that runs as a script lacks the name of its package."""
+    return f".{one}".endswith(f".{other}") or f".{other}".endswith(f".{one}")
 
 
 def _find_reencoded_field(active: Schema, local: Schema) -> str:
@@ -220,16 +233,31 @@ def _common_schema(
         for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
     level = max(min(feature, FEATURE_TYPED_RULES), level_of(base))
+    modules = _common_task_modules(active or {}, members) if level >= FEATURE_TYPED_RULES else {}
     schema = {
         "state": base["state"],
         "timers": base["timers"],
         **({"tasks": base["tasks"]} if "tasks" in base else {}),
+        **({"task_modules": modules} if modules else {}),
         **({"transactional": True} if "transactional" in base else {}),
         **({"objects": True} if level >= FEATURE_OBJECT_STATE else {}),
         **({"level": level} if level > FEATURE_OBJECT_STATE else {}),
         "commands": dict(_common_commands(commands, members, version)),
     }
     return None if any(find_incompatibility(schema, each, version) for each in members) else schema
+
+
+def _common_task_modules(
+    active: SchemaDescription, members: list[SchemaDescription]
+) -> dict[str, str]:
+    """Return the modules in force, and those of further kinds on which the members agree."""
+    first, *others = (each.get("task_modules", {}) for each in members)
+    agreed = {
+        kind: module
+        for kind, module in first.items()
+        if all(_is_same_module(each.get(kind, ""), module) for each in others)
+    }
+    return dict(sorted({**agreed, **active.get("task_modules", {})}.items()))
 
 
 def _common_commands(

@@ -174,7 +174,8 @@ class _ClientBase:
         raise _unknown_request_error(
             f"state machine {self._machine!r} does not know {name}{wire_name_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
-            " typed.Machine(...), or not every member runs code that knows it and its fields yet"
+            " typed.Machine(...), or not every member runs code that knows it and its fields yet,"
+            " or they belong to a version that is not in force; see `paxos status`"
             + ("" if key is None else ". A key also needs feature level 9: run `paxos upgrade`"),
             reason,
             failure,

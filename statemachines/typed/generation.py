@@ -135,6 +135,7 @@ class Generation:
 
     def describe(self) -> dict[str, Any]:
         """Return the JSON description that ``statemachines.typed.active_schema`` compares."""
+        modules = {kind: each.module for kind, each in sorted(self.task_origins.items()) if each}
         return {
             "first": self.first_version,
             "last": self.last_version,
@@ -144,6 +145,7 @@ class Generation:
             **({"needs_level": FEATURE_TYPED_RULES} if self.layout.has_sets else {}),
             "timers": self.hooks.has_timers,
             **_describe_tasks(self._timer_tasks),
+            **({"task_modules": modules} if modules else {}),
             "commands": {
                 name: {
                     "fields": self.commands[name],

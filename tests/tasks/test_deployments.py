@@ -15,6 +15,7 @@ import paxos
 from paxos import typed
 from paxos.blocking import Client
 from paxos.client.sync.wrappers import SyncIterator, run_sync
+from paxos.core.config import FEATURE
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import TaskLog
 from paxos.tasks.attempt import logger
@@ -247,6 +248,26 @@ def test_refactored_task_is_enqueued_with_the_same_bytes(
 ) -> None:
     deploy("sessions", MAIL)
     redeploy_shop(deploy, task, call)
+
+
+def test_node_refuses_code_that_enqueues_another_modules_function_of_the_same_name(
+    deploy: Deploy,
+) -> None:
+    """The outbox stores only the kind, so a waiting mail would run as the other function."""
+
+    def shop(module: str, source: str = MAIL) -> typed.Machine:
+        deploy(module, source)
+        return deploy(
+            "shop", SHOP % (f"from {module} import mail", "pass", "mail.enqueue('a')")
+        ).machine()
+
+    old = shop("emails")
+    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    with pytest.raises(MachineIncompatible, match=r"sms\.mail, .* emails\.mail.*kind='mail'"):
+        shop("sms").adopt(1, schema)
+    moved = shop("messages", MAIL.replace("7", "7, kind='mail'"))
+    moved.adopt(1, schema)
+    assert moved.common_schema(1, [moved.describe()], schema, True, FEATURE) == schema
 
 
 def test_enqueued_task_is_left_to_its_own_function(

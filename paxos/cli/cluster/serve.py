@@ -34,6 +34,7 @@ from paxos.cli.options import (
 )
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
+from paxos.cluster.machines import MachineInvalid
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import read_settings
@@ -350,5 +351,7 @@ def translate_node_errors(corruption_hint: str, data_loss_hint: str) -> Iterator
             f"the node stopped because an internal invariant was violated: {error}",
             "This is a bug. Keep the data directory, and report it.",
         ) from error
+    except MachineInvalid as error:  # it has a line for each finding
+        raise CommandError(Exit.USAGE, *str(error).splitlines()) from error
     except (StorageError, TransportError, ConfigurationInvalid) as error:
         raise CommandError(Exit.USAGE, str(error)) from error

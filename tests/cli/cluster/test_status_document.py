@@ -51,6 +51,7 @@ def test_status_has_the_documented_fields() -> None:
         "sync_s": 0.5,
         "cpu_s": 1.5,
         "quotas": None,
+        "idempotency_keys": None,
         "machines": None,
         "timer_errors": None,
         "enqueued": None,
@@ -173,7 +174,7 @@ def test_status_flags_a_replica_with_a_full_disk(
         ),
         (
             {"differs": {"1": 5}, "differences": {"1": DIFFERENCE | UNNAMED}},
-            "starting at slot 5: a command gave '4' on node 2 and '6' on node 1",
+            "slot 5: a command, timer or migration gave '4' on node 2 and '6' on node 1",
         ),
     ],
 )
