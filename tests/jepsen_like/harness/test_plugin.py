@@ -217,7 +217,7 @@ from jepsen_like.harness import cluster_test
 from tests.jepsen_like.harness.typed_shop import Add, Hold, machine
 
 commands = st.sampled_from([Add("a"), Hold("never added")])
-test_shop = cluster_test(machine, commands, faults=(), elsewhere=False, examples=4)
+test_shop = cluster_test(machine, commands, faults=(), elsewhere=False, examples=12)
 
 
 def test_that_expects_another_warning():
@@ -225,7 +225,9 @@ def test_that_expects_another_warning():
         test_shop()
         warnings.warn("old", DeprecationWarning)
 """
-    done = run_pytest(text, "-q", "-W", "error", "--paxos-seed", "1")
+    # The oldest supported Hypothesis warns about its own call of `register_random`.
+    own = "ignore:It looks like `register_random`"
+    done = run_pytest(text, "-q", "-W", "error", "-W", own, "--paxos-seed", "1")
     assert "2 passed, 2 warnings" in done.stdout
     assert re.search(
         r"test_user.py:8: ClusterTestWarning: .*\n +Hold: .*not available", done.stdout
