@@ -240,7 +240,7 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
     0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
     0x35: (SubscribeVotes, ()),
-    0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes)),
+    0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes, check_bool)),
     **_SNAPSHOT_MESSAGE_SPECS,
 }
 

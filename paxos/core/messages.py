@@ -270,15 +270,20 @@ class Busy:
 
     ``machine`` and ``query_name`` name a query that the sender has failed to interrupt, if any. The
     receiver runs such queries in the background, so that they do not block each leader in turn.
+
+    With ``is_candidate``, the sender campaigns with ``ballot``, and a promise may still be arriving
+    on a slow link. The receiver postpones its own campaign, which would restart that transfer.
     """
 
     ballot: Ballot = BALLOT_ZERO
     decided_through: Slot = 0
     machine: str = ""
     query_name: bytes = b""
+    is_candidate: bool = False
 
     def __str__(self) -> str:
-        return f"Busy({self.ballot} decided={self.decided_through})"
+        role = " candidate" if self.is_candidate else ""
+        return f"Busy({self.ballot}{role} decided={self.decided_through})"
 
 
 @dataclass(slots=True)

@@ -697,8 +697,14 @@ class Replica:
         if m.ballot != BALLOT_ZERO and m.ballot.node != sender.node:
             self._count_dropped_message("a ballot of another node")
             return
+        if m.is_candidate:
+            if m.ballot >= self.acceptor.promised:
+                self.elector.postpone_campaign(now)
+            return
         self.elector.handle_busy(sender, m.ballot, now)
         if m.ballot == BALLOT_ZERO:  # from a follower
+            if self._awaits_promise(sender):
+                self.elector.postpone_campaign(now)  # the Prepare may be queued behind other data
             if self.proposer.window.extend_pause(now.monotonic):
                 self.elector.on_progress(now)  # waiting on purpose is no reason to step down
             return
@@ -716,6 +722,12 @@ class Replica:
             self.elector.on_catch_up(True, now)  # the data may be a promise
         if event.peer.node in self._peers_accepting_busy:
             out.append(Send(event.peer.node, Busy()))
+        if self._awaits_promise(event.peer) and not self.proposer.issuing:
+            busy = Busy(self.proposer.ballot, is_candidate=True)
+            out.extend(Send(node, busy) for node in self._peers_accepting_busy)
+
+    def _awaits_promise(self, peer: Voter) -> bool:
+        return self.proposer.phase is Phase.PREPARING and peer not in self.proposer.promised
 
     @property
     def _tracks_peer_logs(self) -> bool:

@@ -16,8 +16,9 @@ from tests.codec.examples import LEVEL_10, RECORDS_10
 @pytest.mark.parametrize(
     ("message", "frame"),
     [
-        (Busy(), "36 94 920000 00 a0 c400"),
-        (Busy(Ballot(3, 1), 41, "m", b"Q"), "36 94 920301 29 a16d c40151"),
+        (Busy(), "36 95 920000 00 a0 c400 c2"),
+        (Busy(Ballot(3, 1), 41, "m", b"Q"), "36 95 920301 29 a16d c40151 c2"),
+        (Busy(Ballot(3, 1), is_candidate=True), "36 95 920301 00 a0 c400 c3"),
     ],
 )
 def test_message_bytes_are_unchanged(message, frame):

@@ -509,8 +509,12 @@ class Elector:
         if self._catch_up_progress is not None:
             self._catch_up_progress = (self._catch_up_progress[0], now.monotonic)
         if has_won_election:
-            self._election_deadline = now.monotonic + self._random_timeout(1.0)
-            self.is_campaign_due = False
+            self.postpone_campaign(now)
+
+    def postpone_campaign(self, now: Instant) -> None:
+        """Restart the election timeout, because the current campaign is slow but progressing."""
+        self._election_deadline = now.monotonic + self._random_timeout(1.0)
+        self.is_campaign_due = False
 
     # --- eligibility and successors ---
 

@@ -160,6 +160,21 @@ def test_watermark_of_a_ballot_that_the_sender_does_not_own_is_dropped():
     assert follower.learner.decided_through == through
 
 
+@pytest.mark.parametrize("is_preempted", [False, True])
+def test_candidate_that_receives_a_slow_promise_postpones_other_campaigns(is_preempted):
+    cluster = Cluster()
+    del cluster.replicas[cluster.leader]
+    voter = cluster.replicas[cluster.follower]
+    ballot = Ballot(cluster.ballot.round + 1, cluster.other)
+    promised = ballot._replace(round=ballot.round + is_preempted)
+    cluster.send(cluster.other, cluster.follower, Prepare(promised, 0))
+    for _ in range(50):
+        cluster.send(cluster.other, cluster.follower, Busy(ballot, is_candidate=True))
+        cluster.advance(0.1)
+        cluster.messages.clear()
+    assert voter.elector.is_campaign_due == is_preempted
+
+
 def test_slow_links_cause_no_election_and_no_second_copy():
     cluster = Cluster()
     cluster.write(size=900_000)
