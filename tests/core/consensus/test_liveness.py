@@ -7,6 +7,7 @@ import pytest
 from paxos.core.config import FEATURE_BUSY
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.elector import BUSY_STALL_TIMEOUT_FACTOR, STALL_TIMEOUT_FACTOR
+from paxos.core.consensus.proposer import Phase
 from paxos.core.events import PeerConnected, PeerDisconnected, Received, Receiving, Stalled
 from paxos.core.ids import Instant
 from paxos.core.limits import DEFAULT_TIMING, Limits
@@ -173,6 +174,23 @@ def test_candidate_that_receives_a_slow_promise_postpones_other_campaigns(is_pre
         cluster.advance(0.1)
         cluster.messages.clear()
     assert voter.elector.is_campaign_due == is_preempted
+
+
+def test_candidate_keeps_its_ballot_while_its_prepare_is_queued_on_a_slow_link():
+    cluster = Cluster()
+    del cluster.replicas[cluster.leader]
+    candidates = []
+    while not candidates:
+        cluster.advance(0.01)
+        cluster.settle(lambda each: not isinstance(each.message, Prepare))
+        candidates = [n for n, r in cluster.replicas.items() if r.proposer.phase is Phase.PREPARING]
+    candidate = cluster.replicas[candidates[0]]
+    (voter,) = set(cluster.replicas) - {candidates[0]}
+    for _ in range(50):
+        cluster.send(voter, candidates[0], Busy())
+        cluster.advance(0.1)
+        cluster.messages.clear()
+    assert not candidate.elector.is_campaign_due
 
 
 def test_slow_links_cause_no_election_and_no_second_copy():

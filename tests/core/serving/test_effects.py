@@ -10,6 +10,7 @@ from paxos import CommandFailed, typed
 from paxos.core.config import FEATURE_EFFECTS
 from paxos.core.errors import StatesDiffer
 from paxos.core.messages import Status, Submit
+from paxos.core.serving.results import Applied
 from paxos.core.state_machine import RetryLater
 from paxos.runtime.command_errors import difference_fields
 from tests.core.serving.deployments import Fleet
@@ -60,6 +61,13 @@ def test_command_with_the_same_result_and_another_change_is_named():
     assert (found["request"], found["command"]) == (f"{fleet.session}.4", "['Buy', {'order': 7}]")
     assert found["here"] != found["there"]
     assert "changes and tasks of checksum" in found["here"]
+
+
+def test_effects_of_all_sessions_in_a_slot_are_kept():
+    applied = Applied()
+    applied.effects_for(1)[5] = b"first"
+    applied.effects_for(2)[5] = b"second"
+    assert [applied.effects_of(session) for session in (1, 2)] == [{5: b"first"}, {5: b"second"}]
 
 
 def test_timer_with_another_change_is_not_blamed_on_a_command():

@@ -217,7 +217,8 @@ def test_unknown_request_error_names_the_field_and_possible_causes() -> None:
     assert str(error) == (
         "state machine 'seats' does not know Hold: Hold has no field 'row'. Nothing was applied."
         " Either Hold is not listed in typed.Machine(...), or not every member runs code that knows"
-        " it and its fields yet"
+        " it and its fields yet, or they belong to a version that is not in force; see"
+        " `paxos status`"
     )
 
 
