@@ -8,7 +8,8 @@ from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models kee
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 ``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
 it has those of the timers. It is absent if there are none. From level 10, ``task_modules`` has the
-module of each such task that is identified by its module and name.
+module of each such task that is identified by its module and name, and under the empty name that of
+the state class.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
@@ -20,6 +21,7 @@ more, because it also serves later versions.
 from __future__ import annotations
 
 import json
+import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -110,13 +112,8 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         return f"{reason}. {hint.format(next_version)}"
     if reason := _find_renamed_task("pass_time", active, local, next_version):
         return reason
-    for kind, module in local.get("task_modules", {}).items():
-        if not _is_same_module(old := active.get("task_modules", {}).get(kind, module), module):
-            return (
-                f"the enqueued task {kind} is now {module}.{kind}, which would run the waiting"
-                f" calls of {old}.{kind}. If it has moved, declare it with @task(kind={kind!r}). If"
-                " it is another task, give it another kind, and enqueue that from a new version on"
-            )
+    if reason := _find_moved_task(active.get("task_modules", {}), local.get("task_modules", {})):
+        return reason
     for name, command in active["commands"].items():
         if name in local["commands"]:
             reason = _find_command_change(
@@ -125,6 +122,28 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
             if reason:
                 return reason
     return ""
+
+
+def _find_moved_task(old: dict[str, str], new: dict[str, str]) -> str:
+    """Return why an enqueued kind would run another module's function, or an empty string.
+
+    A task may move together with the state class. For example, an upgrade test imports the deployed
+    code under another name.
+    """
+    for kind in sorted(old.keys() & new.keys() - {""}):
+        was, now = old[kind], new[kind]
+        if not _is_same_module(was, now) and _relative(was, old[""]) != _relative(now, new[""]):
+            return (
+                f"the enqueued task {kind} is now {now}.{kind}, which would run the waiting calls"
+                f" of {was}.{kind}. If it has moved, declare it with @task(kind={kind!r}). If it is"
+                " another task, give it another kind, and enqueue that from a new version on"
+            )
+    return ""
+
+
+def _relative(module: str, start: str) -> str:
+    """Return the path from the module ``start`` to ``module``, such as ``../tasks``."""
+    return posixpath.relpath(f"/{module.replace('.', '/')}", f"/{start.replace('.', '/')}")
 
 
 def _is_same_module(one: str, other: str) -> bool:
@@ -255,7 +274,7 @@ def _common_task_modules(
     agreed = {
         kind: module
         for kind, module in first.items()
-        if all(_is_same_module(each.get(kind, ""), module) for each in others)
+        if not kind or all(_is_same_module(each.get(kind, ""), module) for each in others)
     }
     return dict(sorted({**agreed, **active.get("task_modules", {})}.items()))
 

@@ -145,7 +145,7 @@ class Generation:
             **({"needs_level": FEATURE_TYPED_RULES} if self.layout.has_sets else {}),
             "timers": self.hooks.has_timers,
             **_describe_tasks(self._timer_tasks),
-            **({"task_modules": modules} if modules else {}),
+            **({"task_modules": {"": self.layout.cls.__module__, **modules}} if modules else {}),
             "commands": {
                 name: {
                     "fields": self.commands[name],

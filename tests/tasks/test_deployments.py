@@ -270,6 +270,16 @@ def test_node_refuses_code_that_enqueues_another_modules_function_of_the_same_na
     assert moved.common_schema(1, [moved.describe()], schema, True, FEATURE) == schema
 
 
+def test_enqueued_task_may_move_together_with_the_state_class(deploy: Deploy) -> None:
+    old, new = (
+        deploy(module, SHOP % (MAIL, "pass", "mail.enqueue('a')")).machine()
+        for module in ("deployed", "shop")
+    )
+    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    new.adopt(1, schema)
+    assert new.common_schema(1, [old.describe(), new.describe()], schema, True, FEATURE) == schema
+
+
 def test_enqueued_task_is_left_to_its_own_function(
     deploy: Deploy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

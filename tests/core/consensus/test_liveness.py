@@ -176,7 +176,7 @@ def test_candidate_that_receives_a_slow_promise_postpones_other_campaigns(is_pre
     assert voter.elector.is_campaign_due == is_preempted
 
 
-def test_candidate_keeps_its_ballot_while_its_prepare_is_queued_on_a_slow_link():
+def test_candidate_on_a_slow_link_keeps_its_ballot_and_tells_every_peer():
     cluster = Cluster()
     del cluster.replicas[cluster.leader]
     candidates = []
@@ -191,6 +191,10 @@ def test_candidate_keeps_its_ballot_while_its_prepare_is_queued_on_a_slow_link()
         cluster.advance(0.1)
         cluster.messages.clear()
     assert not candidate.elector.is_campaign_due
+    cluster.handle(candidates[0], Receiving(cluster.identity[voter]))
+    notice = Busy(candidate.proposer.ballot, is_candidate=True)
+    told = {each.target for each in cluster.messages if each.message == notice}
+    assert told == {voter, cluster.leader}
 
 
 def test_slow_links_cause_no_election_and_no_second_copy():

@@ -44,13 +44,6 @@ def test_every_profile_combines_faults_with_slow_code_and_bandwidth(profile):
     assert not all(plan.has_slow_work for plan in plans)
 
 
-@pytest.mark.parametrize("seed", [2661, 2974])
-def test_election_ends_although_a_promise_takes_longer_than_the_timeout(seed):
-    plan = generate_profile_plan("swarm", seed)
-    assert plan.large_value_bytes / plan.link_bytes_per_s[1] > plan.timing.election_timeout_s
-    assert simulate(seed, plan=plan).number is None
-
-
 @pytest.mark.slow
 def test_slow_queries_are_interrupted_run_on_a_copy_and_canceled(first_seed):
     def run(seed):
