@@ -67,8 +67,18 @@ def isolate_leader(fault: ActiveFault) -> HealCallback | None:
             other.peer_disconnected(node.voter)  # a half-open connection
     timeout = context.plan.timing.election_timeout_s
     delay_s = timeout * rng.uniform(0.2, 1.5)
+
+    def reconnect() -> None:
+        # A node sends ``Busy`` only to connected peers. Other runs do not depend on that, and keep
+        # the harder case of messages from a peer that counts as disconnected.
+        if context.plan.has_slow_work and node.up:
+            for other in others:
+                if other.up:
+                    other.peer_connected(node.voter)
+        heal_outbound()
+
     context.world.after(delay_s, heal_inbound)
-    context.world.after(delay_s + timeout * rng.uniform(-0.2, 0.2), heal_outbound)
+    context.world.after(delay_s + timeout * rng.uniform(-0.2, 0.2), reconnect)
     return None
 
 
