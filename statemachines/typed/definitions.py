@@ -13,8 +13,8 @@ from typing import Any, ClassVar, Final, get_origin
 
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.names import annotations_of
+from statemachines.typed.record_serializers import DATA_TYPES
 from statemachines.typed.requests import Command, type_arguments
-from statemachines.typed.serialization import DATA_TYPES
 
 _MUTABLE_CONTAINER_TYPES = (dict, list, set, deque, bytearray)
 

@@ -21,8 +21,9 @@ from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.level import LoweredLevel, level_in_force
 from statemachines.typed.names import is_pydantic_model
+from statemachines.typed.record_serializers import DATA_TYPES
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import DATA_TYPES, form_of
+from statemachines.typed.serialization import form_of
 from statemachines.typed.serializers import Convert, Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")

@@ -9,17 +9,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator
 from enum import Enum, Flag
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
     Final,
     Literal,
-    NamedTuple,
     NewType,
     Union,
     cast,
@@ -27,22 +25,20 @@ from typing import (
     get_origin,
 )
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed import serializers
 from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
-from statemachines.typed.level import level_in_force
 from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
     declared_fields,
-    field_names,
     is_frozen,
     is_pydantic_model,
     is_record,
 )
-from statemachines.typed.records import Decoding, make_record_factory
+from statemachines.typed.record_serializers import RecordField, build_record_serializer
+from statemachines.typed.records import Decoding
 from statemachines.typed.serializers import Serializer
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.zones import without_zones
@@ -75,10 +71,6 @@ _SUPPORTED_TYPES_TEXT = (
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 _MAPPING_TYPES = (dict, defaultdict, OrderedDict, Counter, SortedMap)
 _NESTING_MAX = 64  # only a recursive type alias gets this deep
-_UNSET_KEY = "\0"  # no field has this name
-
-DATA_TYPES = (*SCALARS, dict, list, set, deque, bytearray, SortedMap, tuple, frozenset, Enum)
-"""The types of the attributes that look like a part of the state."""
 
 Within = tuple[Any, ...]
 
@@ -196,9 +188,7 @@ def _class_serializer(cls: type, enclosing_types: Within, decoding: Decoding) ->
     if issubclass(cls, Enum):
         return serializers.enum_serializer(cls, cls)
     if is_record(cls):
-        return _build_record_serializer(
-            cls, record_fields(cls, enclosing_types, decoding), decoding
-        )
+        return build_record_serializer(cls, record_fields(cls, enclosing_types, decoding), decoding)
     raise _unsupported_type_error(cls)
 
 
@@ -254,16 +244,6 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
 # --- records --------------------------------------------------------------------------------------
 
 
-class _Field(NamedTuple):
-    name: str
-    wire_name: str
-    annotation: Any
-    serializer: Serializer
-    default: Any = None
-    default_bytes: bytes | None = None
-    """None if there is no default. It is part of the schema, so it has no time zones."""
-
-
 @cache
 def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Serializer:
     """Return the cached serializer for a request class."""
@@ -274,190 +254,9 @@ def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Se
     return form_of(cls, (), decoding)
 
 
-def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Decoding) -> Serializer:
-    """Return the serializer for a dataclass: a map of the fields that differ from their defaults.
-
-    Adding a field with a default is therefore backward compatible: the encoding is unchanged as
-    long as the field is not used.
-    """
-    packers = [
-        (f.name, f.wire_name, f.serializer.pack, f.default, _encodings_of_default(f))
-        for f in fields
-    ]
-    unpackers = {field.wire_name: (field.name, field.serializer.unpack) for field in fields}
-    required_names = frozenset(field.wire_name for field in fields if field.default_bytes is None)
-    # A mutable default is decoded for each value, because ``apply`` could modify a shared one.
-    mutable_defaults = {
-        field.wire_name: from_bytes(field.default_bytes)
-        for field in fields
-        if field.serializer.mutable and field.default_bytes is not None
-    }
-    # So is one with a set, which would otherwise be the built-in set of the class definition.
-    defaults_with_sets = mutable_defaults | {
-        field.wire_name: field.serializer.pack(field.default)
-        for field in fields
-        if field.default_bytes is not None
-        and not field.serializer.mutable
-        and frozenset in classes_in(field.annotation)
-    }
-    has_sets = Decoding.ORDERED_SETS in decoding and len(defaults_with_sets) > len(mutable_defaults)
-    defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
-    build = make_record_factory(
-        cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields)
-    )
-
-    def pack(value: Any) -> Any:
-        if value.__class__ is not cls:  # ``type`` would differ for the state itself
-            raise Mismatch(f"{value!r} is not {cls.__name__}")
-        packed = {}
-        for name, wire_name, pack_field, default, encodings in packers:
-            item = getattr(value, name)
-            try:
-                plain = pack_field(item)
-                # Compare the bytes too: True == 1 in Python, but they encode differently.
-                if not encodings or to_bytes(plain) not in encodings or item != default:
-                    packed[wire_name] = plain
-            except Mismatch as error:
-                raise Mismatch(f"{cls.__name__}.{name}: {error}") from None
-        return packed
-
-    # Most records have only scalars, of exactly their annotated types, under their own names.
-    names, types = [f.name for f in fields], [f.annotation for f in fields]
-    is_flat = all(f.wire_name == f.name and isinstance(f.serializer.schema, str) for f in fields)
-
-    def unpack(plain: Any) -> Any:
-        if (
-            is_flat
-            and type(plain) is dict
-            and [*map(type, plain.values())] == types
-            and [*plain] == names
-        ):
-            return build(plain)
-        if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
-            raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
-        values, omitted = {}, mutable_defaults
-        if has_sets and level_in_force() >= FEATURE_TYPED_RULES:
-            omitted = defaults_with_sets
-        for wire_name, each in (omitted | plain if omitted else plain).items():
-            name, unpack_field = unpackers[wire_name]
-            values[name] = unpack_field(each)
-        return build(values)
-
-    schema = {
-        wire_name: [serializer.schema, None if default_bytes is None else default_bytes.hex()]
-        for _, wire_name, _, serializer, _, default_bytes in fields
-    }
-    mutability_errors = (
-        f"in {cls.__name__}.{f.name}, {f.serializer.mutable}"
-        for f in fields
-        if f.serializer.mutable
-    )
-    own_error = "" if is_frozen(cls) else f"{cls.__name__} is mutable: declare it with frozen=True"
-    serializer = Serializer(
-        pack, unpack, {"fields": schema}, own_error or next(mutability_errors, "")
-    )
-    if Decoding.FIELDS_SET in decoding and is_pydantic_model(cls):
-        serializer = _keep_fields_set(serializer, fields, is_strict=Decoding.STRICT in decoding)
-    return _refuse_extra_attributes(serializer, cls) if Decoding.STRICT in decoding else serializer
-
-
-def _encodings_of_default(field: _Field) -> tuple[bytes, ...]:
-    """Return the encodings of the values that need not be written, if they equal the default."""
-    if field.default_bytes is None:
-        return ()
-    if not field.serializer.mutable:  # it is decoded as the default itself, which has its zones
-        with suppress(Mismatch):
-            exact = to_bytes(field.serializer.pack(field.default))
-            return tuple(dict.fromkeys([field.default_bytes, exact]))
-    return (field.default_bytes,)
-
-
-def _keep_fields_set(base: Serializer, fields: Sequence[_Field], *, is_strict: bool) -> Serializer:
-    """Extend a pydantic model's serializer: a field that was set is written even at its default.
-
-    A field that was never assigned can differ from its default too, if it is a list, for example.
-    The state lists those under ``_UNSET_KEY``.
-    """
-    names = {field.wire_name: field.name for field in fields}
-
-    def pack(value: Any) -> Any:
-        packed, fields_set = base.pack(value), value.model_fields_set
-        plain = {
-            f.wire_name: packed[f.wire_name]
-            if f.wire_name in packed
-            else f.serializer.pack(getattr(value, f.name))
-            for f in fields
-            if f.wire_name in packed or f.name in fields_set
-        }
-        if is_strict and (unset := tuple(n for n in packed if names[n] not in fields_set)):
-            plain[_UNSET_KEY] = unset
-        return plain
-
-    def unpack(plain: Any) -> Any:
-        unset = ()
-        if is_strict and type(plain) is dict and _UNSET_KEY in plain:
-            unset = (plain := dict(plain)).pop(_UNSET_KEY)
-        model = base.unpack(plain)
-        model.model_fields_set.intersection_update(names[n] for n in plain if n not in unset)
-        return model
-
-    return base._replace(pack=pack, unpack=unpack)
-
-
-def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
-    """Extend a record's serializer: an attribute that is not a field must not get lost."""
-    names = frozenset(field_names(cls))
-    for name, member in (item for each in cls.__mro__ for item in vars(each).items()):
-        if isinstance(member, cached_property) and base.mutable:
-            raise TypeError(
-                f"{cls.__qualname__}.{name} would cache a value that commands do not update: use"
-                " @property"
-            )
-
-    def pack(value: Any) -> Any:
-        plain, attributes = base.pack(value), getattr(value, "__dict__", ())
-        if not names.issuperset(attributes):
-            copy = base.unpack(plain)  # a frozen record's constructor may derive the attribute
-            for name, item in [(n, v) for n, v in vars(value).items() if n not in names]:
-                is_data = isinstance(item, DATA_TYPES) or is_record(type(item))
-                if not hasattr(copy, name) or (
-                    (is_data or not is_frozen(cls))
-                    and getattr(copy, name) != item
-                    and not _is_derived(
-                        item, getattr(copy, name), getattr(base.unpack(plain), name, None)
-                    )
-                ):
-                    raise Mismatch(
-                        f"{cls.__name__}.{name} is not a field, so its value would be lost: declare"
-                        " it with a type annotation, or correct its spelling"
-                    )
-        return plain
-
-    return base._replace(pack=pack)
-
-
-def _is_derived(value: Any, first: Any, second: Any) -> bool:
-    """Whether an attribute is unchanged, given its values in two newly decoded records.
-
-    Those two differ if they contain a NaN, a function or another object without ``__eq__``.
-    """
-    if first == second:
-        return bool(value == first)
-    if not type(value) is type(first) is type(second):
-        return False
-    parts = [value, first, second]
-    if dataclasses.is_dataclass(type(value)):
-        parts = [[getattr(each, f.name) for f in dataclasses.fields(each)] for each in parts]
-    elif isinstance(value, dict) or is_pydantic_model(type(value)):
-        parts = [list(dict(each).items()) for each in parts]
-    elif not isinstance(value, tuple | list | deque):
-        return not isinstance(value, DATA_TYPES) or repr(value) == repr(first)
-    return len(parts[0]) == len(parts[1]) == len(parts[2]) and all(map(_is_derived, *parts))
-
-
 def record_fields(
     cls: type, enclosing_types: Within = (), decoding: Decoding = Decoding.STORED
-) -> list[_Field]:
+) -> list[RecordField]:
     """Return the fields of a record class, or raise TypeError if it cannot be replicated."""
     name = cls.__qualname__
     if cls in enclosing_types:
@@ -485,7 +284,7 @@ def _check_pydantic_model(cls: Any) -> None:
 
 def _build_field(
     cls: type, declared_field: DeclaredField, enclosing_types: Within, decoding: Decoding
-) -> _Field:
+) -> RecordField:
     name, wire_name, annotation, default, factory, init = declared_field
     if not init:
         raise TypeError("init=False is not supported: use a property")
@@ -499,7 +298,7 @@ def _build_field(
         annotation = annotation_of_default(annotation, default)
     serializer = form_of(annotation, enclosing_types, decoding, default)
     if default is dataclasses.MISSING:
-        return _Field(name, wire_name, annotation, serializer)
+        return RecordField(name, wire_name, annotation, serializer)
     plain = serializer.pack(default)
     data = encode_default(plain)
     if (
@@ -512,7 +311,8 @@ def _build_field(
             " to the constructor, for example at.now or at.uuid()"
         )
     default = serializer.unpack(plain) if serializer.mutable else default
-    return _Field(name, wire_name, annotation, serializer, default, data)
+    has_sets = frozenset in classes_in(annotation)
+    return RecordField(name, wire_name, annotation, serializer, default, data, has_sets)
 
 
 def encode_default(plain: Any) -> bytes:
