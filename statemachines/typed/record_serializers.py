@@ -108,8 +108,8 @@ def build_record_serializer(
         return build(values)
 
     schema = {
-        wire_name: [serializer.schema, None if default_bytes is None else default_bytes.hex()]
-        for _, wire_name, _, serializer, _, default_bytes in fields
+        f.wire_name: [f.serializer.schema, f.default_bytes and f.default_bytes.hex()]
+        for f in fields
     }
     mutability_errors = (
         f"in {cls.__name__}.{f.name}, {f.serializer.mutable}"
