@@ -71,6 +71,7 @@ class Theater(typed.State):
     timers: SortedMap[str, Seat] = field(default_factory=SortedMap)
     recent: deque[int] = field(default_factory=lambda: deque(maxlen=3))
     counts: Counter[str] = field(default_factory=Counter)
+    votes: Counter[str] = field(default_factory=lambda: Counter(k2=2, k0=0))
     stage: Show = field(default_factory=Show)
     total: int = 0
 
@@ -102,7 +103,9 @@ EXPRESSIONS = {
     "patch": ["s.patches.setdefault(<key>, Patch())", "s.patches.get(<key>, Patch(number=0))"],
     "cash": ["s.money", "s.money", "s.debts", "s.scores", "<show>.prices", "cash"],
     "dict": ["s.money", "s.debts", "s.scores", "s.offers", "s.shows", "s.groups", "s.patches"],
-    "map": ["<dict>", "<dict>", "<cash>", "s.timers", "s.counts"],
+    "counter": ["s.counts", "s.votes"],
+    "tally": ["Counter([<key>, <key>])", "Counter({<key>: <int>, <key>: <int>})", "<counter>"],
+    "map": ["<dict>", "<dict>", "<cash>", "s.timers", "<counter>"],
     "list": ["<ints>", "s.bids", "<seats>"],
 }
 STATEMENTS = [
@@ -137,6 +140,28 @@ STATEMENTS = [
     "out.append((sorted(<dict>.keys() & <dict>.keys()), (<key>, <int>) in <cash>.items()))",
     "out.append((isinstance(<map>, dict), type(<dict>)(), copy.copy(<map>), copy.deepcopy(<map>)))",
     "out.append((s.timers.first(), s.timers.last(), [*s.timers.scan(<key>, <key>, reverse=True)]))",
+    "<map>.pop(<key>, None); <map>.pop(<key>, None); raise CommandFailed('no')",
+    "key = <key>; s.money[key] = s.money.pop(key); raise CommandFailed('no')",
+    # counters
+    *["<counter>[<key>] += <int>"] * 3,
+    "<counter>.update([<key>, <key>])",
+    "<counter>.update(<tally>, k1=<int>)",
+    "<counter>.update(<cash>)",
+    "<counter>.update(f'k{len(s.counts)}' for _ in 'ab')",
+    "<counter>.subtract([<key>, <key>], k3=1)",
+    "<counter>.subtract(<tally>)",
+    *[f"<counter> {sign}= <tally>" for sign in "+-|&"],
+    "s.counts = <tally> + <tally>",
+    "s.counts, s.votes = s.votes, s.counts",
+    "out.append((<counter>[<key>], <counter>.setdefault(<key>, <int>), <counter>.total()))",
+    "out.append((<counter>.most_common(), <counter>.most_common(<int>)))",
+    "out.append(list(itertools.islice(<counter>.elements(), 5)))",
+    "out.append((<tally> + <tally>, <tally> - <tally>, <tally> | <tally>, <tally> & <tally>))",
+    "out.append((+<counter>, -<counter>, <counter> | {'k0': 1}, {'k0': 1} | <counter>))",
+    "out.append((<tally> == <tally>, <tally> != <tally>, <tally> <= <tally>, <tally> > <tally>))",
+    "out.append((Counter(<counter>), isinstance(<counter>, Counter), type(<counter>)('aab')))",
+    "out.append((list(reversed(<counter>.items())), <counter>.keys(), <counter>.values()))",
+    "out.append(<counter>.fromkeys('ab'))",
     # lists
     "out.append(<list>.pop(<int>))",
     "del <list>[<int>:<int>]",
@@ -159,7 +184,6 @@ STATEMENTS = [
     "s.recent.append(<int>)",
     "out.append(s.recent.popleft())",
     "s.recent = deque(<ints>, <int>)",
-    "s.counts.update([<key>, <key>])",
     "s.total += 1",
     "<patch>.number = <int>",
     # libraries
@@ -196,6 +220,8 @@ MISTAKES = [
     "<seat>.tags.append(1)",
     "<seat>.nubmer = 1",
     "s.money = Counter(s.money)",
+    "s.votes = s.counts",
+    "<counter>[<key>] = 'text'",
 ]
 BLOCKS = [
     "try:\n{}\nexcept Exception as error:\n    out.append(type(error).__name__)",
@@ -222,28 +248,37 @@ NAMES = {
 } | {"SHOWS": SHOWS, "MONEY": MONEY}
 
 
-def expand(rng, text, depth=0):
-    def choose(match):
-        choices = EXPRESSIONS[match[1]]
-        return expand(rng, rng.choice(choices) if depth < 4 else choices[0], depth + 1)
+@dataclass(frozen=True)
+class Grammar:
+    expressions: dict[str, list[str]]
+    statements: list[str]
+    mistakes: list[str]
+    blocks: list[str]
+    """The first two catch exceptions."""
 
-    return re.sub(r"<([a-z ]+)>", choose, text)
+    def expand(self, rng, text, depth=0):
+        def choose(match):
+            choices = self.expressions[match[1]]
+            return self.expand(rng, rng.choice(choices) if depth < 4 else choices[0], depth + 1)
+
+        return re.sub(r"<([a-z ]+)>", choose, text) if "<" in text else text
+
+    def generate(self, rng, depth=0):
+        lines = []
+        for _ in range(rng.randint(1, 3 if depth else 5)):
+            if not depth and rng.random() < 0.4:  # otherwise most programs fail at a missing key
+                body = re.sub(r"(?m)^", "    ", self.generate(rng, 1))
+                lines.append(rng.choice(self.blocks[:2]).replace("{}", body))
+            elif depth < 2 and rng.random() < 0.3:
+                body = re.sub(r"(?m)^", "    ", self.generate(rng, depth + 1))
+                lines.append(self.expand(rng, rng.choice(self.blocks)).replace("\n{}", f"\n{body}"))
+            else:
+                choices = self.mistakes if rng.random() < 0.03 else self.statements
+                lines.append(self.expand(rng, rng.choice(choices)))
+        return "\n".join(lines)
 
 
-def generate(rng, depth=0):
-    lines = []
-    for _ in range(rng.randint(1, 3 if depth else 5)):
-        if not depth and rng.random() < 0.4:  # otherwise most programs fail at a missing key
-            body = re.sub(r"(?m)^", "    ", generate(rng, 1))
-            lines.append(rng.choice(BLOCKS[:2]).replace("{}", body))
-        elif depth < 2 and rng.random() < 0.3:
-            body = re.sub(r"(?m)^", "    ", generate(rng, depth + 1))
-            lines.append(expand(rng, rng.choice(BLOCKS)).replace("\n{}", f"\n{body}"))
-        else:
-            lines.append(expand(rng, rng.choice(MISTAKES if rng.random() < 0.03 else STATEMENTS)))
-    return "\n".join(lines)
-
-
+GRAMMAR = Grammar(EXPRESSIONS, STATEMENTS, MISTAKES, BLOCKS)
 compiled = functools.lru_cache(1)(functools.partial(compile, filename="program", mode="exec"))
 
 
@@ -275,7 +310,7 @@ def is_storable(state):
         pending += items.values() if hasattr(items, "values") else items
         if isinstance(value, Seat) and 1 in value.tags:
             return False
-    has_only_dicts = not any(type(each) is Counter and each is not state.counts for each in pending)
+    has_only_dicts = sum(type(each) is Counter for each in pending) == 2  # the two counter fields
     return has_only_dicts and "text" not in [each for each in pending if isinstance(each, str)]
 
 
@@ -299,7 +334,7 @@ def check_state(seed, counts, digest):
     rng, model, running = random.Random(seed), Theater(), new_machine()
     restored = new_machine()
     for slot in range(1, PROGRAMS_PER_STATE + 1):
-        command = Run(generate(rng))
+        command = Run(GRAMMAR.generate(rng))
         context = f"seed {seed}, program {slot}:\n{command.source}\non {model}"
         restored.restore(list(running.snapshot()))
         trial, data = copy_state(model), typed.request_bytes(command)
