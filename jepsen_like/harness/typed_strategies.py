@@ -113,7 +113,7 @@ def value_strategy(annotation: Any) -> st.SearchStrategy[Any]:
         return mappings.map(partial(kind, *factory))
     if isinstance(annotation, enum.EnumType):
         return st.sampled_from(annotation)
-    if isinstance(annotation, type) and is_record(annotation):
+    if isinstance(kind or annotation, type) and is_record(kind or annotation):
         return _instance_strategy(annotation)
     if annotation in _SAMPLE_VALUES:
         return st.sampled_from(_SAMPLE_VALUES[annotation])
@@ -128,7 +128,9 @@ def _instance_strategy(record: Any) -> st.SearchStrategy[Any]:
         values = value_strategy(field.annotation)
         has_default = field.default is not dataclasses.MISSING
         fields[field.name] = st.just(field.default) | values if has_default else values
-    instances = st.fixed_dictionaries(fields).map(partial(_try_construct, record))
+    instances = st.fixed_dictionaries(fields).map(
+        partial(_try_construct, get_origin(record) or record)
+    )
     return instances.filter(lambda instance: instance is not None)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
+from dataclasses import MISSING
 from datetime import datetime, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
@@ -19,8 +20,8 @@ from paxos.errors import RequestFailed
 from statemachines.common.fields import fail_malformed
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.encoding import to_bytes
-from statemachines.typed.names import is_record, wire_name
-from statemachines.typed.serialization import record_fields
+from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.serialization import has_fixed_factory
 
 KEYED_COMMAND: Final = "\0keyed"
 """The name of the wrapping request. The wire name of a class is printable."""
@@ -84,7 +85,15 @@ def digest_fields(name: str, fields: Any) -> bytes:
     return blake2b(to_bytes((name, _canonical(fields))), digest_size=8).digest()
 
 
-_fields_of: Callable[[type], list[Any]] = cache(record_fields)
+def _list_fields(cls: type) -> list[tuple[str, str, Any]]:
+    """Return the name, wire name and default of each field. A value has no type arguments."""
+    return [
+        (f.name, f.wire_name, f.default_factory() if has_fixed_factory(cls, f) else f.default)
+        for f in declared_fields(cls)
+    ]
+
+
+_fields_of: Callable[[type], list[tuple[str, str, Any]]] = cache(_list_fields)
 
 
 def _canonical(value: Any) -> Any:
@@ -100,9 +109,9 @@ def _canonical(value: Any) -> Any:
     if is_record(type(value)):
         was_set = getattr(value, "model_fields_set", ())
         fields = {
-            f.wire_name: getattr(value, f.name)
-            for f in _fields_of(type(value))
-            if f.default_bytes is None or getattr(value, f.name) != f.default or f.name in was_set
+            stored_name: getattr(value, name)
+            for name, stored_name, default in _fields_of(type(value))
+            if default is MISSING or getattr(value, name) != default or name in was_set
         }
         return wire_name(type(value)), _canonical(fields)
     if isinstance(value, Mapping):

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Annotated, Any, NamedTuple, get_args, get_origin, get_type_hints
+
+from statemachines.typed.annotations import generic_bases, resolve
 
 _WIRE_NAME_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
 
@@ -75,6 +79,11 @@ def is_record(cls: type) -> bool:
     return dataclasses.is_dataclass(cls) or is_named_tuple(cls) or is_pydantic_model(cls)
 
 
+def is_typed_dict(cls: Any) -> bool:
+    """Return whether a class is a ``TypedDict``, which may be that of typing_extensions."""
+    return isinstance(cls, type) and hasattr(cls, "__required_keys__")
+
+
 def is_frozen(cls: Any) -> bool:
     """Return whether the fields of a record cannot be assigned."""
     if is_pydantic_model(cls):
@@ -88,13 +97,21 @@ def field_names(cls: type) -> tuple[str, ...]:
     return tuple(each.name for each in declared_fields(cls))
 
 
-def declared_fields(cls: Any) -> list[DeclaredField]:
-    """Return the fields of a dataclass, named tuple or pydantic model, in source order.
+def declared_fields(record: Any) -> list[DeclaredField]:
+    """Return the fields of a record or ``TypedDict``, in source order.
+
+    For a generic one with arguments, such as ``Page[int]``, they replace its type variables.
 
     Raises:
         TypeError: An annotation is missing or undefined, or two fields have the same wire name.
     """
+    cls = get_origin(record) or record
+    if is_typed_dict(cls):
+        annotations = annotations_of(cls, include_extras=True)
+        return [DeclaredField(n, n, _resolve_field(record, n, a)) for n, a in annotations.items()]
     if is_pydantic_model(cls):
+        if not cls.__pydantic_complete__:  # it refers to a class that is defined after it
+            cls.model_rebuild(raise_errors=False, _parent_namespace_depth=0)
         annotations = {n: each.rebuild_annotation() for n, each in cls.model_fields.items()}
         fields = {name: _convert_pydantic_field(each) for name, each in cls.model_fields.items()}
     elif is_named_tuple(cls):
@@ -109,7 +126,7 @@ def declared_fields(cls: Any) -> list[DeclaredField]:
         path = f"{cls.__qualname__}.{name}"
         if name not in annotations:
             raise TypeError(f"{path} has no type annotation")
-        annotation = annotations[name]
+        annotation = _resolve_field(record, name, annotations[name])
         stored_name = each.metadata.get(_WIRE_NAME_KEY) or _annotated_name(annotation, path) or name
         if stored_name in by_wire_name:
             raise TypeError(
@@ -120,6 +137,34 @@ def declared_fields(cls: Any) -> list[DeclaredField]:
             name, stored_name, annotation, each.default, each.default_factory, each.init
         )
     return list(by_wire_name.values())
+
+
+def _resolve_field(record: Any, name: str, annotation: Any) -> Any:
+    """Resolve an annotation with the module and type arguments of the class that declares it."""
+    cls = get_origin(record) or record
+    bases = list(generic_bases(cls, get_args(record)))
+    owners = [each for each in bases if name in inspect.get_annotations(each[0])] or bases
+    if is_typed_dict(cls):  # it copies the annotations of its bases
+        owner, variables = owners[-1]
+    else:
+        owner, variables = min(owners, key=lambda each: (*cls.__mro__, each[0]).index(each[0]))
+    return resolve(annotation, owner.__module__, {**variables, "Self": record})
+
+
+def required_keys(cls: Any) -> list[str]:
+    """Like a ``TypedDict``'s ``__required_keys__``, which misses postponed annotations."""
+    return [
+        name
+        for name, annotation in annotations_of(cls, include_extras=True).items()
+        if _is_required(annotation, name in cls.__required_keys__)
+    ]
+
+
+def _is_required(annotation: Any, by_default: bool) -> bool:
+    qualifier = getattr(get_origin(annotation), "_name", None)
+    if get_origin(annotation) is Annotated or qualifier == "ReadOnly":
+        return _is_required(get_args(annotation)[0], by_default)
+    return qualifier == "Required" or (by_default and qualifier != "NotRequired")
 
 
 def _convert_pydantic_field(info: Any) -> Any:
@@ -147,7 +192,9 @@ def annotations_of(made: type, *, include_extras: bool = False) -> dict[str, Any
     Raises:
         TypeError: An annotation uses a name that is not defined at module level.
     """
-    try:
+    with suppress(NameError):
         return get_type_hints(made, include_extras=include_extras)
+    try:  # a class can refer to itself, wherever it is defined
+        return get_type_hints(made, None, {made.__name__: made}, include_extras)
     except NameError as error:
         raise TypeError(f"{made.__qualname__}: {error} at module level") from None

@@ -104,12 +104,13 @@ def _find_new_fields(
 ) -> Iterator[tuple[type, str]]:
     """Yield the class and attribute of each field in an annotation that has no path in force."""
     annotation = unwrap_annotation(annotation)
-    if isinstance(annotation, type) and is_record(annotation) and not issubclass(annotation, Enum):
+    cls = get_origin(annotation) or annotation
+    if isinstance(cls, type) and is_record(cls) and not issubclass(cls, Enum):
         for field in declared_fields(annotation):
             if (inner_path := (*path, field.wire_name)) in paths_in_force:
                 yield from _find_new_fields(field.annotation, inner_path, paths_in_force)
             else:
-                yield annotation, field.name
+                yield cls, field.name
     elif get_origin(annotation) is not Literal:
         for inner in get_args(annotation):
             yield from _find_new_fields(inner, path, paths_in_force)

@@ -14,11 +14,9 @@ from enum import Enum, Flag
 from functools import cache, partial
 from types import NoneType, UnionType
 from typing import (
-    Annotated,
     Any,
-    Final,
     Literal,
-    NewType,
+    TypeVar,
     Union,
     cast,
     get_args,
@@ -26,6 +24,7 @@ from typing import (
 )
 
 from statemachines.typed import serializers
+from statemachines.typed.annotations import NESTING_MAX, alternatives, unwrap_annotation
 from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
@@ -70,23 +69,8 @@ _SUPPORTED_TYPES_TEXT = (
 )
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 _MAPPING_TYPES = (dict, defaultdict, OrderedDict, Counter, SortedMap)
-_NESTING_MAX = 64  # only a recursive type alias gets this deep
 
 Within = tuple[Any, ...]
-
-
-def unwrap_annotation(annotation: Any) -> Any:
-    """Strip ``Annotated``, ``Final``, ``NewType`` and type aliases, which have no encoding."""
-    for _ in range(_NESTING_MAX):
-        if get_origin(annotation) in (Annotated, Final):
-            annotation = get_args(annotation)[0]
-        elif isinstance(annotation, NewType):
-            annotation = annotation.__supertype__
-        elif type(annotation).__name__ == "TypeAliasType":  # not in typing before Python 3.12
-            annotation = annotation.__value__
-        else:
-            break
-    return NoneType if annotation is None else annotation
 
 
 def form_of(
@@ -107,8 +91,10 @@ def form_of(
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is None and isinstance(annotation, type):
         return _class_serializer(annotation, within, decoding)
-    if len(within) > _NESTING_MAX:
+    if len(within) > NESTING_MAX:
         raise TypeError(f"{annotation} is recursive, which is not supported")
+    if isinstance(kind, type) and is_record(kind):
+        return build_record_serializer(kind, record_fields(annotation, within, decoding), decoding)
     within = (*within, annotation)
     build = partial(form_of, within=within, decoding=decoding)
     is_strict = Decoding.STRICT in decoding
@@ -171,12 +157,17 @@ def classes_in(annotation: Any) -> Iterator[type]:
         yield kind
     inner = [] if kind is Literal else get_args(annotation)
     if isinstance(kind, type) and is_record(kind) and not issubclass(kind, Enum):
-        inner = [each.annotation for each in record_fields(kind)]
+        inner = [each.annotation for each in record_fields(annotation)]
     for each in inner:
         yield from classes_in(each)
 
 
 def _unsupported_type_error(annotation: Any) -> TypeError:
+    if isinstance(annotation, TypeVar):
+        return TypeError(
+            f"the type variable {annotation.__name__} has no value: give the generic class its"
+            " arguments, as in Page[Article]"
+        )
     return TypeError(f"{annotation} cannot be replicated; supported types: {_SUPPORTED_TYPES_TEXT}")
 
 
@@ -195,20 +186,11 @@ def _class_serializer(cls: type, enclosing_types: Within, decoding: Decoding) ->
 # --- unions ---------------------------------------------------------------------------------------
 
 
-def _flatten_union(annotation: Any) -> Iterator[Any]:
-    annotation = unwrap_annotation(annotation)
-    if get_origin(annotation) in (Union, UnionType):
-        for each in get_args(annotation):
-            yield from _flatten_union(each)
-    else:
-        yield annotation
-
-
 def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Serializer:
     """Return the serializer for a union, or for a ``Literal``, which is a union of values."""
-    alternatives = list(_flatten_union(annotation))
-    values = [v for each in alternatives if get_origin(each) is Literal for v in get_args(each)]
-    types = [each for each in alternatives if get_origin(each) is not Literal]
+    members = list(alternatives(annotation))
+    values = [v for each in members if get_origin(each) is Literal for v in get_args(each)]
+    types = [each for each in members if get_origin(each) is not Literal]
     is_optional = NoneType in types or None in values
     plain: list[Serializer] = []
     classes: dict[type, Serializer] = {}
@@ -255,18 +237,24 @@ def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Se
 
 
 def record_fields(
-    cls: type, enclosing_types: Within = (), decoding: Decoding = Decoding.STORED
+    cls: Any, enclosing_types: Within = (), decoding: Decoding = Decoding.STORED
 ) -> list[RecordField]:
-    """Return the fields of a record class, or raise TypeError if it cannot be replicated."""
+    """Return the fields of a record or ``TypedDict``, which may have type arguments.
+
+    Raises:
+        TypeError: It cannot be replicated.
+    """
+    record = unwrap_annotation(cls)
+    cls = get_origin(record) or record
     name = cls.__qualname__
-    if cls in enclosing_types:
+    if record in enclosing_types:
         raise TypeError(f"{name} is recursive, which is not supported")
     if is_pydantic_model(cls):
         _check_pydantic_model(cls)
     fields, errors = [], []
-    for declared_field in declared_fields(cls):
+    for declared_field in declared_fields(record):
         try:
-            fields.append(_build_field(cls, declared_field, (*enclosing_types, cls), decoding))
+            fields.append(_build_field(cls, declared_field, (*enclosing_types, record), decoding))
         except TypeError as error:
             errors.append(f"{name}.{declared_field.name}: {error}")
     if errors:
@@ -288,11 +276,7 @@ def _build_field(
     name, wire_name, annotation, default, factory, init = declared_field
     if not init:
         raise TypeError("init=False is not supported: use a property")
-    # In a request, a factory runs once, in the client, and the value is always sent. Other records
-    # may be created by ``apply``, where it must return the same value on every replica.
-    is_request = getattr(cls, "__sent_by_clients__", False)
-    is_empty = (get_origin(factory) or factory) in _EMPTY_FACTORIES
-    has_factory = is_empty or (factory is not dataclasses.MISSING and not is_request)
+    has_factory = has_fixed_factory(cls, declared_field)
     if has_factory:
         default = factory()
         annotation = annotation_of_default(annotation, default)
@@ -303,7 +287,7 @@ def _build_field(
     data = encode_default(plain)
     if (
         has_factory
-        and not is_empty
+        and not _is_empty_factory(factory)
         and (scan_code([factory]).findings or encode_default(serializer.pack(factory())) != data)
     ):
         raise TypeError(
@@ -313,6 +297,20 @@ def _build_field(
     default = serializer.unpack(plain) if serializer.mutable else default
     has_sets = frozenset in classes_in(annotation)
     return RecordField(name, wire_name, annotation, serializer, default, data, has_sets)
+
+
+def has_fixed_factory(cls: type, field: DeclaredField) -> bool:
+    """Whether a field has a ``default_factory`` whose value is a default in the schema.
+
+    In a request, a factory runs once, in the client, and the value is always sent. Other records
+    may be created by ``apply``, where it must return the same value on every replica.
+    """
+    factory, is_request = field.default_factory, getattr(cls, "__sent_by_clients__", False)
+    return _is_empty_factory(factory) or (factory is not dataclasses.MISSING and not is_request)
+
+
+def _is_empty_factory(factory: Any) -> bool:
+    return (get_origin(factory) or factory) in _EMPTY_FACTORIES
 
 
 def encode_default(plain: Any) -> bytes:

@@ -245,7 +245,7 @@ class Missing:
 @pytest.mark.parametrize(
     ("annotation", "text"),
     [
-        (list, "list'> cannot be replicated; supported types: "),
+        (complex, "complex'> cannot be replicated; supported types: "),
         (int | complex, "cannot be replicated"),
         (Chain, "Chain.next: Chain is recursive"),
         (Drawn, "Drawn.tags: its default_factory would return a different value"),
