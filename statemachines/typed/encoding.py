@@ -9,9 +9,10 @@ on, a ``datetime`` keeps its zone; see ``zones``.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal, InvalidOperation
+from operator import attrgetter
 from types import NoneType
 from typing import Any
 from uuid import UUID
@@ -48,6 +49,7 @@ class Mismatch(TypeError):
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
 # this list, so threads never share one.
 _idle_packers: list[Callable[[Any], bytes]] = []
+_ARRAY_32_HEADER = b"\xdd"  # msgpack's header of an array with a length of four bytes
 _PACKER_REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
 
 
@@ -81,7 +83,9 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
     Raises:
         Mismatch: The data is malformed, or a tuple is too long.
     """
-    limit = len(data) if items_max is None else min(len(data), items_max)
+    limit = len(data)
+    if items_max is not None and items_max < limit:
+        limit = items_max
     try:
         return unpackb(
             data,
@@ -92,6 +96,17 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
         )
     except (UnpackException, ValueError, TypeError, ArithmeticError, RecursionError, struct.error):
         raise Mismatch("the bytes are not a valid encoding") from None
+
+
+def all_from_bytes(values: Sequence[bytes]) -> tuple[Any, ...]:
+    """Decode several outputs of ``to_bytes``, which is faster than one at a time."""
+    return concatenation_from_bytes(b"".join(values), len(values))
+
+
+def concatenation_from_bytes(data: bytes, count: int) -> tuple[Any, ...]:
+    """Decode ``count`` concatenated outputs of ``to_bytes``."""
+    values: tuple[Any, ...] = from_bytes(_ARRAY_32_HEADER + count.to_bytes(4, "big") + data)
+    return values
 
 
 def round_trip(plain: Any) -> Any:
@@ -108,8 +123,11 @@ _DATE_STRUCT = struct.Struct(">HBB")
 _TIME_STRUCT = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fold
 _UTC_OFFSET_STRUCT = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
 _DURATION_STRUCT = struct.Struct(">iII")
+_UTC_DATETIME_STRUCT = struct.Struct(">HBBBBBI9x")  # the three above, with fold and offset 0
+_UTC_SUFFIX = bytes(9)
 _MICROSECOND = timedelta(microseconds=1)
 _AWARE_DATETIME_BYTES = _DATE_STRUCT.size + _TIME_STRUCT.size + _UTC_OFFSET_STRUCT.size
+_get_datetime_fields = attrgetter("year", "month", "day", "hour", "minute", "second", "microsecond")
 
 
 def _pack_decimal(value: Decimal) -> bytes:
@@ -154,14 +172,19 @@ def _unpack_time(kind: Callable[..., Any], date_fields: tuple[int, ...], data: b
 
 
 def _pack_datetime(value: datetime) -> bytes:
-    data = _pack_date(value) + _pack_time(value)
     zone = value.tzinfo
+    if zone is UTC and not value.fold:  # as from ``at.now``
+        return _UTC_DATETIME_STRUCT.pack(*_get_datetime_fields(value))
+    data = _pack_date(value) + _pack_time(value)
     if zone is None or zone is UTC or level_in_force() < FEATURE_TYPED_RULES:
         return data
     return data + label_of(value).encode(errors="surrogatepass")
 
 
 def _unpack_datetime(data: bytes) -> Any:
+    if data[11:] == _UTC_SUFFIX:
+        year, month, day, hour, minute, second, microsecond = _UTC_DATETIME_STRUCT.unpack(data)
+        return datetime(year, month, day, hour, minute, second, microsecond, UTC)
     if len(data) > _AWARE_DATETIME_BYTES and level_in_force() >= FEATURE_TYPED_RULES:
         label = data[_AWARE_DATETIME_BYTES:].decode(errors="surrogatepass")
         return attach_zone(_unpack_datetime(data[:_AWARE_DATETIME_BYTES]), label)
@@ -200,7 +223,7 @@ def _pack_extension(value: Any) -> ExtType:
         raise Mismatch(f"{value!r} cannot be replicated")
     code, encode, _ = _EXTENSION_CODECS[type(value)]
     try:
-        return ExtType(code, encode(value))
+        return tuple.__new__(ExtType, (code, encode(value)))  # its constructor only checks types
     except ZoneError as error:
         raise Mismatch(str(error)) from None
 

@@ -5,37 +5,25 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
 from enum import Enum
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
-from statemachines.typed.encoding import SCALARS, Mismatch, from_bytes, to_bytes
+from statemachines.typed.encoding import SCALARS, Mismatch
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import field_names, is_frozen, is_pydantic_model, is_record
+from statemachines.typed.record_code import RecordField, generate_pack, generate_unpack
 from statemachines.typed.records import Decoding, make_record_factory
 from statemachines.typed.serializers import Serializer
 from statemachines.typed.sorted_map import SortedMap
+
+__all__ = ["DATA_TYPES", "RecordField", "build_record_serializer"]
 
 _UNSET_KEY = "\0"  # no field has this name
 
 DATA_TYPES = (*SCALARS, dict, list, set, deque, bytearray, SortedMap, tuple, frozenset, Enum)
 """The types of the attributes that look like a part of the state."""
-
-
-class RecordField(NamedTuple):
-    """A validated field of a record."""
-
-    name: str
-    wire_name: str
-    annotation: Any
-    serializer: Serializer
-    default: Any = None
-    default_bytes: bytes | None = None
-    """None if there is no default. It is part of the schema, so it has no time zones."""
-    default_has_sets: bool = False
-    """Whether it has a default, and its type includes a ``frozenset``."""
 
 
 def build_record_serializer(
@@ -46,67 +34,15 @@ def build_record_serializer(
     Adding a field with a default is therefore backward compatible: the encoding is unchanged as
     long as the field is not used.
     """
-    packers = [
-        (f.name, f.wire_name, f.serializer.pack, f.default, _encodings_of_default(f))
-        for f in fields
-    ]
-    unpackers = {field.wire_name: (field.name, field.serializer.unpack) for field in fields}
-    required_names = frozenset(field.wire_name for field in fields if field.default_bytes is None)
-    # A mutable default is decoded for each value, because ``apply`` could modify a shared one.
-    mutable_defaults = {
-        field.wire_name: from_bytes(field.default_bytes)
-        for field in fields
-        if field.serializer.mutable and field.default_bytes is not None
-    }
-    # So is one with a set, which would otherwise be the built-in set of the class definition.
-    defaults_with_sets = mutable_defaults | {
-        field.wire_name: field.serializer.pack(field.default)
-        for field in fields
-        if field.default_has_sets and not field.serializer.mutable
-    }
-    has_sets = Decoding.ORDERED_SETS in decoding and len(defaults_with_sets) > len(mutable_defaults)
     defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
     build = make_record_factory(
         cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields)
     )
-
-    def pack(value: Any) -> Any:
-        if value.__class__ is not cls:  # ``type`` would differ for the state itself
-            raise Mismatch(f"{value!r} is not {cls.__name__}")
-        packed = {}
-        for name, wire_name, pack_field, default, encodings in packers:
-            item = getattr(value, name)
-            try:
-                plain = pack_field(item)
-                # Compare the bytes too: True == 1 in Python, but they encode differently.
-                if not encodings or to_bytes(plain) not in encodings or item != default:
-                    packed[wire_name] = plain
-            except Mismatch as error:
-                raise Mismatch(f"{cls.__name__}.{name}: {error}") from None
-        return packed
-
-    # Most records have only scalars, of exactly their annotated types, under their own names.
-    names, types = [f.name for f in fields], [f.annotation for f in fields]
-    is_flat = all(f.wire_name == f.name and isinstance(f.serializer.schema, str) for f in fields)
-
-    def unpack(plain: Any) -> Any:
-        if (
-            is_flat
-            and type(plain) is dict
-            and [*map(type, plain.values())] == types
-            and [*plain] == names
-        ):
-            return build(plain)
-        if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
-            raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
-        values, omitted = {}, mutable_defaults
-        if has_sets and level_in_force() >= FEATURE_TYPED_RULES:
-            omitted = defaults_with_sets
-        for wire_name, each in (omitted | plain if omitted else plain).items():
-            name, unpack_field = unpackers[wire_name]
-            values[name] = unpack_field(each)
-        return build(values)
-
+    is_ordered = Decoding.ORDERED_SETS in decoding
+    pack = generate_pack(cls, fields)
+    unpack = generate_unpack(
+        cls, fields, build, lambda: is_ordered and level_in_force() >= FEATURE_TYPED_RULES
+    )
     schema = {
         f.wire_name: [f.serializer.schema, f.default_bytes and f.default_bytes.hex()]
         for f in fields
@@ -123,17 +59,6 @@ def build_record_serializer(
     if Decoding.FIELDS_SET in decoding and is_pydantic_model(cls):
         serializer = _keep_fields_set(serializer, fields, is_strict=Decoding.STRICT in decoding)
     return _refuse_extra_attributes(serializer, cls) if Decoding.STRICT in decoding else serializer
-
-
-def _encodings_of_default(field: RecordField) -> tuple[bytes, ...]:
-    """Return the encodings of the values that need not be written, if they equal the default."""
-    if field.default_bytes is None:
-        return ()
-    if not field.serializer.mutable:  # it is decoded as the default itself, which has its zones
-        with suppress(Mismatch):
-            exact = to_bytes(field.serializer.pack(field.default))
-            return tuple(dict.fromkeys([field.default_bytes, exact]))
-    return (field.default_bytes,)
 
 
 def _keep_fields_set(
@@ -172,7 +97,7 @@ def _keep_fields_set(
 
 def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
     """Extend a record's serializer: an attribute that is not a field must not get lost."""
-    names = frozenset(field_names(cls))
+    names = frozenset([*field_names(cls), "__orig_class__"])  # ``Page[int](...)`` sets that one
     for name, member in (item for each in cls.__mro__ for item in vars(each).items()):
         if isinstance(member, cached_property) and base.mutable:
             raise TypeError(

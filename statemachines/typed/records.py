@@ -9,6 +9,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import fields
 from enum import Flag, auto
+from inspect import signature
 from typing import Any
 
 from statemachines.typed.names import field_names, is_frozen, is_named_tuple, is_pydantic_model
@@ -37,8 +38,8 @@ class Decoding(Flag):
 
 def make_record_factory(
     cls: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutable: bool
-) -> RecordFactory:
-    """Return the function that creates records of a class.
+) -> RecordFactory | None:
+    """Return the function that creates records of a class, or None if setting the fields will do.
 
     Args:
         cls: The class.
@@ -49,9 +50,10 @@ def make_record_factory(
     if is_pydantic_model(cls):
         return lambda values: _build_pydantic_model(cls, defaults | values, set(values))
     if not is_frozen(cls) and (Decoding.STORED in decoding or not hasattr(cls, "__post_init__")):
-        template = dict.fromkeys(field_names(cls)) | defaults  # ``vars`` shows the order
-        return lambda values: _set_fields(object.__new__(cls), template | values)
-    if is_frozen(cls) and (Decoding.CONVERTING in decoding or not _has_own_constructor(cls)):
+        return None
+    if is_frozen(cls) and not _has_own_constructor(cls):
+        return None if _only_sets_fields(cls) else lambda values: cls(**values)
+    if is_frozen(cls) and Decoding.CONVERTING in decoding:
         return lambda values: cls(**values)
 
     def build(explicit_fields: dict[str, Any]) -> Any:
@@ -90,6 +92,16 @@ def _has_own_constructor(cls: Any) -> bool:
     free_variables = getattr(getattr(cls.__init__, "__code__", None), "co_freevars", ())
     is_init_generated = "__dataclass_builtins_object__" in free_variables
     return hasattr(cls, "__post_init__") or not is_init_generated
+
+
+def _only_sets_fields(cls: Any) -> bool:
+    """Whether calling a class with a generated constructor runs nothing else."""
+    if type(cls).__call__ is not type.__call__:
+        return False
+    if is_named_tuple(cls):
+        return True
+    parameters = list(signature(cls.__init__).parameters)[1:]
+    return cls.__new__ is object.__new__ and sorted(parameters) == sorted(field_names(cls))
 
 
 def _build_pydantic_model(cls: Any, values: dict[str, Any], explicit_fields: set[str]) -> Any:

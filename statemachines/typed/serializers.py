@@ -10,8 +10,9 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, Flag
 from functools import partial
-from types import CodeType, FunctionType
-from typing import Any, NamedTuple, get_origin
+from operator import call
+from types import CodeType, FunctionType, NoneType
+from typing import Any, NamedTuple, cast, get_origin
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import (
@@ -53,6 +54,20 @@ def first_mutability_error(serializers: Iterable[Serializer]) -> str:
     return next((serializer.mutable for serializer in serializers if serializer.mutable), "")
 
 
+def plain_types(convert: Convert) -> tuple[type, ...]:
+    """Return types whose values a ``pack`` or ``unpack`` accepts and returns as they are.
+
+    A caller that checks for them saves the call. Only the function itself has them, so one that
+    wraps it is always called.
+    """
+    return getattr(convert, "_plain_types", ())
+
+
+def _with_plain_types(convert: Any, types: tuple[type, ...]) -> Convert:
+    convert._plain_types = types
+    return cast("Convert", convert)
+
+
 def _join_schemas(schemas: Iterable[Schema]) -> Schema:
     schema = make_union(schemas)
     if schema is None:
@@ -72,7 +87,7 @@ def scalar_serializer(kind: type) -> Serializer:
             return value
         raise Mismatch(f"{value!r} is not {name}")
 
-    return Serializer(check, check, name)
+    return Serializer(_with_plain_types(check, types), check, name)
 
 
 def literal_serializer(values: Sequence[Any]) -> Serializer:
@@ -134,34 +149,41 @@ def flags_serializer(kind: type[Flag]) -> Serializer:
 # --- collections ----------------------------------------------------------------------------------
 
 
-def _convert_items(convert: Convert, value: Any) -> Any:
-    if type(value) is tuple:
-        return tuple(map(convert, value))
-    raise Mismatch(f"{value!r} is not a tuple")
+def _convert_items(convert: Convert, build: Convert = tuple) -> Convert:
+    """Return a function that converts the items of a tuple, and passes them to ``build``."""
+    types = plain_types(convert)
+
+    def convert_items(value: Any) -> Any:
+        if type(value) is not tuple:
+            raise Mismatch(f"{value!r} is not a tuple")
+        for each in value:
+            if type(each) not in types:
+                return build(map(convert, value))
+        return build(iter(value) if build is tuple else value)  # no two values share a tuple
+
+    return convert_items
 
 
 def variadic_tuple_serializer(item: Serializer) -> Serializer:
     """Return the serializer for ``tuple[X, ...]``."""
     schema = {"items": item.schema}
-    return Serializer(
-        partial(_convert_items, item.pack),
-        partial(_convert_items, item.unpack),
-        schema,
-        item.mutable,
-    )
+    return Serializer(_convert_items(item.pack), _convert_items(item.unpack), schema, item.mutable)
+
+
+def _convert_each(converters: Sequence[Convert]) -> Convert:
+    def convert_each(value: Any) -> Any:
+        if type(value) is tuple and len(value) == len(converters):
+            return tuple(map(call, converters, value))
+        raise Mismatch(f"{value!r} is not a tuple of {len(converters)} items")
+
+    return convert_each
 
 
 def fixed_tuple_serializer(items: Sequence[Serializer]) -> Serializer:
     """Return the serializer for a fixed-length tuple."""
-
-    def convert_all(converters: Sequence[Convert], value: Any) -> Any:
-        if type(value) is tuple and len(value) == len(converters):
-            return tuple([convert(item) for convert, item in zip(converters, value, strict=True)])
-        raise Mismatch(f"{value!r} is not a tuple of {len(converters)} items")
-
     return Serializer(
-        partial(convert_all, [item.pack for item in items]),
-        partial(convert_all, [item.unpack for item in items]),
+        _convert_each([item.pack for item in items]),
+        _convert_each([item.unpack for item in items]),
         {"tuple": [item.schema for item in items]},
         first_mutability_error(items),
     )
@@ -181,15 +203,16 @@ def check_class(value: Any, kind: type) -> Any:
 
 def list_serializer(item: Serializer, *, is_strict: bool = False) -> Serializer:
     """Return the serializer for ``list[X]``, which has the same encoding as ``tuple[X, ...]``."""
+    pack_item = item.pack
 
     def pack(value: Any) -> Any:
-        if is_strict or not isinstance(value, list):
+        if type(value) is not list and (is_strict or not isinstance(value, list)):
             check_class(value, list)
-        return tuple(map(item.pack, value))
+        return tuple(map(pack_item, value))
 
     return Serializer(
         pack,
-        lambda plain: list(_convert_items(item.unpack, plain)),
+        _convert_items(item.unpack, list),
         {"items": item.schema},
         "a list is mutable: use tuple[X, ...]",
     )
@@ -213,6 +236,7 @@ def set_serializer(kind: type[Any], item: Serializer, *, is_ordered: bool) -> Se
     if item.mutable:
         raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
     ordered_kind = ORDERED_CLASSES[kind]
+    unpack_built_in, unpack_ordered = (_convert_items(item.unpack, c) for c in (kind, ordered_kind))
 
     def pack(value: Any) -> Any:
         if type(value) is kind or type(value) is ordered_kind:
@@ -220,8 +244,9 @@ def set_serializer(kind: type[Any], item: Serializer, *, is_ordered: bool) -> Se
         raise Mismatch(f"{value!r} is not a {kind.__name__}")
 
     def unpack(plain: Any) -> Any:
-        cls = ordered_kind if is_ordered and level_in_force() >= FEATURE_TYPED_RULES else kind
-        return cls(_convert_items(item.unpack, plain))
+        if is_ordered and level_in_force() >= FEATURE_TYPED_RULES:
+            return unpack_ordered(plain)
+        return unpack_built_in(plain)
 
     return Serializer(
         pack,
@@ -237,7 +262,8 @@ def dict_serializer(
     """Return the serializer for mappings like ``empty``, which are stored as pairs in order."""
     if key.mutable:
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
-    pack_item, pair = item.pack, fixed_tuple_serializer([key, item])
+    pack_item, unpack_pairs = item.pack, _convert_items(_convert_each([key.unpack, item.unpack]))
+    key_types, item_types = plain_types(key.unpack), plain_types(item.unpack)
     kind, factory = type(empty), getattr(empty, "default_factory", None)
     # Only a state of feature level 10 is strict and has sets.
     decoded_factory = OrderedSet if is_strict and _function_key(factory) is set else factory
@@ -258,7 +284,16 @@ def dict_serializer(
         return tuple([(pack_key(k), pack_item(v)) for k, v in value.items()])
 
     def unpack(plain: Any) -> Any:
-        items = dict(_convert_items(pair.unpack, plain))
+        for pair in plain if type(plain) is tuple else (None,):
+            if (
+                type(pair) is not tuple
+                or len(pair) != 2
+                or type(pair[0]) not in key_types
+                or type(pair[1]) not in item_types
+            ):
+                plain = unpack_pairs(plain)
+                break
+        items = dict(plain)
         if kind is defaultdict:
             return defaultdict(decoded_factory, items)
         return items if kind is dict else kind(items)
@@ -297,10 +332,14 @@ def _function_key(function: Any) -> object:
 
 def optional_serializer(serializer: Serializer) -> Serializer:
     """Return the serializer for ``X | None``."""
-    pack, unpack = serializer.pack, serializer.unpack
+
+    def accept_none(convert: Convert) -> Convert:
+        types = (*plain_types(convert), NoneType)
+        return _with_plain_types(lambda value: None if value is None else convert(value), types)
+
     return Serializer(
-        lambda value: None if value is None else pack(value),
-        lambda plain: None if plain is None else unpack(plain),
+        accept_none(serializer.pack),
+        accept_none(serializer.unpack),
         _join_schemas([serializer.schema, "NoneType"]),
         serializer.mutable,
     )

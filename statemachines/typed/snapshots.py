@@ -11,14 +11,13 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Any
 
-from statemachines.typed.encoding import from_bytes, packer
+from statemachines.typed.encoding import concatenation_from_bytes, packer
 from statemachines.typed.layout import CHUNK_BYTES_MAX, ValueCodec
 from statemachines.typed.stored import StoredForm
 
 _Form = ValueCodec | StoredForm
 
 _VALUES_PER_GROUP = 14  # the most whole pairs in an array whose header is one byte
-_ARRAY_32_HEADER = b"\xdd"  # msgpack's header of an array with a length of four bytes
 
 
 def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, bytes, int]]:
@@ -41,7 +40,7 @@ def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, byt
 
 def restore_batch(key: _Form, form: _Form, items: Any, data: bytes, length: int) -> None:
     """Add a batch to the stored items of a list or mapping. ``form`` describes their values."""
-    values = from_bytes(_ARRAY_32_HEADER + length.to_bytes(4, "big") + data)
+    values = concatenation_from_bytes(data, length)
     if not values:
         return
     # The schema in force vouches for the rest, and decoding every item is what a batch avoids.
