@@ -6,17 +6,19 @@ copy-on-write: keys that are shared with a capture are copied before they are mo
 
 Keys are stored in sorted blocks. A single sorted list would shift the whole list on every insert,
 and a lazily sorted list would move that cost to the first read after a write. With blocks, an
-insert touches one block and overwriting an existing key costs nothing. The implementation is short,
-so a third-party library is not worth the dependency.
+insert touches one block and overwriting an existing key costs nothing. ``sortedcontainers`` has the
+same design, but cannot capture its content without copying it.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
-from typing import Generic, TypeVar
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from itertools import accumulate, chain, islice
+from typing import Any, Generic, Self, TypeVar
 
-Key = TypeVar("Key", str, int, tuple[int, int], tuple[int, str])
+Key = TypeVar("Key", str, bytes, int, tuple[int, int], tuple[int, str])
 
 _BLOCK_KEYS_MAX = 1024
 """A block is split when it exceeds this many keys, which limits the cost of an insert."""
@@ -31,18 +33,25 @@ class KeyIndex(Generic[Key]):
         keys: The initial keys, in ascending order and without duplicates.
     """
 
-    def __init__(self, keys: Sequence[Key] = ()) -> None:
-        half_block_size = _BLOCK_KEYS_MAX // 2
+    def __init__(self, keys: Iterable[Key] = ()) -> None:
+        self._block_keys_max = _BLOCK_KEYS_MAX
+        self._load(keys, list)
+
+    def _load(self, keys: Iterable[Key], make_block: Any) -> None:
         # Each block is sorted and non-empty, and the blocks are in ascending order.
-        self._blocks: list[list[Key]] = [
-            list(keys[start : start + half_block_size])
-            for start in range(0, len(keys), half_block_size)
-        ]
+        self._blocks: list[list[Key]] = []
+        rest = iter(keys)
+        while block := make_block(islice(rest, self._block_keys_max // 2)):
+            self._blocks.append(block)
         # The last key of each block.
         self._last_keys: list[Key] = [block[-1] for block in self._blocks]
-        # Per block: whether a capture may still read it.
-        self._is_block_shared = [False] * len(self._blocks)
-        self._count = len(keys)
+        # Per block: whether it must be copied before a change, because a capture may still read it.
+        self._is_block_shared = [make_block is not list] * len(self._blocks)
+        self._count = sum(map(len, self._blocks))
+        # A Fenwick tree of the blocks' lengths, for positions: item i is the number of keys in
+        # ``_blocks[i & (i - 1) : i]``. It is None until it is needed, and again when a block is
+        # added or dropped.
+        self._sums: list[int] | None = None
 
     def __len__(self) -> int:
         return self._count
@@ -51,13 +60,14 @@ class KeyIndex(Generic[Key]):
         """Add a key that is not in the set."""
         if not self._blocks or key > self._last_keys[-1]:
             self._append(key)
-            self._count += 1
+            self._count_key(len(self._blocks) - 1, 1)
             return
         index = bisect_left(self._last_keys, key)
         block = self._writable_block(index)
         block.insert(bisect_left(block, key), key)
-        self._count += 1  # only now, because a comparison may raise
-        if len(block) > _BLOCK_KEYS_MAX:
+        self._count_key(index, 1)  # only now, because a comparison may raise
+        if len(block) > self._block_keys_max:
+            self._sums = None
             middle = len(block) // 2
             self._blocks.insert(index + 1, block[middle:])
             del block[middle:]
@@ -67,24 +77,35 @@ class KeyIndex(Generic[Key]):
 
     def _append(self, key: Key) -> None:
         """Add a key greater than all others. Ascending keys fill each block completely."""
-        if self._blocks and len(self._blocks[-1]) < _BLOCK_KEYS_MAX:
+        if self._blocks and len(self._blocks[-1]) < self._block_keys_max:
             self._writable_block(-1).append(key)
             self._last_keys[-1] = key
             return
         self._blocks.append([key])
         self._last_keys.append(key)
         self._is_block_shared.append(False)
+        self._sums = None
+
+    def _count_key(self, index: int, change: int) -> None:
+        """Record that a block has gained or lost a key."""
+        self._count += change
+        if (sums := self._sums) is not None:
+            index += 1
+            while index < len(sums):
+                sums[index] += change
+                index += index & -index
 
     def remove(self, key: Key) -> None:
         """Remove a key that is in the set."""
-        self._count -= 1
         index = bisect_left(self._last_keys, key)
+        self._count_key(index, -1)
         block = self._writable_block(index)
         del block[bisect_left(block, key)]
         if block:
             self._last_keys[index] = block[-1]
         else:
             del self._blocks[index], self._last_keys[index], self._is_block_shared[index]
+            self._sums = None
 
     def remove_all(self, keys: Sequence[Key]) -> None:
         """Remove keys that are in the set, given in ascending order."""
@@ -96,7 +117,7 @@ class KeyIndex(Generic[Key]):
                 # The last of them is left to ``remove``, which maintains the block's bounds.
                 removed = set(keys[first : end - 1])
                 self._blocks[index] = [key for key in self._blocks[index] if key not in removed]
-                self._count -= len(removed)
+                self._count_key(index, -len(removed))
                 first = end - 1
             for key in keys[first:end]:
                 self.remove(key)
@@ -109,6 +130,13 @@ class KeyIndex(Generic[Key]):
         """
         self._is_block_shared = [True] * len(self._blocks)
         return list(self._blocks)
+
+    def copy(self) -> Self:
+        """Return an independent set, at the cost of ``capture``."""
+        other = copy(self)
+        other._blocks, other._last_keys = self.capture(), self._last_keys.copy()
+        other._is_block_shared, other._sums = self._is_block_shared.copy(), None
+        return other
 
     def _writable_block(self, index: int) -> list[Key]:
         """Return a writable block, copying it first if a capture shares it."""
@@ -135,13 +163,46 @@ class KeyIndex(Generic[Key]):
             return self._blocks[index][bisect_left(self._blocks[index], key) - 1]
         return self._last_keys[index - 1] if index else None
 
+    def rank(self, key: Key) -> int:
+        """Return the number of keys that are less than ``key``."""
+        index = bisect_left(self._last_keys, key)
+        if index == len(self._blocks):
+            return self._count
+        count, sums = bisect_left(self._blocks[index], key), self._block_sums()
+        while index:
+            count += sums[index]
+            index &= index - 1
+        return count
+
     def rank_and_predecessor(self, key: Key) -> tuple[int, Key | None]:
         """Return the number of keys that are less than ``key``, and the greatest of them."""
-        index = bisect_left(self._last_keys, key)
-        count = sum(map(len, self._blocks[:index]))
-        if index < len(self._blocks) and (position := bisect_left(self._blocks[index], key)):
-            return count + position, self._blocks[index][position - 1]
-        return count, self._last_keys[index - 1] if index else None
+        return self.rank(key), self.before(key)
+
+    def between(self, first: int, end: int, *, reverse: bool = False) -> Iterator[Key]:
+        """Yield the keys at the positions ``[first, end)``. The set must not change meanwhile."""
+        if first >= end:
+            return iter(())
+        (low, start), (high, last) = self._locate(first), self._locate(end - 1)
+        blocks = self._blocks[low : high + 1]
+        blocks[-1] = blocks[-1][: last + 1]
+        blocks[0] = blocks[0][start:]
+        return chain.from_iterable(map(reversed, reversed(blocks)) if reverse else blocks)
+
+    def _locate(self, position: int) -> tuple[int, int]:
+        """Return the block of the key at a position, and its position in that block."""
+        sums, index = self._block_sums(), 0
+        step = 1 << len(sums).bit_length()
+        while step := step >> 1:
+            if index + step < len(sums) and sums[index + step] <= position:
+                index += step
+                position -= sums[index]
+        return index, position
+
+    def _block_sums(self) -> list[int]:
+        if self._sums is None:
+            totals = list(accumulate(map(len, self._blocks), initial=0))
+            self._sums = [total - totals[i & (i - 1)] for i, total in enumerate(totals)]
+        return self._sums
 
     def scan(self, start: Key | None = None) -> Iterator[Key]:
         """Yield the keys from ``start`` on, in order. The set must not change during the scan."""
@@ -163,3 +224,35 @@ class KeyIndex(Generic[Key]):
             if end < len(block) or len(keys) == count:
                 break
         return keys
+
+
+class LargeKeyIndex(KeyIndex[Key]):
+    """A set of millions of keys, whose blocks are tuples between changes.
+
+    The garbage collector visits every item of every list, so lists of ten million keys would stop
+    the process for most of a second each time. It ignores a tuple that holds only strings or
+    numbers. Tuples also let an iteration of ``between`` continue after a change. The price is that
+    each change copies its block, so the blocks are smaller.
+    """
+
+    def __init__(self, keys: Iterable[Key] = ()) -> None:
+        self._block_keys_max = _BLOCK_KEYS_MAX // 2
+        self._load(keys, tuple)
+
+    def replace(self, old: Sequence[Key], new: Sequence[Key]) -> None:
+        """Remove keys that are in the set, and add others. A key may be in both sequences."""
+        old_keys, new_keys = dict.fromkeys(old), dict.fromkeys(new)
+        removed = [key for key in old if key not in new_keys]
+        added = [key for key in new if key not in old_keys]
+        for key in removed:
+            self.remove(key)
+        for key in added:
+            self.add(key)
+        # A block that has changed is that of a changed key, or was split off from one.
+        for key in chain(removed, added):
+            position = bisect_left(self._last_keys, key)
+            for index, step in ((position, 1), (position - 1, -1)):
+                while 0 <= index < len(self._blocks) and not self._is_block_shared[index]:
+                    self._blocks[index] = tuple(self._blocks[index])  # type: ignore[call-overload]
+                    self._is_block_shared[index] = True
+                    index += step

@@ -28,9 +28,11 @@ from statemachines.typed.client import (
     RequestNotKnown,
 )
 from statemachines.typed.idempotency import KeyReused
+from statemachines.typed.index import Index
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
+from statemachines.typed.ranges import Page
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
 from statemachines.typed.schema import defaults_used, schema_of
 from statemachines.typed.serialization import (
@@ -52,8 +54,10 @@ __all__ = [
     "BlockingMachineClient",
     "Client",
     "Command",
+    "Index",
     "KeyReused",
     "Machine",
+    "Page",
     "Query",
     "RequestNotKnown",
     "SortedMap",

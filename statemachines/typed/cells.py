@@ -16,6 +16,7 @@ from itertools import chain, compress, count
 from operator import is_not
 from typing import Any
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.common.key_index import KeyIndex
 from statemachines.typed.effects import (
     checksum_of,
@@ -25,8 +26,10 @@ from statemachines.typed.effects import (
     is_unchanged,
     list_checksum,
 )
-from statemachines.typed.encoding import Mismatch, to_bytes
+from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.index_entries import IndexEntries, Trees
 from statemachines.typed.layout import StateField
+from statemachines.typed.level import level_in_force
 from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
@@ -39,8 +42,8 @@ SLOW_LIST_ITEMS = 20_000
 SLOW_VALUE_ITEMS = 1_000
 """The same for a value that each call decodes. Ten encoded bytes count as one item."""
 
-Change = tuple[Callable[[Any], None], Any]
-"""A method that commits a prepared change, and its argument."""
+Change = tuple[Callable[[Any], None], Any, int]
+"""A method that commits a prepared change, its argument, and its checksum; see ``effects``."""
 
 _NOT_OPEN = object()
 _peek = dict.get  # does not decode a value
@@ -64,7 +67,7 @@ class Cell:
 
     def __init__(self, field: StateField, default: Any, access: Access) -> None:
         self.field, self._default, self._access = field, default, access
-        self.form = field.value_form
+        self.form, self._seed = field.value_form, field.checksum_seed
         self.has_defaultdict = defaultdict in (type(default), *self.form.classes)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
         self._has_warned = False
@@ -96,13 +99,10 @@ class Cell:
             return None
         if self.form.load:
             self._warn_if_slow(stored, "this field")
-        return self.install, stored
-
-    def checksum(self, change: Any, seed: int) -> int:
-        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
-        if is_unchanged(self.stored, change):
-            return 0
-        return checksum_of(change if self.form.is_encoded else to_bytes(change), seed)
+        if is_unchanged(self.stored, stored):
+            return self.install, stored, 0
+        data = stored if self.form.is_encoded else to_bytes(stored)
+        return self.install, stored, checksum_of(data, self._seed)
 
     def is_assigned(self, value: Any) -> bool:
         """Whether the call has replaced the object that it got."""
@@ -147,7 +147,7 @@ class ListCell(Cell):
 
     def copy_value(self) -> list[Any]:
         """Return the committed value as objects that share nothing with the cell."""
-        return list(map(self.form.load, self.stored) if self.form.load else self.stored)
+        return list(self.form.load_all(self.stored))
 
     def open(self) -> list[Any]:
         """Return the value for a call."""
@@ -180,11 +180,7 @@ class ListCell(Cell):
             return None
         if len(stored) > SLOW_VALUE_ITEMS // 10 and not self._has_warned:
             self._warn_if_slow(to_bytes(stored), "this list")
-        return self.install, stored
-
-    def checksum(self, change: Any, seed: int) -> int:
-        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
-        return list_checksum(self.stored, change, seed)
+        return self.install, stored, list_checksum(self.stored, stored, self._seed)
 
     def _prepare_changed_items(self, new: list[Any], owners: Owners) -> Change | None:
         claim(new, self.field.path, owners)
@@ -205,7 +201,11 @@ class ListCell(Cell):
                 stored[position] = self.stored[source]
         if len(new) > SLOW_LIST_ITEMS and not self._has_warned:
             self._warn("this list is copied and compared")
-        return partial(self.install, items=items), stored
+        return (
+            partial(self.install, items=items),
+            stored,
+            list_checksum(self.stored, stored, self._seed),
+        )
 
 
 class DictCell(Cell):
@@ -226,12 +226,14 @@ class DictCell(Cell):
         self._has_time_zones = any(each in (datetime, time) for each in key_form.classes)
         self._factory = getattr(default, "default_factory", None)
 
-    def install(self, stored: Any) -> None:
-        """Replace the committed value with one in the stored form."""
-        self.stored = stored
+    def install(self, stored: Any, trees: Trees | None = None) -> None:
+        """Replace the committed value with one in the stored form, and any known index entries."""
+        self.stored, indexes = stored, self.field.indexes
         self._opened = self.table = make_table(
             stored,
-            self._factory,
+            self._default,
+            index_entries=IndexEntries(indexes, stored, trees or {}) if indexes else None,
+            form=self.form,
             path=self.field.path,
             annotation=self.field.annotation,
             access=self._access,
@@ -243,8 +245,14 @@ class DictCell(Cell):
         """Return the committed value as objects that share nothing with the cell."""
         value, stored = self._default.copy(), self.stored.copy()
         value.clear()
-        value.update(zip(stored, map(self.form.value_of, stored.values()), strict=True))
+        update = dict.update if isinstance(value, dict) else SortedMap.update  # not ``Counter``'s
+        update(value, zip(stored, self.form.load_all(stored.values()), strict=True))
         return value
+
+    def copy_trees(self) -> Trees:
+        """Return copies of the committed index entries, for ``install``."""
+        entries = self.table._index_entries
+        return {} if entries is None else entries.copy_trees()
 
     def open(self) -> Any:
         """Return the value for a call."""
@@ -301,38 +309,50 @@ class DictCell(Cell):
     def prepare(self, value: Any, owners: Owners) -> Change | None:
         """Validate the field's value after a call. Return None if it has not changed."""
         if value is not self._opened:
-            return self.install, self.encode(value, owners)
-        table = self.table
-        changes = self._encode_items(table, table._touched, self.stored, table._removed, owners)
-        return (self._commit, (changes, table._removed)) if changes or table._removed else None
-
-    def checksum(self, change: Any, seed: int) -> int:
-        """Return the checksum of an uncommitted change; see ``statemachines.typed.effects``."""
-        if type(change) is dict:  # the field was assigned
-            change = change, find_removed_keys(self.stored, change)
-        return dict_checksum(self.stored, change[0], change[1], self._pack_key, seed)
+            stored = self.encode(value, owners)
+            removed = find_removed_keys(self.stored, stored)
+            checksum = dict_checksum(self.stored, stored, removed, self._pack_key, self._seed)
+            return self.install, stored, checksum
+        table, stored = self.table, self.stored
+        removed = table._removed
+        changes = self._encode_items(table, table._touched, stored, removed, owners)
+        if not changes and not removed:
+            return None
+        checksum = dict_checksum(stored, changes, removed, self._pack_key, self._seed)
+        return self._commit, changes, checksum
 
     def _pack_key(self, key: Any) -> Any:
         """Return the plain data of an item's key, whichever equal key the command has used."""
         return self.field.key_form.pack_key(find_stored_key(self.stored, key))
 
-    def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
-        self.table._commit(change[0])
+    def _commit(self, changes: dict[Any, Any]) -> None:
+        table = self.table
+        if table._index_entries is not None:
+            table._index_entries.commit(self.stored, changes, table._removed)
+        table._commit(changes)
 
     def close(self) -> None:
         """End the call."""
-        table, stored = self.table, self.stored
-        if table._touched:
-            for key in table._touched:
-                if key in stored:
-                    table._show_stored(key)
-                else:
-                    dict.pop(table, key, None)
-            table._touched.clear()
-        # Only a rebuild puts a deleted key back in its place.
-        if table._removed or len(table) != len(stored):
-            table._removed = {}
-            table._reset()
+        table = self.table
+        if table._touched or table._removed or len(table) != len(self.stored):
+            table._roll_back()
+
+
+class CounterCell(DictCell):
+    """A top-level ``Counter``. Snapshots and schemas treat it as one value, as below level 10."""
+
+    def install(self, stored: Any, trees: Trees | None = None) -> None:
+        """Replace the committed value with its items, or with the encoding of the whole."""
+        if type(stored) is bytes:
+            unpack = self.field.key_form.serializer.unpack
+            stored = {unpack(key): count for key, count in from_bytes(stored)}
+        super().install(stored, trees)
+
+    def encode_whole(self, stored: dict[Any, Any]) -> bytes:
+        """Return the encoding of stored items as one value."""
+        form = self.field.key_form
+        keys = stored if form.load is None else map(form.pack_key, stored)
+        return to_bytes(tuple(zip(keys, stored.values(), strict=True)))
 
 
 class _StoredSortedMap(SortedMap[Any, Any]):
@@ -380,25 +400,24 @@ class _StoredSortedMap(SortedMap[Any, Any]):
 class SortedCell(DictCell):
     """A top-level ``SortedMap``."""
 
-    def install(self, stored: Any) -> None:
-        """Replace the committed value with one in the stored form."""
-        super().install(stored)
+    def install(self, stored: Any, trees: Trees | None = None) -> None:
+        """Replace the committed value with one in the stored form, and any known index entries."""
+        super().install(stored, trees)
         self._opened = _StoredSortedMap(self.table, self._copy_key)
 
-    def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
-        super()._commit(change)
+    def _commit(self, changes: dict[Any, Any]) -> None:
+        super()._commit(changes)
         self._opened._end_call(is_committed=True)
 
     def close(self) -> None:
         """End the call."""
         self._opened._end_call(is_committed=False)
-        # The order of this table is never seen, so it needs no rebuild.
-        self.table._touched |= dict.fromkeys(self.table._removed, False)
-        self.table._removed = {}
-        super().close()
+        self.table._roll_back(is_order_visible=False)
 
 
 def make_cell(field: StateField, default: Any, access: Access) -> Cell:
     """Return an empty cell for a field."""
+    if field.by_item is not None and level_in_force() >= FEATURE_TYPED_RULES:
+        return CounterCell(field.by_item, default, access)
     kinds: dict[type | None, type[Cell]] = {list: ListCell, dict: DictCell, SortedMap: SortedCell}
     return kinds.get(field.kind, Cell)(field, default, access)

@@ -96,6 +96,8 @@ class Generation:
         )
         if previous is not None:
             self._check_upgrade(previous)
+            if self.can_reuse_items(first_version):
+                previous.layout.add_indexes_of(self.layout)
         scans = list(self._scans.values()) if self.layout.is_transactional else []
         if any(each.constants for each in scans):
             fields = self.layout.fields.values()
@@ -271,7 +273,7 @@ def convert_store(store: Store, kind: type[Store]) -> Store:
     Raises:
         StateError: A plain state has a value that the other store refuses.
     """
-    if isinstance(store, kind) and not _has_sets_of_other_level(store):
+    if isinstance(store, kind) and not _is_of_other_level(store):
         return store
     if kind is PlainStore or isinstance(store, PlainStore):
         return kind(store.layout, copy.copy(store.state))
@@ -279,8 +281,8 @@ def convert_store(store: Store, kind: type[Store]) -> Store:
     return kind.restore(store.layout, store.snapshot(in_place=True))
 
 
-def _has_sets_of_other_level(store: Store) -> bool:
-    if not isinstance(store, ObjectStore) or not store.layout.caches_sets:
+def _is_of_other_level(store: Store) -> bool:
+    if not isinstance(store, ObjectStore) or not store.layout.depends_on_level:
         return False
     return store.orders_sets != (level_in_force() >= FEATURE_TYPED_RULES)
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import decimal
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple, get_args, get_origin
+from zlib import crc32
 
 from paxos.core.errors import ConfigurationInvalid
 from statemachines.typed.arms import (
@@ -21,6 +22,8 @@ from statemachines.typed.arms import (
 )
 from statemachines.typed.constants import SharedConstants
 from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.index import find_indexes
+from statemachines.typed.index_entries import StoredIndex
 from statemachines.typed.names import declared_fields
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import (
@@ -85,10 +88,16 @@ class StateField(NamedTuple):
     key_form: StoredForm
     """The same two for ``ObjectStore``."""
     value_form: StoredForm
+    indexes: list[StoredIndex]
+    """The indexes that its store keeps up to date."""
     default_bytes: bytes | None = None
     """The encoded default, unless it is an empty container. A snapshot omits an equal value."""
     needs_object_store: str = ""
     """Why only ``ObjectStore`` can hold the field, or empty."""
+    checksum_seed: int = 0
+    """Identifies the field in effects."""
+    by_item: StateField | None = None
+    """For a ``Counter``, the field as a dictionary, which is how it is held from level 10 on."""
 
 
 class StateLayout:
@@ -106,6 +115,7 @@ class StateLayout:
         needs_object_store: Whether a field has a type that only ``ObjectStore`` can hold.
         has_sets: Whether a field can hold a ``set``, which needs feature level 10.
         caches_sets: Whether a key or list item can hold a set. Those stay decoded between calls.
+        depends_on_level: Whether its store is built differently from feature level 10 on.
         zoned_defaults: The fields whose default has a time zone that the initial state lacks. That
             state is not in the log, so it must be the same at every feature level.
         constants: The mutable constants that its commands may store, if the scan has found any.
@@ -132,7 +142,9 @@ class StateLayout:
                 if not hasattr(state, name):
                     raise TypeError("it needs a default")
                 values = getattr(state, name), getattr(other, name)
-                field = self.fields[wire_name] = _build_state_field(name, path, annotation, *values)
+                field = _build_state_field(name, path, annotation, *values)
+                field = field._replace(checksum_seed=crc32(wire_name.encode()))
+                self.fields[wire_name] = field._replace(by_item=_describe_by_item(field))
                 if field.needs_object_store and not self.is_transactional:
                     raise TypeError(
                         f"derive {cls.__qualname__} from typed.State. Otherwise this field could"
@@ -142,12 +154,14 @@ class StateLayout:
                 errors.append(f"{path}: {error}")
         if errors:
             raise TypeError("\n".join(errors))
+        self._add_own_indexes()
         self.attributes = tuple(field.attribute for field in self.fields.values())
         self.needs_object_store = any(each.needs_object_store for each in self.fields.values())
         self.has_sets = any(set in each.value_form.classes for each in self.fields.values())
         self.caches_sets = any(
             f.kind and frozenset in f.key_form.classes for f in self.fields.values()
         )
+        self.depends_on_level = self.caches_sets or any(f.by_item for f in self.fields.values())
         self.zoned_defaults = [
             each
             for each in self.fields.values()
@@ -155,6 +169,31 @@ class StateLayout:
         ]
         if self.zoned_defaults:
             self.factory = partial(_create_without_zones, factory, self.zoned_defaults)
+
+    def _add_own_indexes(self) -> None:
+        for spec in find_indexes(self.cls):
+            if not self.is_transactional:
+                raise TypeError(
+                    f"the index {spec.label} needs a state that derives from typed.State. Without"
+                    " it, every lookup would sort the records"
+                )
+            field = next(f for f in self.fields.values() if f.attribute == spec.field)
+            if field.kind is None:
+                raise TypeError(
+                    f"the index {spec.label}: {field.attribute} is stored as a whole, so it cannot"
+                    " have one: make it a dict, defaultdict or typed.SortedMap"
+                )
+            field.indexes.append(StoredIndex(spec, field.key_form, field.value_form))
+
+    def add_indexes_of(self, successor: StateLayout) -> None:
+        """Also keep the indexes of the next version, which takes over the items as they are.
+
+        A node then builds them when it starts. At the switch, all nodes would pause for it at once.
+        """
+        for name, field in self.fields.items():
+            if (new := successor.fields.get(name)) is not None and shares_items(field, new):
+                known = [each.spec for each in field.indexes]
+                field.indexes.extend(each for each in new.indexes if each.spec not in known)
 
     def schema(self) -> Schema:
         """Describe the state; see ``statemachines.typed.schema.state_schema``."""
@@ -182,6 +221,19 @@ class StateLayout:
             f"the snapshot's field {name!r} does not match {self.cls.__qualname__}:"
             " it was written by another version of the state machine"
         )
+
+
+def shares_items(old: StateField, new: StateField) -> bool:
+    """Whether a compatible dictionary has the same stored keys and values in both classes."""
+    is_same_form = old.value_form.is_encoded == new.value_form.is_encoded
+    return old.kind is not None and is_same_form and not (old.key.load or new.key.load)
+
+
+def _describe_by_item(field: StateField) -> StateField | None:
+    if get_origin(field.annotation) is not Counter:
+        return None
+    key_form = StoredForm(get_args(field.annotation)[0], is_key=True)
+    return field._replace(kind=dict, key_form=key_form, value_form=StoredForm(int))
 
 
 def _has_zones(field: StateField, value: Any) -> bool:
@@ -233,7 +285,7 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
         reason = "use an empty dict or list"
     default_bytes = default if kind is None or value else None
     return StateField(
-        name, path, annotation, kind, schema, key, item, key_form, form, default_bytes, reason
+        name, path, annotation, kind, schema, key, item, key_form, form, [], default_bytes, reason
     )
 
 

@@ -8,7 +8,8 @@ from functools import cache
 from types import new_class
 from typing import Any, NoReturn
 
-from statemachines.typed.cells import Cell
+from statemachines.typed.cells import Cell, DictCell
+from statemachines.typed.index_entries import IndexEntries
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.state import State, read_only_error
 from statemachines.typed.table import fail_call
@@ -98,6 +99,8 @@ def read_only_copy(cell: Cell) -> Any:
     arguments = (value.default_factory, value) if kind is defaultdict else (value,)
     copy = kind.__new__(_read_only_class(kind, cell.field.path))
     copy.__init__(*arguments)
+    if isinstance(cell, DictCell) and cell.field.indexes:  # or each lookup would sort the copy
+        copy._index_entries = IndexEntries(cell.field.indexes, {}, cell.copy_trees())
     return copy
 
 

@@ -83,6 +83,14 @@ class PendingFields:
         return result
 
 
+def require_in_force(fields: list[tuple[type, str]]) -> None:
+    """Fail a guarded query that depends on one of these attributes without reading it."""
+    for cls, name in fields if _call.fields else ():
+        if _call.fields and name in _call.fields.get(cls, ()):
+            _call.used = f"{cls.__qualname__}.{name}"
+            raise RetryLater(NOT_IN_FORCE_PREFIX + _call.used)
+
+
 def end_guarded_call() -> None:
     """Lift this thread's guard. An interruption can skip the cleanup in ``PendingFields.run``."""
     _call.fields = None

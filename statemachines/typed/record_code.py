@@ -17,12 +17,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from keyword import iskeyword
-from types import CodeType, NoneType
+from types import NoneType
 from typing import Any, NamedTuple
 
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.names import is_named_tuple
 from statemachines.typed.records import RecordFactory
 from statemachines.typed.serializers import Convert, Serializer, plain_types
@@ -45,44 +45,16 @@ class RecordField(NamedTuple):
     """Whether it has a default, and its type includes a ``frozenset``."""
 
 
-class _Function:
-    """The source of a function of one argument, and the objects that it refers to."""
-
-    def __init__(self, name: str, argument: str, cls: type) -> None:
-        self._name, self._file = name, f"<{name} {cls.__qualname__}>"
-        self._lines = [f"def {name}({argument}):"]
-        self._globals: dict[str, Any] = {"Mismatch": Mismatch, "cls": cls}
-
-    def refer_to(self, value: object) -> str:
-        """Return a name for an object. No value of the user's is ever a part of the source."""
-        name = f"g{len(self._globals)}"
-        self._globals[name] = value
-        return name
-
-    def add(self, *lines: str, depth: int = 1) -> None:
-        self._lines += ["    " * depth + line for line in lines]
-
-    def convert(self, variable: str, convert: Convert) -> str:
-        """Return a statement that converts a variable in place."""
-        call = f"{variable} = {self.refer_to(convert)}({variable})"
-        tests = [f"type({variable}) is not {self.refer_to(each)}" for each in plain_types(convert)]
-        return f"if {' and '.join(tests)}: {call}" if tests else call
-
-    def define(self) -> Convert:
-        exec(_compile("\n".join(self._lines), self._file), self._globals)  # noqa: S102
-        function: Convert = self._globals.pop(self._name)  # or it would be in a reference cycle
-        return function
-
-
-@lru_cache(4096)
-def _compile(source: str, file: str) -> CodeType:
-    """Compile a source once. A class has several serializers, and a test has many machines."""
-    return compile(source, file, "exec")
+def _convert(code: FunctionSource, variable: str, convert: Convert) -> str:
+    """Return a statement that converts a variable in place."""
+    call = f"{variable} = {code.refer_to(convert)}({variable})"
+    tests = [f"type({variable}) is not {code.refer_to(each)}" for each in plain_types(convert)]
+    return f"if {' and '.join(tests)}: {call}" if tests else call
 
 
 def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
     """Return the function that maps a record to those fields that differ from their defaults."""
-    code = _Function("pack", "record", cls)
+    code = FunctionSource("pack", "record", cls.__qualname__, cls=cls, Mismatch=Mismatch)
     # ``type`` would differ for the state itself.
     code.add("if record.__class__ is not cls:")
     code.add("    raise Mismatch(f'{record!r} is not {cls.__name__}')", "packed = {}")
@@ -91,7 +63,7 @@ def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
         if not _is_plain_name(field.name):
             read = f"getattr(record, {code.refer_to(field.name)})"
         code.add(f"plain = item = {read}", "try:")
-        code.add(code.convert("plain", field.serializer.pack), depth=2)
+        code.add(_convert(code, "plain", field.serializer.pack), depth=2)
         store = f"packed[{code.refer_to(field.wire_name)}] = plain"
         if field.default_bytes is not None:
             store = f"if {_differs_from_default(code, field)}: {store}"
@@ -103,7 +75,7 @@ def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
     return code.define()
 
 
-def _differs_from_default(code: _Function, field: RecordField) -> str:
+def _differs_from_default(code: FunctionSource, field: RecordField) -> str:
     """Return a condition on ``item`` and ``plain``. ``True == 1``, so their encodings count too."""
     assert field.default_bytes is not None
     encodings = {field.default_bytes: None}
@@ -134,7 +106,7 @@ def generate_unpack(
         orders_sets: Whether a set in a default must be decoded, instead of being the built-in one
             of the class definition.
     """
-    code = _Function("unpack", "plain", cls)
+    code = FunctionSource("unpack", "plain", cls.__qualname__, cls=cls, Mismatch=Mismatch)
     refuse = "raise Mismatch(f'{plain!r} does not have the fields of {cls.__name__}') from None"
     keys = [code.refer_to(field.wire_name) for field in fields]
     required = [i for i, field in enumerate(fields) if field.default_bytes is None]
@@ -151,7 +123,7 @@ def generate_unpack(
     if build is not None:
         code.add("explicit = {}")
     for i, field in enumerate(fields):
-        lines = [code.convert(f"v{i}", field.serializer.unpack)]
+        lines = [_convert(code, f"v{i}", field.serializer.unpack)]
         if build is not None:
             lines.append(f"explicit[{code.refer_to(field.name)}] = v{i}")
         if field.default_bytes is None:
@@ -176,7 +148,7 @@ def generate_unpack(
     return code.define()
 
 
-def _add_construction(code: _Function, cls: type, fields: Sequence[RecordField]) -> None:
+def _add_construction(code: FunctionSource, cls: Any, fields: Sequence[RecordField]) -> None:
     if is_named_tuple(cls):
         items = "".join(f"v{i}, " for i in range(len(fields)))
         code.add(f"return {code.refer_to(tuple.__new__)}(cls, ({items}))")

@@ -1,4 +1,4 @@
-"""A mapping in key order, for the large sequences of a state: logs, queues, timers and indexes."""
+"""A mapping in key order, for the large sequences of a state: logs, queues and timers."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from typing import Any, TypeVar
 
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.ranges import Parts, Ranges, invalid_cursor_error
+from statemachines.typed.state import StateError
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class SortedMap(MutableMapping[K, V]):
+class SortedMap(Ranges[K, V], MutableMapping[K, V]):
     """A mapping whose keys are sorted. Each operation takes logarithmic time.
 
     As a field of a ``State``, it costs a command only what the command reads and changes. The keys
@@ -61,24 +64,23 @@ class SortedMap(MutableMapping[K, V]):
         return SortedMap(self.scan())
 
     def scan(
-        self, start: Any = None, stop: Any = None, *, reverse: bool = False
+        self, start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
         """Yield the items with ``start <= key < stop``, in order.
 
         Args:
             start: The lower bound, or None. For tuples it can be a prefix, such as ``(user,)``.
             stop: The upper bound, which is excluded, or None.
+            prefix: What the keys begin with: a text, or for tuples their first items.
             reverse: Whether to begin with the greatest key.
         """
+        if prefix is not None:
+            if not self:
+                return iter(())
+            low, high = self._bounds(self._index, (), None, None, prefix)
+            start = low if start is None or (low is not None and start < low) else start
+            stop = high if stop is None or (high is not None and not stop < high) else stop
         return ((key, self[key]) for key in self._keys(start, stop, reverse=reverse))
-
-    def first(self) -> tuple[K, V] | None:
-        """Return the item with the smallest key, or None if the map is empty."""
-        return next(self.scan(), None)
-
-    def last(self) -> tuple[K, V] | None:
-        """Return the item with the greatest key, or None if the map is empty."""
-        return next(self.scan(reverse=True), None)
 
     def popitem(self) -> tuple[K, V]:
         """Remove and return the item with the smallest key. Raise KeyError if there is none."""
@@ -104,6 +106,63 @@ class SortedMap(MutableMapping[K, V]):
 
     def _remove_key(self, key: Any) -> None:
         self._index.remove(key)
+
+    # --- ``Ranges``, whose entries are the keys ---
+
+    def _entries(self) -> KeyIndex[Any]:
+        return self._index
+
+    def _key_of(self, entry: K) -> K:
+        return entry
+
+    def _record_of(self, key: K) -> V:
+        return self[key]
+
+    def _parts_of_any_key(self) -> Parts | None:
+        """Return the items of a key, or None if the keys are not tuples."""
+        key = self._index.first()
+        return () if key is None else key if type(key) is tuple else None
+
+    def _holds_tuples(self, position: int) -> bool:
+        parts = self._parts_of_any_key() or ()
+        return position < len(parts) and type(parts[position]) is tuple
+
+    def _next_value(self, entry: Any, values: Parts) -> Any:
+        parts = entry if type(entry) is tuple else (entry,)
+        if len(values) >= len(parts):
+            raise StateError(f"the key {entry!r} has nothing to count after {values!r}")
+        return parts[len(values)]
+
+    def _bound(self, entries: KeyIndex[Any], parts: Parts) -> Any:
+        if self._parts_of_any_key() is not None:
+            return parts
+        if len(parts) > 1:
+            raise StateError(f"too many values for keys that are not tuples: {parts!r}")
+        return parts[0]
+
+    def _bound_after(self, parts: Parts, *, is_start: bool = False) -> Any:
+        last = _After(parts[-1], is_start)
+        return last if self._parts_of_any_key() is None else (*parts[:-1], last)
+
+    def _cursor_data(self, entry: K) -> bytes:
+        return to_bytes(entry)
+
+    def _locate(self, entries: KeyIndex[Any], cursor_data: bytes) -> tuple[int, int]:
+        try:
+            key = from_bytes(cursor_data)
+            return entries.rank(key), entries.rank(_After(key, False))
+        except TypeError:  # it belongs to a map with other keys
+            raise invalid_cursor_error() from None
+
+
+class _After:
+    """Is just greater than a value, or with ``is_start`` than all values that begin with it."""
+
+    def __init__(self, value: Any, is_start: bool) -> None:
+        self._value, self._is_start = value, is_start
+
+    def __gt__(self, other: Any) -> bool:
+        return bool((other[: len(self._value)] if self._is_start else other) <= self._value)
 
 
 def _check_ordered(key: Any) -> Any:

@@ -10,23 +10,24 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context
 from decimal import setcontext
-from operator import is_not
+from operator import is_, is_not
 from typing import Any, Literal, TypeVar
-from zlib import crc32
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.errors import Interrupted
 from statemachines.common.snapshot_records import encode_chunks, read_records
-from statemachines.typed.cells import Cell, Change, DictCell, make_cell
+from statemachines.typed.cells import Cell, Change, CounterCell, DictCell, make_cell
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.layout import CHUNK_BYTES_MAX, StateLayout
+from statemachines.typed.index_entries import Trees
+from statemachines.typed.layout import CHUNK_BYTES_MAX, StateLayout, shares_items
 from statemachines.typed.lazy_state import make_lazy_state, read_only_copy
 from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import snapshot_serializer
 from statemachines.typed.snapshots import encode_batches, restore_batch
+from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError, read_only_error
 from statemachines.typed.stored import Owners, claim
-from statemachines.typed.table import CURRENT_CALL, Access, require_call
+from statemachines.typed.table import CURRENT_CALL, Access, Table, require_call
 
 R = TypeVar("R")
 
@@ -51,7 +52,6 @@ class ObjectStore:
     def __init__(self, layout: StateLayout, source: Any) -> None:
         self.layout, self._access, self.checksum = layout, Access(), 0
         self.orders_sets = level_in_force() >= FEATURE_TYPED_RULES
-        self._seeds = {f.attribute: crc32(name.encode()) for name, f in layout.fields.items()}
         # Each call has its own context variables, such as the precision of ``Decimal``.
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
@@ -78,12 +78,18 @@ class ObjectStore:
         for name in layout.undeclared_attributes(source):
             raise layout.undeclared_attribute_error(name)
         owners.clear()
-        self._install({n: _encode(cell, getattr(source, n), owners) for n, cell in cells.items()})
+        values = {n: _encode(cell, getattr(source, n), owners) for n, cell in cells.items()}
+        trees = {n: _reusable_trees(getattr(source, n), values[n]) for n in self._dict_cells}
+        self._install(values, trees)
 
-    def _install(self, values: dict[str, Any]) -> None:
+    def _install(self, values: dict[str, Any], trees: dict[str, Trees] | None = None) -> None:
+        """Replace fields with stored forms. Build the indexes that ``trees`` lacks."""
         for name, stored in values.items():
             cell = self._cells[name]
-            cell.install(stored)
+            if isinstance(cell, DictCell):
+                cell.install(stored, (trees or {}).get(name))
+            else:
+                cell.install(stored)
             if self.layout.caches_sets and not (self.orders_sets or cell.form.can_change):
                 # Decode a list's items now, because a query would do it by the current rules.
                 cell.open()
@@ -96,6 +102,7 @@ class ObjectStore:
         self._tables = [(name, cell.table, cell.open()) for name, cell in self._dict_cells.items()]
         for name, _, value in self._tables:
             self._attributes[name] = value
+        self._indexed_tables = [t for _, t, _ in self._tables if t._index_entries is not None]
         self._idle_values = tuple(self._attributes.values())
         self._has_other_attributes = False
 
@@ -111,10 +118,11 @@ class ObjectStore:
     def capture(self) -> Callable[[], ObjectStore]:
         """Capture the state, and return a function that any thread may call once for a ``copy``."""
         layout, values = self.layout, self._stored_values(in_place=False)
+        trees = {name: cell.copy_trees() for name, cell in self._dict_cells.items()}
 
         def build() -> ObjectStore:
             store = ObjectStore(layout, layout.factory())
-            store._install(values)
+            store._install(values, trees)
             return store
 
         return build
@@ -125,7 +133,7 @@ class ObjectStore:
         The result is that of a snapshot and a restore. But the containers share their items, which
         do not depend on the class unless their keys are records or only one class encodes them.
         """
-        values, shared = self._stored_values(in_place=True), {}
+        values, shared, trees = self._stored_values(in_place=True), {}, {}
         for name, old in self.layout.fields.items():
             new = layout.fields[name]
             if old.kind is None or self._is_default(old.attribute, values[old.attribute]):
@@ -141,8 +149,10 @@ class ObjectStore:
             values[old.attribute] = items
             if old.kind is list or not (old.key.load or new.key.load):
                 shared[new.attribute] = values.pop(old.attribute)
+            if old.kind is not list and shares_items(old, new):
+                trees[new.attribute] = self._dict_cells[old.attribute].copy_trees()
         store = self.restore(layout, encode_chunks(self._snapshot_records(values)))
-        store._install(shared)
+        store._install(shared, trees)
         return store
 
     # --- transactions ---
@@ -160,7 +170,7 @@ class ObjectStore:
         except Interrupted:
             # It may have been raised in the middle of the cleanup. A read commits nothing, so
             # closing every cell again leaves exactly the stored state.
-            self._access.failure = None
+            self._access.may_forget, self._access.failure = False, None
             for cell in self._cells.values():
                 cell.close()
             self._reset_attributes()
@@ -180,7 +190,10 @@ class ObjectStore:
     def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
         access, used = self._access, None
         setcontext(self.layout.decimal_context.copy())
-        access.is_writing = mode != "read"
+        if mode == "read":
+            access.may_forget = level_in_force() >= FEATURE_TYPED_RULES
+        else:
+            access.is_writing = True
         if constants := access.is_writing and self.layout.constants:
             constants.begin()
         try:
@@ -189,14 +202,12 @@ class ObjectStore:
                 raise access.failure
             used = self._find_used_fields()
             if used and mode == "write":
-                changes, checksum = self._prepare(used), self.checksum
-                for name, (_, change) in changes.items():
-                    checksum += self._cells[name].checksum(change, self._seeds[name])
+                changes = self._prepare(used)
                 if constants:  # before the commit drops the call's objects
                     constants.end(used)
-                for commit, change in changes.values():
+                for commit, change, checksum in changes.values():
                     commit(change)
-                self.checksum = checksum
+                    self.checksum += checksum
                 self._viewed_attributes.clear()
                 self._cached_results.clear()
             elif used and mode == "read":
@@ -210,7 +221,9 @@ class ObjectStore:
                 raise StateError(str(error)) from None
             raise
         finally:
-            access.is_writing, access.failure = False, None
+            access.is_writing, access.may_forget, access.failure = False, False, None
+            for table in self._indexed_tables:
+                table._end_log()
             if constants and (not used or mode == "discard"):
                 constants.end(self._find_used_fields(), has_failed=used is None)
             for name in self._find_used_fields() if used is None else used:
@@ -224,7 +237,7 @@ class ObjectStore:
         result, changes = self.dry_run(
             lambda state: (function(state), self._prepare(self._find_used_fields()))
         )
-        return result, {self._cells[n].field.path: repr(each[1]) for n, each in changes.items()}
+        return result, {self._cells[n].field.path: repr(each[1:]) for n, each in changes.items()}
 
     def _find_used_fields(self) -> dict[str, Any]:
         """Return the attributes that the call may have changed."""
@@ -295,7 +308,9 @@ class ObjectStore:
             stored = values.get(field.attribute, self._defaults[field.attribute])
             if self._is_default(field.attribute, stored):
                 continue
-            if field.kind is None:
+            if isinstance(cell := self._cells[field.attribute], CounterCell):
+                yield name, cell.encode_whole(stored)
+            elif field.kind is None:
                 yield name, stored if field.value_form.is_encoded else to_bytes(stored)
             else:  # an empty batch says that the initial items were removed
                 yield from (
@@ -334,6 +349,17 @@ class ObjectStore:
                 items[value[0]] = form.store(value[1], field.path, {})
         store._install(restored)
         return store
+
+
+def _reusable_trees(source: Any, stored: dict[Any, Any]) -> Trees:
+    """Return the index entries of another store's dictionary, if a migration has not changed it."""
+    table = source._values if isinstance(source, SortedMap) else source
+    if not isinstance(table, Table) or table._index_entries is None:
+        return {}
+    old = table._stored
+    is_same = len(old) == len(stored) and all(map(is_, old, stored))
+    is_same = is_same and all(map(is_, old.values(), stored.values()))
+    return table._index_entries.copy_trees() if is_same else {}
 
 
 def _encode(cell: Cell, value: Any, owners: Owners) -> Any:

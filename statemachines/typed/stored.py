@@ -8,21 +8,33 @@ a snapshot, so a running replica and a restored one cannot tell themselves apart
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from enum import Enum
-from functools import cached_property, partial
-from typing import Any
+from functools import cache, cached_property, partial
+from itertools import chain, islice
+from operator import attrgetter, methodcaller
+from typing import Any, cast
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
-from statemachines.typed.encoding import SCALARS, Mismatch, from_bytes, round_trip, to_bytes
+from statemachines.typed.encoding import (
+    SCALARS,
+    Mismatch,
+    all_from_bytes,
+    from_bytes,
+    round_trip,
+    to_bytes,
+)
+from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import field_names, is_frozen, is_record
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import classes_in, form_of
 from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.zones import ZoneError, pin_ambiguous
+
+_BATCH_VALUES_MAX = 64
 
 Owners = dict[int, tuple[object, str]]
 """The mutable objects that a commit has stored so far, and their fields, by identity."""
@@ -80,6 +92,12 @@ class StoredForm:
         """Return the value of a stored form."""
         return stored if self.load is None else self.load(stored)
 
+    def load_all(self, stored: Iterable[Any]) -> Iterator[Any]:
+        """Yield the values of stored forms. This is faster than ``value_of`` for each."""
+        if not self.is_encoded:
+            return iter(stored) if self.load is None else map(self.load, stored)
+        return map(self.serializer.unpack, chain.from_iterable(_decode_in_batches(iter(stored))))
+
     def copy_key(self, key: Any) -> Any:
         """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
         return self.value_of(self.encode(key))
@@ -89,6 +107,13 @@ class StoredForm:
         if not self.is_encoded:
             return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
         return bool(old == new or self.encode(self.value_of(old)) == new)
+
+
+def _decode_in_batches(encoded: Iterator[bytes]) -> Iterator[tuple[Any, ...]]:
+    size = 1  # it grows, because the caller may want only the first value
+    while batch := list(islice(encoded, size)):
+        yield all_from_bytes(batch)
+        size = min(2 * size, _BATCH_VALUES_MAX)
 
 
 def _pack_key(pack: Convert, key: Any) -> Any:
@@ -106,20 +131,23 @@ def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
         return round_trip(serializer.pack(value))
 
     # The most common types take a shortcut, which has the same result.
-    if schema == "str":
-        return lambda value: (value + " ")[:-1] if type(value) is str else copy(value)
-    if schema == "int":
-        return lambda value: value + 0 if type(value) is int else copy(value)
-    if schema_kind(schema) != "tuple" or any(
-        each not in ("str", "int") for each in schema_content(schema)
-    ):
+    is_tuple = schema_kind(schema) == "tuple"
+    parts = schema_content(schema) if is_tuple else [schema]
+    if any(each not in ("str", "int") for each in parts):
         return copy
-    types = [str if each == "str" else int for each in schema_content(schema)]
-    return lambda value: (
-        tuple([(each + " ")[:-1] if type(each) is str else each + 0 for each in value])
-        if type(value) is tuple and [*map(type, value)] == types
-        else copy(value)
-    )
+    code = FunctionSource("copy", "value", str(schema), copy_any=copy)
+    names = [f"item{i}" for i in range(len(parts))] if is_tuple else ["value"]
+    if is_tuple:
+        code.add(
+            f"if type(value) is not tuple or len(value) != {len(parts)}: return copy_any(value)"
+        )
+        code.add(f"{', '.join(names)}, = value")
+    copies = []
+    for name, kind in zip(names, parts, strict=True):
+        code.add(f"if type({name}) is not {kind}: return copy_any(value)")
+        copies.append(f"({name} + ' ')[:-1]" if kind == "str" else f"{name} + 0")
+    code.add(f"return {', '.join(copies)}{',' if is_tuple else ''}")
+    return code.define()
 
 
 def claim(value: object, path: str, owners: Owners) -> None:
@@ -135,23 +163,29 @@ def claim(value: object, path: str, owners: Owners) -> None:
 
 
 def _claim_all(value: Any, path: str, owners: Owners) -> None:
-    children: Any
-    cls: type = type(value)
-    if isinstance(value, tuple | list | deque):
-        children, is_mutable = value, not isinstance(value, tuple)
-    elif isinstance(value, Mapping):
-        children, is_mutable = value.values(), True
-    elif isinstance(value, set):
-        children, is_mutable = (), True  # its items are immutable
-    elif is_record(cls) and not isinstance(value, Enum):
-        children, is_mutable = [getattr(value, n) for n in field_names(cls)], not is_frozen(cls)
-    else:
-        return
+    is_mutable, get_children = _structure_of(type(value))
     if is_mutable:
         claim(value, path, owners)
-    for child in children:
+    for child in get_children(value):
         if type(child) not in SCALARS:
             _claim_all(child, path, owners)
+
+
+def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
+    """Return whether a class is mutable, and a function that returns what a value contains."""
+    if issubclass(cls, tuple | list | deque):
+        return not issubclass(cls, tuple), iter
+    if issubclass(cls, Mapping):
+        return True, methodcaller("values")
+    if is_record(cls) and not issubclass(cls, Enum):
+        names = field_names(cast("Any", cls))
+        # With fewer than two names, ``attrgetter`` would not return a tuple.
+        get = attrgetter(*names) if len(names) > 1 else lambda v: [getattr(v, n) for n in names]
+        return not is_frozen(cls), get
+    return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
+
+
+_structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache(_find_structure)
 
 
 def _may_hide_state(cls: type) -> bool:

@@ -2,25 +2,41 @@
 
 It is a real dictionary with all the keys, beside the stored items. It notes which keys a call
 touches, so that a commit and a rollback need to visit only those. A value that has to be decoded is
-a placeholder until the call reads it, and is then the same object for the rest of the call.
+a placeholder until the call reads it, and is then the same object for the rest of the call. Only a
+query that reads more than ``KEPT_VALUES_MAX`` of them gets values that the table forgets.
 
 Whatever would not behave as in a ``dict`` fails the call, even if the call catches the exception.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, ClassVar, NoReturn, Self
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.level import level_in_force
 from statemachines.typed.ordered_sets import make_ordered
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError, read_only_error
+
+if TYPE_CHECKING:
+    from statemachines.typed.index_entries import IndexEntries
+    from statemachines.typed.stored import StoredForm
+
+KEPT_VALUES_MAX = 256
+"""How many decoded values of one dictionary a query keeps.
+
+Those are encoded again when it ends, to report a change. For a scan, that would take most of the
+time, and as much memory as the decoded state. A change of a forgotten value is only discarded.
+"""
+
+_UNORDERED_ITEMS_MIN = 1_000
+"""The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
 
 _MISSING: Any = object()
 
@@ -30,13 +46,14 @@ class Access:
 
     Attributes:
         is_writing: Whether it may change the state.
+        may_forget: Whether it cannot, and need not keep every value that it has read.
         failure: The error that fails it, whether or not it has caught that.
     """
 
-    __slots__ = ("failure", "is_writing")
+    __slots__ = ("failure", "is_writing", "may_forget")
 
     def __init__(self) -> None:
-        self.is_writing = False
+        self.is_writing = self.may_forget = False
         self.failure: StateError | None = None
 
 
@@ -90,7 +107,7 @@ class _TableType(type):
 
 
 class Table(dict[Any, Any], metaclass=_TableType):
-    """A top-level dictionary.
+    """A top-level dictionary whose keys and values need no conversion, so reading is built in.
 
     Its cell and its store use the attributes and methods that ``dict`` lacks. They are private all
     the same, because a template's ``counts.removed`` prefers an attribute to the item.
@@ -99,24 +116,32 @@ class Table(dict[Any, Any], metaclass=_TableType):
         _path: Names the field in errors.
         _annotation: The field's annotation.
         _access: Whether a command is running.
+        _form: The stored form of the values.
         _load: Decodes a stored value. None if the stored form is the value.
         _fix_key: Converts the time zones in a key, if its type can have any.
         _stored: The committed items in their stored form. A call does not change them.
         _touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
             their order in the dictionary.
         _removed: The keys of ``_stored`` that the call has deleted. It may have added them again.
+        _index_entries: The entries of its declared indexes, if it has any.
+        _log: Every key that the call loads, assigns or deletes, once it has read an index.
+        _is_unordered: Whether only ``_stored`` has the order of the committed keys.
     """
 
     _builtin: ClassVar[type] = dict
     _path: str
     _annotation: Any
     _access: Access
+    _form: StoredForm
     _load: Convert | None
     _fix_key: Convert | None
     _stored: dict[Any, Any]
     _touched: dict[Any, bool]
     _removed: dict[Any, None]
     _key_changes: int
+    _index_entries: IndexEntries | None
+    _log: list[Any] | None
+    _is_unordered: bool
 
     def __new__(cls, *arguments: Any, **items: Any) -> Any:
         """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
@@ -130,6 +155,7 @@ class Table(dict[Any, Any], metaclass=_TableType):
         """Make the dictionary show exactly the stored items, in their order."""
         dict.clear(self)
         dict.update(self, dict.fromkeys(self._stored, _PLACEHOLDER) if self._load else self._stored)
+        self._is_unordered = False
 
     def _show_stored(self, key: Any) -> None:
         """Make the dictionary show one stored item."""
@@ -150,6 +176,53 @@ class Table(dict[Any, Any], metaclass=_TableType):
         if len(changes) == len(touched):  # otherwise some values were only loaded
             touched.clear()
 
+    def _roll_back(self, *, is_order_visible: bool = True) -> None:
+        """Make the dictionary show the stored items again, at the end of a call.
+
+        Only a rebuild puts a deleted key back in its place. A large table of placeholders puts that
+        off until something depends on the order, which nothing can without calling its methods. But
+        compiled code, such as a JSON encoder, may read other values directly.
+        """
+        stored, removed = self._stored, self._removed
+        for key in self._touched:
+            if key in stored and key not in removed:
+                self._show_stored(key)
+            else:
+                dict.pop(self, key, None)
+        self._touched.clear()
+        can_wait = (
+            type(self) is _DecodingTable and self._load and len(stored) >= _UNORDERED_ITEMS_MIN
+        )
+        if removed and (can_wait or not is_order_visible):
+            self._is_unordered = True
+            for key in removed:
+                self._show_stored(find_stored_key(stored, key))
+        elif removed:
+            self._reset()
+        self._removed = {}
+        if len(self) != len(stored):  # it was changed without its methods
+            self._reset()
+
+    def _restore_order(self) -> None:
+        """Put the keys in the order that the call expects, and keep what it has touched."""
+        touched = {key: dict.__getitem__(self, key) for key in self._touched}
+        self._reset()
+        for key in self._removed:
+            dict.__delitem__(self, key)
+        dict.update(self, touched)
+
+    def _start_log(self) -> list[Any]:
+        """Return ``_log``, which begins with the keys that the call has used so far."""
+        if self._log is None:
+            self._log = [*self._removed, *self._touched]
+        return self._log
+
+    def _end_log(self) -> None:
+        """Take the call's changes out of the indexes, unless a commit has done that."""
+        if self._log is not None and self._index_entries is not None:
+            self._index_entries.undo()
+            self._log = None
+
     def _find_key(self, key: Any) -> Any:
         """Return the key under which an item is or would be stored.
 
@@ -168,21 +241,6 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     # --- items ---
 
-    def __contains__(self, key: object) -> bool:
-        return dict.__contains__(self, self._find_key(key) if self._fix_key else key)
-
-    def __getitem__(self, key: Any) -> Any:
-        if self._fix_key:
-            key = self._find_key(key)
-        value = dict.__getitem__(self, key)
-        if value is _PLACEHOLDER:
-            require_call(self._path)
-            assert self._load is not None
-            value = self._load(self._stored[key])
-            self._touched[key] = False
-            dict.__setitem__(self, key, value)
-        return value
-
     def __setitem__(self, key: Any, value: Any) -> None:
         if self._fix_key:
             key = self._find_key(key)
@@ -191,6 +249,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         if not dict.__contains__(self, key):
             self._key_changes += 1
         self._touched[key] = True
+        if self._log is not None:
+            self._log.append(key)
         dict.__setitem__(self, key, value)
 
     def __delitem__(self, key: Any) -> None:
@@ -203,12 +263,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         self._touched.pop(key, None)
         if key in self._stored:
             self._removed[key] = None
-
-    def get(self, key: Any, default: Any = None, /) -> Any:
-        """Like ``dict.get``."""
-        if self._load is None and self._fix_key is None:
-            return dict.get(self, key, default)
-        return self[key] if key in self else default  # noqa: SIM401 - this is ``get``
+        if self._log is not None:
+            self._log.append(key)
 
     def setdefault(self, key: Any, default: Any = None, /) -> Any:
         """Like ``dict.setdefault``."""
@@ -227,7 +283,7 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def popitem(self) -> tuple[Any, Any]:
         """Like ``dict.popitem``."""
-        for key in dict.__reversed__(self):
+        for key in reversed(self):
             return key, self.pop(key)
         raise KeyError("popitem(): dictionary is empty")
 
@@ -235,6 +291,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         """Like ``dict.clear``."""
         self._check_writing()
         self._key_changes += bool(self)
+        if self._log is not None:
+            self._log += dict.keys(self)
         self._touched, self._removed = {}, dict.fromkeys(self._stored)
         dict.clear(self)
 
@@ -261,10 +319,22 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def __iter__(self) -> Iterator[Any]:
         # With this override, ``dict(table)``, ``copy`` and ``|`` also call ``__getitem__``.
-        return self._guard(dict.__iter__(self))
+        return self._guard(dict.__iter__(self._ordered_keys()))
 
     def __reversed__(self) -> Iterator[Any]:
-        return self._guard(dict.__reversed__(self))
+        return self._guard(dict.__reversed__(self._ordered_keys()))
+
+    def _ordered_keys(self) -> dict[Any, Any]:
+        """Return a dictionary that has the keys in their order."""
+        if self._is_unordered:
+            if not self._removed and len(self) == len(self._stored):
+                return self._stored
+            self._restore_order()
+        return self
+
+    def _can_stream(self) -> bool:
+        """Whether a scan can decode the stored values without keeping them."""
+        return self._access.may_forget and KEPT_VALUES_MAX < len(self) == len(self._stored)
 
     def _guard(self, items: Iterator[Any]) -> Iterator[Any]:
         """Return an iterator that stops the loop once a key is added or deleted.
@@ -320,7 +390,30 @@ for _name in (
 
 
 class _DecodingTable(Table):
-    """Overrides the methods of ``dict`` that would meet a placeholder."""
+    """Overrides the methods of ``dict`` that would meet a placeholder, or an unconverted key."""
+
+    def __contains__(self, key: object) -> bool:
+        return dict.__contains__(self, self._find_key(key) if self._fix_key else key)
+
+    def __getitem__(self, key: Any) -> Any:
+        if self._fix_key:
+            key = self._find_key(key)
+        value = dict.__getitem__(self, key)
+        if value is _PLACEHOLDER:
+            require_call(self._path)
+            assert self._load is not None
+            value = self._load(self._stored[key])
+            if len(self._touched) >= KEPT_VALUES_MAX and self._can_stream():
+                self._roll_back()
+            self._touched[key] = False
+            if self._log is not None:
+                self._log.append(key)
+            dict.__setitem__(self, key, value)
+        return value
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        """Like ``dict.get``."""
+        return self[key] if key in self else default  # noqa: SIM401 - this is ``get``
 
     def __eq__(self, other: object) -> bool:
         return self.copy().__eq__(other.copy() if isinstance(other, Table) else other)
@@ -342,6 +435,8 @@ class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
         # Not an assignment, because a query may read a missing key.
         self._key_changes += 1
         self._touched[key] = False
+        if self._log is not None:
+            self._log.append(key)
         dict.__setitem__(self, key, value)
         return value
 
@@ -351,17 +446,28 @@ class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
         object.__setattr__(self, name, value)
 
 
-def make_table(stored: dict[Any, Any], factory: Any, **attributes: Any) -> Table:
-    """Return a table for ``stored``. With a ``factory``, it is a ``defaultdict``."""
+class _CounterTable(Counter[Any], _DecodingTable):
+    """The methods of ``Counter`` are written in Python, and end in those of the table."""
+
+    _builtin = Counter
+
+
+def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table:
+    """Return a table for ``stored`` that passes for the class of the field's default."""
     table: Table
-    if factory is None:
-        table = dict.__new__(_DecodingTable if attributes["load"] else Table)
-    else:
+    if (factory := getattr(default, "default_factory", None)) is not None:
         table = defaultdict.__new__(_DefaultTable)
         defaultdict.__init__(table, factory)
+    elif isinstance(default, Counter):
+        table = dict.__new__(_CounterTable)
+    else:
+        table = dict.__new__(
+            _DecodingTable if attributes["load"] or attributes["fix_key"] else Table
+        )
     for name, value in attributes.items():
         setattr(table, f"_{name}", value)
     table._stored, table._touched, table._removed, table._key_changes = stored, {}, {}, 0
+    table._log = None
     table._reset()
     return table
 
@@ -386,6 +492,8 @@ class _Values(ValuesView[Any]):
         table = self._mapping
         if table._load is None:
             return table._guard(iter(dict.values(table)))
+        if table._can_stream():
+            return table._form.load_all(table._stored.values())
         return map(table.__getitem__, table)
 
     def __reversed__(self) -> Iterator[Any]:
@@ -402,6 +510,8 @@ class _Items(ItemsView[Any, Any]):
         table = self._mapping
         if table._load is None:
             return table._guard(iter(dict.items(table)))
+        if table._can_stream():
+            return zip(table._stored, table._form.load_all(table._stored.values()), strict=True)
         return ((key, table[key]) for key in table)
 
     def __reversed__(self) -> Iterator[tuple[Any, Any]]:

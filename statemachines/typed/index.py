@@ -1,0 +1,244 @@
+"""Declared indexes: the class attribute, and what a command or query reads through it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, overload
+from zlib import crc32
+
+from statemachines.common.key_index import KeyIndex
+from statemachines.typed.index_entries import IndexEntries, key_of, order_of
+from statemachines.typed.index_spec import Attribute, IndexSpec
+from statemachines.typed.pending_fields import require_in_force
+from statemachines.typed.ranges import Parts, Ranges
+from statemachines.typed.sort_keys import (
+    AWARE_DATETIME,
+    AWARE_TIME,
+    NAIVE_DATETIME,
+    NAIVE_TIME,
+    TEXT_END,
+    sort_key,
+    successor,
+)
+from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.state import StateError
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    V = typing_extensions.TypeVar("V", default=Any)  # so that ``Index(...)`` needs no annotation
+else:
+    V = TypeVar("V")
+
+_OTHER_KIND_OF_TIME = {
+    NAIVE_DATETIME: AWARE_DATETIME,
+    AWARE_DATETIME: NAIVE_DATETIME,
+    NAIVE_TIME: AWARE_TIME,
+    AWARE_TIME: NAIVE_TIME,
+}
+
+
+class Index(Generic[V]):
+    """A sorted index of a dictionary's records. Assign it in a ``State`` class, without annotation.
+
+    ``by_email = typed.Index("orders", "email", "created")`` sorts the values of ``orders`` by those
+    two fields, and then by their keys. None comes first, and NaN last. To tell a type checker the
+    class of the records, write ``typed.Index[Order](...)``.
+
+    An index is derived and never stored, so adding or removing one needs no version.
+
+    Args:
+        field: The name of a ``dict``, ``defaultdict`` or ``SortedMap`` field of the state.
+        attributes: The names of the records' fields, such as ``"email"`` or ``"address.city"``. One
+            of them may be, or lead through, a list, set or dictionary: a record then has an entry
+            for each different item. Without any, the values themselves are sorted.
+    """
+
+    def __init__(self, field: str, *attributes: str) -> None:
+        for each in (field, *attributes):
+            if type(each) is not str or not each:
+                raise TypeError(
+                    'typed.Index takes names, as in typed.Index("orders", "email", "created"), not'
+                    f" {each!r}. To sort by a computed value, store it in a field"
+                )
+        self._field, self._attributes, self._name = field, attributes, ""
+        self._specs: dict[type, IndexSpec] = {}  # a subclass may annotate the field differently
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __repr__(self) -> str:
+        return f"typed.Index({', '.join(map(repr, (self._field, *self._attributes)))})"
+
+    @overload
+    def __get__(self, state: None, owner: type) -> Self: ...
+
+    @overload
+    def __get__(self, state: object, owner: type | None = None) -> BoundIndex[V]: ...
+
+    def __get__(self, state: object, owner: type | None = None) -> Self | BoundIndex[V]:
+        return self if state is None else BoundIndex(self._spec_for(state.__class__), state)
+
+    def __set__(self, state: object, value: object) -> NoReturn:
+        label = f"{state.__class__.__qualname__}.{self._name}"
+        if value is self:  # the constructor of a dataclass has taken it for a field's default
+            raise TypeError(
+                f"the index {label} is not a field, so it must have no type annotation: write"
+                f" `{self._name} = {self!r}`"
+            )
+        raise StateError(f"the index {label} cannot be assigned: change {self._field} instead")
+
+    def _spec_for(self, state: type) -> IndexSpec:
+        """Return the index of a state class, or raise TypeError if it does not fit."""
+        if state not in self._specs:
+            # Another thread may be faster, and all must get the same object.
+            self._specs.setdefault(
+                state, IndexSpec(state, self._name, self._field, self._attributes)
+            )
+        return self._specs[state]
+
+
+def find_indexes(state: type) -> list[IndexSpec]:
+    """Return the indexes of a state class, or raise TypeError if one does not fit it."""
+    members = {name: value for cls in reversed(state.__mro__) for name, value in vars(cls).items()}
+    return [each._spec_for(state) for each in members.values() if isinstance(each, Index)]
+
+
+class BoundIndex(Ranges[Any, V]):
+    """An index of one state, such as ``shop.by_email``.
+
+    A command sees its own changes. On an instance that you create yourself, as in a unit test or a
+    migration, each call sorts the dictionary.
+    """
+
+    def __init__(self, spec: IndexSpec, state: object) -> None:
+        self._spec, self._state = spec, state
+        self._attributes = [*spec.attributes, spec.key]
+        # ``_entries`` sets both, because the command may assign another dictionary at any time.
+        self._items: Mapping[Any, V] = {}
+        self._decode_key: Any = None
+
+    def __repr__(self) -> str:
+        return f"<index {self._spec.label}>"
+
+    def __len__(self) -> int:
+        """Return the number of entries."""
+        return len(self._entries())
+
+    def __iter__(self) -> NoReturn:
+        self._refuse_mapping_operation(None)
+
+    def _refuse_mapping_operation(self, _: object) -> NoReturn:
+        raise StateError(
+            f"the index {self._spec.label} is not a dictionary: use find(value), count(value) or"
+            " scan()"
+        )
+
+    __contains__ = __getitem__ = _refuse_mapping_operation
+
+    def scan(
+        self, start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[Any, V]]:
+        """Yield the keys and records of ``find``, and decode each only when it is reached.
+
+        The order is that at the time of the call. The dictionary may change meanwhile: a record
+        that was deleted is skipped, and one that was added is not yielded.
+        """
+        entries, first, end = self._select((), start, stop, prefix)
+        items, keys = (
+            self._items,
+            map(self._decode_key, entries.between(first, end, reverse=reverse)),
+        )
+        return ((key, items[key]) for key in keys if key in items)
+
+    def _entries(self) -> KeyIndex[Any]:
+        spec = self._spec
+        for attribute in spec.attributes:
+            require_in_force(attribute.fields)  # a count reads no record, so no guard would notice
+        self._items = items = getattr(self._state, spec.field)
+        table = items._values if isinstance(items, SortedMap) else items
+        stored: IndexEntries | None = getattr(table, "_index_entries", None)
+        if stored is not None and spec in stored.indexes:
+            key_form = stored.indexes[spec].key_form
+            self._decode_key = lambda entry: key_of(entry, key_form)
+            return stored.read(spec, table)
+        # The position stands in for the encoded key, which an ordinary object may not have.
+        keys = list(items)
+        ends = [sort_key(key) + i.to_bytes(4) + b"\0\0\0\4" for i, key in enumerate(keys)]
+        self._decode_key = lambda entry: keys[int.from_bytes(entry[-8:-4])]
+        return KeyIndex(sorted(spec.make_entries([items[key] for key in keys], ends, {})))
+
+    def _key_of(self, entry: bytes) -> Any:
+        return self._decode_key(entry)
+
+    def _record_of(self, key: Any) -> V:
+        return self._items[key]
+
+    def _attribute(self, position: int) -> Attribute:
+        if position >= len(self._attributes):
+            names = ", ".join(each.path or "the value" for each in self._spec.attributes)
+            raise StateError(
+                f"too many values for the index {self._spec.label}, which has: {names}"
+            )
+        return self._attributes[position]
+
+    def _holds_tuples(self, position: int) -> bool:
+        return any(issubclass(each, tuple) for each in self._attribute(position).classes)
+
+    def _next_value(self, entry: bytes, values: Parts) -> Any:
+        attribute, key = self._attribute(len(values)), self._key_of(entry)
+        if attribute is self._spec.key:
+            return key
+        rest = entry[len(b"".join(map(sort_key, values))) :]
+        found = attribute.read(self._record_of(key))
+        for each in found if attribute.is_many else [found]:
+            if rest.startswith(sort_key(each)):
+                return each
+        raise StateError(f"{self._spec.field} was changed outside a command")
+
+    def _bound(self, entries: KeyIndex[Any], parts: Parts) -> bytes:
+        """Also refuse a value that Python could not compare, instead of finding nothing."""
+        bound = b""
+        for position, value in enumerate(parts):
+            attribute, key = self._attribute(position), sort_key(value)
+            if value is not None and not attribute.accepts(key):
+                classes = " or ".join(dict.fromkeys(each.__name__ for each in attribute.classes))
+                raise self._mismatch_error(attribute, value, f"is {classes}")
+            other = _OTHER_KIND_OF_TIME.get(key[:1])
+            if (
+                other
+                and _has_any(entries, bound + other)
+                and not _has_any(entries, bound + key[:1])
+            ):
+                has = "has a" if value.tzinfo is None else "has no"
+                raise self._mismatch_error(attribute, value, f"{has} time zone")
+            bound += key
+        return bound
+
+    def _mismatch_error(self, attribute: Attribute, value: object, reason: str) -> StateError:
+        subject = attribute.path or ("the key" if attribute is self._spec.key else "the value")
+        return StateError(
+            f"the index {self._spec.label} cannot look up {value!r}: {subject} {reason}"
+        )
+
+    def _bound_after(self, parts: Parts, *, is_start: bool = False) -> bytes | None:
+        bound = b"".join(map(sort_key, parts))
+        if is_start:  # leave out what ends the last value
+            bound = bound[: -1 if isinstance(parts[-1], tuple) else -len(TEXT_END)]
+        return successor(bound)
+
+    def _cursor_data(self, entry: bytes) -> bytes:
+        return order_of(entry)
+
+    def _locate(self, entries: KeyIndex[Any], cursor_data: bytes) -> tuple[int, int]:
+        after = successor(cursor_data)
+        return entries.rank(cursor_data), len(entries) if after is None else entries.rank(after)
+
+    def _cursor_seed(self) -> int:
+        field, *attributes = self._spec.signature
+        return crc32(repr([field, *(steps for steps, _ in attributes)]).encode())
+
+
+def _has_any(entries: KeyIndex[Any], start: bytes) -> bool:
+    following = entries.after(start)
+    return following is not None and following.startswith(start)

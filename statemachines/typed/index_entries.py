@@ -1,0 +1,223 @@
+"""The entries of the declared indexes of one dictionary of a running state.
+
+An entry is the sort key of each attribute, that of the dictionary's key, that key encoded, and the
+length of the encoding. Between calls, the entries are a function of the stored items alone: a
+commit and a restore compute them with the same code, from decoded records. So a running replica
+and a restored one have the same entries, and nothing here can fail a command that uses no index.
+
+A command that reads an index first puts its own changes into it. They are taken out again when the
+command ends, whether or not it commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from heapq import merge
+from itertools import compress, islice
+from operator import is_not
+from typing import Any, NamedTuple
+
+from statemachines.common.key_index import LargeKeyIndex
+from statemachines.typed.effects import find_stored_key
+from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.index_spec import Attribute, IndexSpec
+from statemachines.typed.sort_keys import sort_key
+from statemachines.typed.stored import StoredForm
+from statemachines.typed.table import Table
+
+Trees = dict[Any, LargeKeyIndex[bytes]]
+"""The entries of each index, by its signature."""
+
+LENGTH_BYTES = 4
+
+_BATCH_ITEMS = 100  # decoded at a time; more would start the garbage collector
+_RUN_ENTRIES = 30_000  # sorted at a time, because a sort keeps all other threads waiting
+
+
+class StoredIndex(NamedTuple):
+    """An index, and the forms that decode stored items into the classes that it reads."""
+
+    spec: IndexSpec
+    key_form: StoredForm
+    value_form: StoredForm
+
+
+def order_of(entry: bytes) -> bytes:
+    """Return the sort keys at the start of an entry."""
+    return entry[: -LENGTH_BYTES - int.from_bytes(entry[-LENGTH_BYTES:])]
+
+
+def key_of(entry: bytes, form: StoredForm) -> Any:
+    """Return the dictionary's key that an entry belongs to."""
+    length = int.from_bytes(entry[-LENGTH_BYTES:])
+    plain = from_bytes(entry[-LENGTH_BYTES - length : -LENGTH_BYTES])
+    return plain if form.load is None else form.serializer.unpack(plain)
+
+
+def _entry_end(key: Any, form: StoredForm) -> bytes:
+    data = to_bytes(form.pack_key(key))
+    return sort_key(key) + data + len(data).to_bytes(LENGTH_BYTES)
+
+
+class IndexEntries:
+    """The indexes of one dictionary.
+
+    Args:
+        indexes: The indexes. Those with equal signatures share their entries.
+        stored: The dictionary's stored items.
+        trees: The entries that are already known for these items. The others are built.
+
+    Attributes:
+        indexes: The constructor argument, by specification.
+    """
+
+    def __init__(
+        self, indexes: Sequence[StoredIndex], stored: Mapping[Any, Any], trees: Trees
+    ) -> None:
+        self.indexes = {each.spec: each for each in indexes}
+        self._distinct = list({each.spec.signature: each for each in reversed(indexes)}.values())
+        missing = [each for each in self._distinct if each.spec.signature not in trees]
+        trees = _build(missing, stored) | trees
+        self._trees = {each.spec.signature: trees[each.spec.signature] for each in indexes}
+        self._uncommitted: dict[Any, _UncommittedChanges] = {}  # by signature
+
+    def copy_trees(self) -> Trees:
+        """Return copies of the committed entries, which take almost no time or memory."""
+        self.undo()
+        return {signature: tree.copy() for signature, tree in self._trees.items()}
+
+    def read(self, spec: IndexSpec, items: Mapping[Any, Any]) -> LargeKeyIndex[bytes]:
+        """Return the entries of an index as the running call must see them."""
+        tree = self._trees[spec.signature]
+        if isinstance(items, Table) and items._access.is_writing:
+            if spec.signature not in self._uncommitted:
+                changes = _UncommittedChanges(self.indexes[spec], tree, items)
+                self._uncommitted[spec.signature] = changes
+            self._uncommitted[spec.signature].show()
+        return tree
+
+    def undo(self) -> None:
+        """Take the running call's changes out of the entries."""
+        while self._uncommitted:
+            self._uncommitted.popitem()[1].undo()
+
+    def commit(
+        self, stored: Mapping[Any, Any], changes: Mapping[Any, Any], removed: Collection[Any]
+    ) -> None:
+        """Follow a commit, before it changes ``stored``; see ``effects.dict_checksum``."""
+        self.undo()
+        old, new = {}, {}
+        for key in removed:
+            old[find_stored_key(stored, key)] = stored[key]
+        for key, value in changes.items():
+            if key in stored and key not in removed:
+                key = find_stored_key(stored, key)
+                old[key] = stored[key]
+            new[key] = value
+        before, after = _make_entries(self._distinct, old), _make_entries(self._distinct, new)
+        for index, old_entries, new_entries in zip(self._distinct, before, after, strict=True):
+            if old_entries != new_entries:
+                self._trees[index.spec.signature].replace(old_entries, new_entries)
+
+
+def _make_entries(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> list[list[bytes]]:
+    """Return the entries of each index for some stored items, which are decoded only once."""
+    if not stored:
+        return [[] for _ in indexes]
+    decoded: dict[StoredForm, tuple[list[Any], list[bytes], dict[Any, Any]]] = {}
+    for _, key_form, value_form in indexes:
+        if value_form not in decoded:
+            ends = [_entry_end(key, key_form) for key in stored]
+            decoded[value_form] = list(value_form.load_all(stored.values())), ends, {}
+    return [each.spec.make_entries(*decoded[each.value_form]) for each in indexes]
+
+
+def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
+    # The runs are tuples, which the garbage collector visits only once.
+    runs: list[list[tuple[bytes, ...]]] = [[] for _ in indexes]
+    unsorted: list[list[bytes]] = [[] for _ in indexes]
+    items = iter(stored.items())
+    while indexes and (batch := dict(islice(items, _BATCH_ITEMS))):
+        for done, rest, entries in zip(runs, unsorted, _make_entries(indexes, batch), strict=True):
+            rest.extend(entries)
+            if len(rest) >= _RUN_ENTRIES:
+                done.append(tuple(sorted(rest)))
+                rest.clear()
+    return {
+        index.spec.signature: LargeKeyIndex(merge(*done, sorted(rest)))
+        for index, done, rest in zip(indexes, runs, unsorted, strict=True)
+    }
+
+
+class _UncommittedChanges:
+    """The running command's changes of one index.
+
+    The table logs the keys that the command loads, assigns and deletes. But nothing reports a
+    change of a record in place, so each lookup compares the attributes of the records in use with
+    those that it saw last.
+    """
+
+    def __init__(self, index: StoredIndex, tree: LargeKeyIndex[bytes], table: Table) -> None:
+        self._index, self._tree, self._table = index, tree, table
+        self._log, self._log_position = table._start_log(), 0
+        # By key: the entries before the command, and those that are in the tree now.
+        self._committed: dict[Any, list[bytes]] = {}
+        self._shown: dict[Any, list[bytes]] = {}
+        # The mutable records in use. Each attribute has their values, with the keys in this order.
+        self._records: dict[Any, Any] = {}
+        self._values: dict[Attribute, dict[Any, Any]] = {a: {} for a in index.spec.attributes}
+
+    def show(self) -> None:
+        """Bring the tree up to date. If that fails, change nothing."""
+        keys = dict.fromkeys([*self._log[self._log_position :], *self._changed_in_place()])
+        entries = {key: self._current_entries(key) for key in keys}
+        for key in keys:
+            if key not in self._committed:
+                self._committed[key] = self._shown[key] = self._stored_entries(key)
+        self._tree.replace(_flatten(self._shown[key] for key in keys), _flatten(entries.values()))
+        self._shown |= entries
+        self._log_position = len(self._log)
+        for key in keys if self._index.value_form.can_change else ():
+            self._remember(key)
+
+    def undo(self) -> None:
+        self._tree.replace(_flatten(self._shown.values()), _flatten(self._committed.values()))
+
+    def _changed_in_place(self) -> Iterator[Any]:
+        for attribute, seen in self._values.items():
+            differs = _items_differ if attribute.is_many else is_not
+            current = map(attribute.read, self._records.values())
+            yield from compress(self._records, map(differs, current, seen.values()))
+
+    def _current_entries(self, key: Any) -> list[bytes]:
+        if key not in self._table:
+            return []
+        table = self._table
+        if key in table._stored and key not in table._removed:
+            key = find_stored_key(table._stored, key)
+        else:
+            key = self._index.key_form.copy_key(find_stored_key(table, key))
+        end = _entry_end(key, self._index.key_form)
+        return self._index.spec.make_entries([table[key]], [end], {})
+
+    def _stored_entries(self, key: Any) -> list[bytes]:
+        stored = self._table._stored
+        items = {find_stored_key(stored, key): stored[key]} if key in stored else {}
+        return _make_entries([self._index], items)[0]
+
+    def _remember(self, key: Any) -> None:
+        if key in self._table:
+            self._records[key] = record = self._table[key]
+            for attribute, seen in self._values.items():
+                seen[key] = attribute.read(record)
+        else:
+            for each in (self._records, *self._values.values()):
+                each.pop(key, None)
+
+
+def _items_differ(new: list[Any], old: list[Any]) -> bool:
+    return len(new) != len(old) or any(map(is_not, new, old))
+
+
+def _flatten(lists: Iterable[list[bytes]]) -> list[bytes]:
+    return [entry for each in lists for entry in each]

@@ -1,0 +1,263 @@
+"""What a declared index covers: its attributes, checked against the annotations of the records."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from enum import Enum
+from itertools import repeat
+from operator import attrgetter, methodcaller
+from types import NoneType, UnionType
+from typing import Any, Literal, NamedTuple, Union, get_args, get_origin
+
+from statemachines.typed.names import declared_fields, is_named_tuple, is_record, is_typed_dict
+from statemachines.typed.serialization import form_of, record_fields, unwrap_annotation
+from statemachines.typed.sort_keys import first_bytes, sort_key
+
+_COLLECTION_TYPES = (list, set, frozenset, deque)
+
+
+class _Step(NamedTuple):
+    """One step from a record to an attribute's values."""
+
+    convert: Callable[[Any], Any]
+    is_many: bool
+    """Whether ``convert`` returns a collection, whose items the next step gets."""
+    wire_name: str
+
+
+class Attribute:
+    """One attribute of an index, such as ``"email"``, ``"tags"`` or ``"comments.author"``.
+
+    Args:
+        annotation: The annotation of the records.
+        path: The name. It is empty for the record itself.
+
+    Attributes:
+        path: The constructor argument.
+        is_many: Whether a record has a collection of values, and an entry for each.
+        read: Returns the value of a record, or the list of its values.
+        fields: The classes and the attribute names on the way.
+        classes: The classes of the values.
+        signature: Is equal for two attributes that sort the same stored records in the same way.
+
+    Raises:
+        TypeError: The records lack it, or its values have no order.
+    """
+
+    def __init__(self, annotation: Any, path: str, *, is_key: bool = False) -> None:
+        self.path, self.fields = path, list[tuple[type, str]]()
+        self._steps: list[_Step] = []
+        arms, may_be_none = _arms_of(annotation), False
+        for name in path.split(".") if path else ():
+            arms = self._enter_collections(arms, methodcaller("values"))
+            may_be_none |= NoneType in arms
+            arms = self._enter_field(arms, name)
+        if not is_key:
+            arms = self._enter_collections(arms, iter)
+            _check_ordered(arms, path)
+        self.classes = [cls for arm in arms for cls in _classes_of(arm)]
+        self.is_many = any(step.is_many for step in self._steps)
+        self.read: Callable[[Any], Any] = self._read_all if self.is_many else self._read_one
+        if path and not (
+            self.is_many or may_be_none or any(is_typed_dict(c) for c, _ in self.fields)
+        ):
+            self.read = attrgetter(path)
+        members = [each for cls in self.classes if issubclass(cls, Enum) for each in cls]
+        self.signature = (
+            tuple(step.wire_name for step in self._steps),
+            tuple(map(sort_key, members)),  # an IntEnum sorts by numbers, which are not stored
+        )
+
+    def _enter_collections(self, arms: list[Any], mapping_items: Callable[[Any], Any]) -> list[Any]:
+        """Follow collections to their items. Of a mapping, take its keys or else its values."""
+        while (kinds := [_collection_kind(arm) for arm in arms if arm is not NoneType]) and all(
+            kinds
+        ):
+            if len(dict.fromkeys(kinds)) > 1:
+                break
+            is_mapping = kinds[0] is Mapping
+            position = -1 if is_mapping and mapping_items is not iter else 0
+            self._steps.append(_Step(mapping_items if is_mapping else iter, True, f"[{position}]"))
+            inner = [get_args(arm)[position] for arm in arms if arm is not NoneType]
+            arms = [each for annotation in inner for each in _arms_of(annotation)]
+            if len(self._steps) > 100:
+                raise TypeError(f"{self.path!r} is a recursive collection")
+        return arms
+
+    def _enter_field(self, arms: list[Any], name: str) -> list[Any]:
+        inner, wire_names = [], []
+        records = [arm for arm in arms if arm is not NoneType]
+        for arm in records:
+            cls = get_origin(arm) or arm
+            if not (isinstance(cls, type) and (is_record(cls) or is_typed_dict(cls))):
+                raise TypeError(f"{_name_of(arm)} is not a record, so it has no field {name!r}")
+            fields = {each.name: each for each in record_fields(arm)}
+            if name not in fields:
+                hint = "An index takes fields, not properties. " if hasattr(cls, name) else ""
+                raise TypeError(
+                    f"{cls.__qualname__} has no field {name!r}. {hint}Its fields are:"
+                    f" {', '.join(fields)}"
+                )
+            self.fields.append((cls, name))
+            wire_names.append(fields[name].wire_name)
+            inner += _arms_of(fields[name].annotation)
+
+        def get(record: Any) -> Any:
+            return record.get(name) if isinstance(record, dict) else getattr(record, name)
+
+        self._steps.append(_Step(get, False, "|".join(sorted(dict.fromkeys(wire_names)))))
+        return inner
+
+    def _read_one(self, value: Any) -> Any:
+        for step in self._steps:
+            if value is not None:
+                value = step.convert(value)
+        return value
+
+    def _read_all(self, record: Any) -> list[Any]:
+        values = [record]
+        for convert, is_many, _ in self._steps:
+            if is_many:
+                values = [item for each in values if each is not None for item in convert(each)]
+            else:
+                values = [None if each is None else convert(each) for each in values]
+        return values
+
+    def accepts(self, key: bytes) -> bool:
+        """Whether the value with this sort key can be compared with those of the attribute."""
+        return not self.classes or any(key[0] in first_bytes(each) for each in self.classes)
+
+
+class IndexSpec:
+    """One index of one state class.
+
+    Args:
+        state: The state class.
+        name: The index's attribute of that class.
+        field: The attribute of the indexed dictionary.
+        paths: The names of the records' attributes.
+
+    Attributes:
+        label: Names the index in errors.
+        field: The constructor argument.
+        attributes: The attributes of the records.
+        key: Describes the dictionary's keys, which order records with equal attributes.
+        signature: Is equal for two indexes that have the same entries for the same stored items.
+
+    Raises:
+        TypeError: The declaration does not fit the annotations.
+    """
+
+    def __init__(self, state: type, name: str, field: str, paths: Sequence[str]) -> None:
+        self.label, self.field = f"{state.__qualname__}.{name}", field
+        try:
+            declared = _find_dictionary(state, field)
+            key, record = (*get_args(unwrap_annotation(declared.annotation)), int)[:2]
+            self.attributes = [Attribute(record, path) for path in paths or [""]]
+            self.key = Attribute(key, "", is_key=True)
+        except TypeError as error:
+            raise TypeError(f"the index {self.label}: {error}") from None
+        many = [each.path for each in self.attributes if each.is_many]
+        if len(many) > 1:
+            raise TypeError(
+                f"the index {self.label} would need an entry for each pair from {many[0]} and"
+                f" {many[1]}: declare one index for each"
+            )
+        signatures = [each.signature for each in (*self.attributes, self.key)]
+        self.signature = (declared.wire_name, *signatures)
+
+    def make_entries(
+        self, records: Sequence[Any], ends: Sequence[bytes], columns: dict[Any, list[Any]]
+    ) -> list[bytes]:
+        """Return the entries of records, in any order.
+
+        Args:
+            records: The records.
+            ends: For each record, the bytes that follow the attributes in its entries.
+            columns: Caches the attributes' sort keys for other indexes of the same records.
+        """
+        before: list[Any] = [repeat(b"")]
+        after, many = list[Any](), None
+        for attribute in self.attributes:
+            if attribute.signature not in columns:
+                encode = _encode_distinct if attribute.is_many else sort_key
+                columns[attribute.signature] = list(map(encode, map(attribute.read, records)))
+            if attribute.is_many:
+                many = columns[attribute.signature]
+            else:
+                (before if many is None else after).append(columns[attribute.signature])
+        if many is None:
+            return list(map(b"".join, zip(*before, ends, strict=False)))
+        heads = map(b"".join, zip(*before, strict=False))
+        tails = map(b"".join, zip(*after, ends, strict=True))
+        rows = zip(heads, many, tails, strict=False)
+        return [head + key + tail for head, keys, tail in rows for key in keys]
+
+
+def _encode_distinct(values: list[Any]) -> dict[bytes, None]:
+    return dict.fromkeys(map(sort_key, values))
+
+
+def _find_dictionary(state: type, name: str) -> Any:
+    fields = {each.name: each for each in declared_fields(state)}
+    if name not in fields:
+        raise TypeError(
+            f"{state.__qualname__} has no field {name!r}. The first argument names the dictionary,"
+            f" one of: {', '.join(fields)}"
+        )
+    annotation = unwrap_annotation(fields[name].annotation)
+    if _collection_kind(annotation) is not Mapping:
+        raise TypeError(
+            f"{name} is {_name_of(annotation)}, but only a dict, defaultdict or typed.SortedMap can"
+            " have an index: keep the records in one, by their IDs"
+        )
+    return fields[name]
+
+
+def _arms_of(annotation: Any) -> list[Any]:
+    annotation = unwrap_annotation(annotation)
+    if get_origin(annotation) in (Union, UnionType):
+        return [each for arm in get_args(annotation) for each in _arms_of(arm)]
+    return [annotation]
+
+
+def _collection_kind(annotation: Any) -> type | None:
+    """Return ``Mapping`` or ``Sequence`` for a collection of any length, and otherwise None."""
+    kind, inner = get_origin(annotation), get_args(annotation)
+    if not isinstance(kind, type) or not inner or is_record(kind) or is_typed_dict(kind):
+        return None
+    if issubclass(kind, Mapping):
+        return Mapping
+    is_sequence = kind in (*_COLLECTION_TYPES, Sequence) or (kind is tuple and inner[-1] is ...)
+    return Sequence if is_sequence else None
+
+
+def _check_ordered(arms: list[Any], path: str) -> None:
+    subject = repr(path) if path else "each value"
+    for arm in arms:
+        cls = get_origin(arm) or arm
+        is_class = isinstance(cls, type) and not issubclass(cls, Enum)
+        if is_class and (is_typed_dict(cls) or (is_record(cls) and not is_named_tuple(cls))):
+            example = ".".join(filter(None, [path, *(f.name for f in record_fields(arm)[:1])]))
+            raise TypeError(
+                f"{subject} is a {cls.__name__}: name a field of it, such as {example!r}"
+            )
+        if hasattr(cls, "get_secret_value"):
+            raise TypeError(f"{subject} is a secret, which a cursor would reveal")
+        if _collection_kind(arm) or form_of(arm).mutable:
+            raise TypeError(
+                f"{subject} can be {_name_of(arm)}, which has no order: copy the value that you"
+                " look up into a field with a simple type"
+            )
+
+
+def _classes_of(arm: Any) -> Iterator[type]:
+    if get_origin(arm) is Literal:
+        yield from map(type, get_args(arm))
+    elif isinstance(cls := get_origin(arm) or arm, type):
+        yield cls
+
+
+def _name_of(annotation: Any) -> str:
+    return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)

@@ -1,0 +1,157 @@
+"""Byte strings that sort as their values do, for the entries of an index.
+
+Python's own order is partial: comparing None with a number, or a naive time with an aware one,
+raises an exception, and NaN has no place at all. With it, a value could fail a command on just
+those replicas that have an index. These keys order any two values, and comparing them is fast.
+
+Equal values have equal keys, such as 1, 1.0 and True. No key is the start of another, so
+concatenated keys sort as tuples do. Commands depend on this order, so it must never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum, Flag
+from functools import cache
+from ipaddress import IPv4Address, IPv6Address
+from types import NoneType
+from typing import Any
+from uuid import UUID
+
+from statemachines.typed.names import declared_fields, is_record
+
+# The first byte of a key. It orders values that Python cannot compare.
+_NONE, _NUMBER, TEXT, BYTES, _UUID, _DATE, _DURATION, _TUPLE, _NAME, _ADDRESS, _OTHER = (
+    bytes([number]) for number in range(1, 12)
+)
+NAIVE_DATETIME, AWARE_DATETIME, NAIVE_TIME, AWARE_TIME = (bytes([each]) for each in range(12, 16))
+
+# The second byte of a number.
+_MINUS_INFINITY, _NEGATIVE, _ZERO, _POSITIVE, _INFINITY, _NAN = (
+    _NUMBER + bytes([number]) for number in range(6)
+)
+
+TEXT_END = b"\0\1"
+"""Ends a string. It sorts before any character, also before NUL, which is escaped."""
+
+_COMPLEMENTS = bytes(range(255, -1, -1))
+_MICROSECOND = timedelta(microseconds=1)
+_DAY_US = 86_400_000_000  # more than any UTC offset, so adding it keeps an instant positive
+_AWARE_MIN = datetime.min.replace(tzinfo=UTC)
+
+
+def sort_key(value: Any) -> bytes:
+    """Return the key of a value."""
+    return _encoder_of(type(value))(value)
+
+
+def first_bytes(cls: type) -> bytes:
+    """Return the bytes with which the keys of a class's values can begin."""
+    return next((first for base, first, _ in _CLASSES if issubclass(cls, base)), _OTHER)
+
+
+def successor(start: bytes) -> bytes | None:
+    """Return the least byte string above all that begin with ``start``, or None if none is."""
+    start = start.rstrip(b"\xff")
+    return start[:-1] + bytes([start[-1] + 1]) if start else None
+
+
+def _encode_exponent(exponent: int) -> bytes:
+    if -100 < exponent < 100:
+        return bytes([128 + exponent])
+    return (b"\0" if exponent < 0 else b"\xff") + (exponent + 2**63).to_bytes(8)
+
+
+_INTEGER_STARTS = [_POSITIVE + _encode_exponent(length - 1) for length in range(20)]
+
+
+def _encode_integer(value: int) -> bytes:
+    if not 0 < value < 10**19:
+        return _encode_decimal(Decimal(int(value)))
+    digits = b"%d" % value
+    return _INTEGER_STARTS[len(digits)] + digits.rstrip(b"0") + b"\0"
+
+
+def _encode_float(value: float) -> bytes:
+    # The shortest digits order fractions as the exact ones do, and 0.1 then finds Decimal("0.1").
+    if value.is_integer():
+        return _encode_integer(int(value))
+    return _encode_decimal(Decimal(float.__repr__(value)))
+
+
+def _encode_decimal(value: Decimal) -> bytes:
+    """Encode the sign, the exponent and the digits, as in scientific notation."""
+    if value.is_nan():
+        return _NAN
+    if value.is_infinite():
+        return _MINUS_INFINITY if value.is_signed() else _INFINITY
+    if value.is_zero():
+        return _ZERO
+    digits = bytes([ord("0") + digit for digit in value.as_tuple().digits])
+    magnitude = _encode_exponent(value.adjusted()) + digits.rstrip(b"0") + b"\0"
+    if value.is_signed():
+        return _NEGATIVE + magnitude.translate(_COMPLEMENTS)
+    return _POSITIVE + magnitude
+
+
+def _encode_text(value: str) -> bytes:
+    data = str.encode(value, "utf-8", "surrogatepass")  # which sorts by code point too
+    return TEXT + data.replace(b"\0", b"\0\xff") + TEXT_END
+
+
+def _encode_datetime(value: datetime) -> bytes:
+    if value.tzinfo is None:
+        return NAIVE_DATETIME + ((value - datetime.min) // _MICROSECOND).to_bytes(8)
+    return AWARE_DATETIME + ((value - _AWARE_MIN) // _MICROSECOND + _DAY_US).to_bytes(8)
+
+
+def _encode_time(value: time) -> bytes:
+    first = NAIVE_TIME if value.tzinfo is None else AWARE_TIME
+    return first + _encode_datetime(datetime.combine(date.min, value))
+
+
+def _encode_tuple(values: Any) -> bytes:
+    return _TUPLE + b"".join(map(sort_key, values)) + b"\0"
+
+
+def _encode_other(value: Any) -> bytes:
+    """Encode a record, which can be a dictionary's key, or a value that stands for a text."""
+    if not is_record(type(value)):
+        return _OTHER + _encode_text(str(value))
+    # By wire name, because renaming or reordering the fields needs no new version.
+    names = sorted((each.wire_name, each.name) for each in declared_fields(type(value)))
+    return _OTHER + _encode_tuple([getattr(value, name) for _, name in names])
+
+
+_CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
+    (NoneType, _NONE, lambda _: _NONE),
+    (int, _NUMBER, _encode_integer),  # an IntEnum too, and likewise for the other classes
+    (float, _NUMBER, _encode_float),
+    (Decimal, _NUMBER, _encode_decimal),
+    (str, TEXT, _encode_text),
+    (bytes, BYTES, lambda value: BYTES + value.replace(b"\0", b"\0\xff") + TEXT_END),
+    (UUID, _UUID, lambda value: _UUID + value.bytes),
+    (datetime, NAIVE_DATETIME + AWARE_DATETIME, _encode_datetime),
+    (date, _DATE, lambda value: _DATE + value.toordinal().to_bytes(4)),
+    (time, NAIVE_TIME + AWARE_TIME, _encode_time),
+    (timedelta, _DURATION, lambda value: _DURATION + _encode_integer(value // _MICROSECOND)),
+    (tuple, _TUPLE, _encode_tuple),
+    (Flag, _NAME, lambda value: _NAME + _encode_tuple(sorted(each.name for each in value))),
+    (Enum, _NAME, lambda value: _NAME + _encode_text(value.name)),
+    (frozenset, _OTHER, lambda value: _OTHER + b"".join(sorted(map(sort_key, value))) + b"\0"),
+    (
+        IPv4Address | IPv6Address,
+        _ADDRESS,
+        lambda value: _ADDRESS + _encode_tuple((value.version, value.packed, str(value))),
+    ),
+]
+"""A class, the first bytes of its keys, and its encoder. The first match counts."""
+
+
+def _find_encoder(cls: type) -> Callable[[Any], bytes]:
+    return next((encode for base, _, encode in _CLASSES if issubclass(cls, base)), _encode_other)
+
+
+_encoder_of: Callable[[type], Callable[[Any], bytes]] = cache(_find_encoder)
