@@ -20,6 +20,7 @@ DELAY = f"{DELAY_MS} ms network delay"
 OURS = "multipaxos"
 PEERS = ("etcd", "ZooKeeper", "NATS")
 FLOOR = "floor"
+SQLITE = "SQLite"
 PYSYNCOBJ = ("PySyncObj, batched", "PySyncObj, unbatched")
 
 
@@ -105,7 +106,7 @@ class Record(TypedDict):
     """The results and conditions of a run.
 
     Attributes:
-        window_s: The duration of each measurement.
+        window_s: The duration of each measurement, or 0 if it has a fixed number of requests.
         versions: The version of each system that ran.
         other_cores: The average number of cores that other processes used during the run.
         failures: Error messages, by the system or part of the run that they concern.

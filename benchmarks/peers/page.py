@@ -111,6 +111,14 @@ def embedded_section(record: Record) -> str:
     return f"{measured_on(record)}\n\n{table(heads, cells)}"
 
 
+def conduit_section(record: Record) -> str:
+    """Return the table that compares the Conduit example with SQLite, with its conditions."""
+    samples = record["samples"]
+    rows = dict.fromkeys(row for figures in samples.values() for row in figures)
+    cells = [[row, *(number(figure(samples, each, row), "") for each in samples)] for row in rows]
+    return f"{measured_on(record)}\n\n{table(['articles', *samples], cells)}"
+
+
 def wide_area_section(record: Record) -> str:
     """Return the table of the wide-area case with its conditions and plot."""
     samples = record["samples"]
@@ -144,8 +152,9 @@ def measured_on(record: Record) -> str:
     ).format_map(record["machine"])
     versions = (f"{name} {version}" for name, version in record["versions"].items())
     failures = (f"**{name}: {'; '.join(texts)}.**" for name, texts in record["failures"].items())
+    window = f" of {record['window_s']:g} s" if record["window_s"] else ""
     sentences = [
-        f"Medians of {record['rounds']} rounds of {record['window_s']:g} s, on {machine}.",
+        f"Medians of {record['rounds']} rounds{window}, on {machine}.",
         f"Other processes used {record['other_cores']:g} cores.",
         f"Versions: {', '.join(versions)}.",
     ]
@@ -252,6 +261,8 @@ def parts(benchmark: str, record: Record) -> dict[str, str]:
     """Return the generated text of a benchmark, by the page that contains it."""
     if benchmark == "embedded":
         return {PAGE_NAME: embedded_section(record)}
+    if benchmark == "conduit":
+        return {PAGE_NAME: conduit_section(record)}
     if benchmark == WIDE_AREA:
         return {
             PAGE_NAME: wide_area_section(record),
