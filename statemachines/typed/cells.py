@@ -34,7 +34,7 @@ from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_cla
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, claim, identity
-from statemachines.typed.table import Access, Table, fail_call, make_table
+from statemachines.typed.table import CHECKED_VALUES_MAX, Access, Table, fail_call, make_table
 
 SLOW_LIST_ITEMS = 20_000
 """The length at which a list of immutable items costs each call about a millisecond."""
@@ -62,13 +62,12 @@ class Cell:
         field: The constructor argument.
         form: The stored form of its value, or of its items.
         stored: The committed value in that form.
-        has_defaultdict: Whether reading the field can add a key to it.
     """
 
     def __init__(self, field: StateField, default: Any, access: Access) -> None:
         self.field, self._default, self._access = field, default, access
         self.form, self._seed = field.value_form, field.checksum_seed
-        self.has_defaultdict = defaultdict in (type(default), *self.form.classes)
+        self._has_defaultdict = defaultdict in (type(default), *self.form.classes)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
         self._has_warned = False
         self.stored: Any = None
@@ -107,6 +106,10 @@ class Cell:
     def is_assigned(self, value: Any) -> bool:
         """Whether the call has replaced the object that it got."""
         return value is not self._opened
+
+    def is_checked_after_read(self) -> bool:
+        """Whether a change in place fails the query that has ended. If not, it is discarded."""
+        return not self._has_defaultdict  # reading a missing key adds it, and a query may do that
 
     def close(self) -> None:
         """End the call."""
@@ -240,6 +243,7 @@ class DictCell(Cell):
             load=self.form.load,
             fix_key=self._copy_key if self._has_time_zones else None,
         )
+        self._commit = self.table._commit
 
     def copy_value(self) -> Any:
         """Return the committed value as objects that share nothing with the cell."""
@@ -316,7 +320,7 @@ class DictCell(Cell):
         table, stored = self.table, self.stored
         removed = table._removed
         changes = self._encode_items(table, table._touched, stored, removed, owners)
-        if not changes and not removed:
+        if not (changes or removed):
             return None
         checksum = dict_checksum(stored, changes, removed, self._pack_key, self._seed)
         return self._commit, changes, checksum
@@ -325,11 +329,10 @@ class DictCell(Cell):
         """Return the plain data of an item's key, whichever equal key the command has used."""
         return self.field.key_form.pack_key(find_stored_key(self.stored, key))
 
-    def _commit(self, changes: dict[Any, Any]) -> None:
-        table = self.table
-        if table._index_entries is not None:
-            table._index_entries.commit(self.stored, changes, table._removed)
-        table._commit(changes)
+    def is_checked_after_read(self) -> bool:
+        """Whether a change in place fails the query that has ended. If not, it is discarded."""
+        is_long_read = self._access.may_forget and len(self.table._touched) > CHECKED_VALUES_MAX
+        return not (is_long_read or self._has_defaultdict)
 
     def close(self) -> None:
         """End the call."""
@@ -386,6 +389,10 @@ class _StoredSortedMap(SortedMap[Any, Any]):
         else:
             self._removed_keys.append(key)
 
+    def _commit(self, changes: dict[Any, Any]) -> None:
+        self._values._commit(changes)
+        self._end_call(is_committed=True)
+
     def _end_call(self, *, is_committed: bool) -> None:
         """Keep or undo the changes of the index."""
         if not is_committed:
@@ -404,10 +411,7 @@ class SortedCell(DictCell):
         """Replace the committed value with one in the stored form, and any known index entries."""
         super().install(stored, trees)
         self._opened = _StoredSortedMap(self.table, self._copy_key)
-
-    def _commit(self, changes: dict[Any, Any]) -> None:
-        super()._commit(changes)
-        self._opened._end_call(is_committed=True)
+        self._commit = self._opened._commit
 
     def close(self) -> None:
         """End the call."""

@@ -9,7 +9,7 @@ on, a ``datetime`` keeps its zone; see ``zones``.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal, InvalidOperation
 from operator import attrgetter
@@ -71,6 +71,18 @@ def to_bytes(plain: Any) -> bytes:
     if len(data) <= _PACKER_REUSE_BYTES_MAX:
         _idle_packers.append(pack)
     return data
+
+
+def sort_by_encoding(values: Iterable[Any]) -> tuple[Any, ...]:
+    """Return plain values in the order of their encodings."""
+    ordered = list(values)
+    for each in ordered:
+        if type(each) is not int or not 0 <= each < 2**64:
+            ordered.sort(key=to_bytes)
+            break
+    else:  # such as IDs, whose encodings sort as they do
+        ordered.sort()
+    return tuple(ordered)
 
 
 def from_bytes(data: bytes, items_max: int | None = None) -> Any:

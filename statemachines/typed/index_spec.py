@@ -54,7 +54,7 @@ class Attribute:
             may_be_none |= NoneType in arms
             arms = self._enter_field(arms, name)
         if not is_key:
-            arms = self._enter_collections(arms, iter)
+            arms = self._enter_collections(arms, _iterate)
             _check_ordered(arms, path)
         self.classes = [cls for arm in arms for cls in _classes_of(arm)]
         self.is_many = any(step.is_many for step in self._steps)
@@ -77,8 +77,10 @@ class Attribute:
             if len(dict.fromkeys(kinds)) > 1:
                 break
             is_mapping = kinds[0] is Mapping
-            position = -1 if is_mapping and mapping_items is not iter else 0
-            self._steps.append(_Step(mapping_items if is_mapping else iter, True, f"[{position}]"))
+            position = -1 if is_mapping and mapping_items is not _iterate else 0
+            self._steps.append(
+                _Step(mapping_items if is_mapping else _iterate, True, f"[{position}]")
+            )
             inner = [get_args(arm)[position] for arm in arms if arm is not NoneType]
             arms = [each for annotation in inner for each in _arms_of(annotation)]
             if len(self._steps) > 100:
@@ -118,10 +120,12 @@ class Attribute:
     def _read_all(self, record: Any) -> list[Any]:
         values = [record]
         for convert, is_many, _ in self._steps:
-            if is_many:
-                values = [item for each in values if each is not None for item in convert(each)]
-            else:
-                values = [None if each is None else convert(each) for each in values]
+            outer, values = values, []
+            for each in outer:
+                if not is_many:
+                    values.append(None if each is None else convert(each))
+                elif each is not None:
+                    values += convert(each)
         return values
 
     def accepts(self, key: bytes) -> bool:
@@ -193,6 +197,11 @@ class IndexSpec:
         tails = map(b"".join, zip(*after, ends, strict=True))
         rows = zip(heads, many, tails, strict=False)
         return [head + key + tail for head, keys, tail in rows for key in keys]
+
+
+def _iterate(collection: Any) -> Iterator[Any]:
+    """Yield the items in any order. The sets of the state would otherwise sort them."""
+    return set.__iter__(collection) if isinstance(collection, set) else iter(collection)
 
 
 def _encode_distinct(values: list[Any]) -> dict[bytes, None]:

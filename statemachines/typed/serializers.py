@@ -24,7 +24,7 @@ from statemachines.typed.arms import (
     union_arms,
     wire_types,
 )
-from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, to_bytes
+from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, sort_by_encoding, to_bytes
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import validate_name, wire_name
 from statemachines.typed.ordered_sets import ORDERED_CLASSES, OrderedSet
@@ -240,7 +240,7 @@ def set_serializer(kind: type[Any], item: Serializer, *, is_ordered: bool) -> Se
 
     def pack(value: Any) -> Any:
         if type(value) is kind or type(value) is ordered_kind:
-            return tuple(sorted(map(item.pack, kind.__iter__(value)), key=to_bytes))
+            return sort_by_encoding(map(item.pack, kind.__iter__(value)))
         raise Mismatch(f"{value!r} is not a {kind.__name__}")
 
     def unpack(plain: Any) -> Any:

@@ -39,7 +39,7 @@ TEXT_END = b"\0\1"
 _COMPLEMENTS = bytes(range(255, -1, -1))
 _MICROSECOND = timedelta(microseconds=1)
 _DAY_US = 86_400_000_000  # more than any UTC offset, so adding it keeps an instant positive
-_AWARE_MIN = datetime.min.replace(tzinfo=UTC)
+_NAIVE_MIN, _AWARE_MIN = datetime(1, 1, 1), datetime(1, 1, 1, tzinfo=UTC)
 
 
 def sort_key(value: Any) -> bytes:
@@ -103,13 +103,15 @@ def _encode_text(value: str) -> bytes:
 
 def _encode_datetime(value: datetime) -> bytes:
     if value.tzinfo is None:
-        return NAIVE_DATETIME + ((value - datetime.min) // _MICROSECOND).to_bytes(8)
+        return NAIVE_DATETIME + ((value - _NAIVE_MIN) // _MICROSECOND).to_bytes(8)
     return AWARE_DATETIME + ((value - _AWARE_MIN) // _MICROSECOND + _DAY_US).to_bytes(8)
 
 
 def _encode_time(value: time) -> bytes:
     first = NAIVE_TIME if value.tzinfo is None else AWARE_TIME
-    return first + _encode_datetime(datetime.combine(date.min, value))
+    clock = value.hour, value.minute, value.second, value.microsecond
+    offset = value.utcoffset() or timedelta()
+    return first + _encode_datetime(datetime(1, 1, 2, *clock) - offset)
 
 
 def _encode_tuple(values: Any) -> bytes:

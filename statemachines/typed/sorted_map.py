@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from typing import Any, TypeVar
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.common.key_index import KeyIndex
 from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.level import level_in_force
 from statemachines.typed.ranges import Parts, Ranges, invalid_cursor_error
 from statemachines.typed.state import StateError
 
@@ -48,10 +50,10 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
         self._remove_key(key)
 
     def __iter__(self) -> Iterator[K]:
-        return self._keys(None, None, reverse=False)
+        return self._keys(None, None, None, reverse=False)
 
     def __reversed__(self) -> Iterator[K]:
-        return self._keys(None, None, reverse=True)
+        return self._keys(None, None, None, reverse=True)
 
     def __repr__(self) -> str:
         return f"SortedMap({dict(self.scan())!r})"
@@ -69,18 +71,12 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
         """Yield the items with ``start <= key < stop``, in order.
 
         Args:
-            start: The lower bound, or None. For tuples it can be a prefix, such as ``(user,)``.
+            start: The lower bound, or None. For tuples it can be their first items, or just one.
             stop: The upper bound, which is excluded, or None.
             prefix: What the keys begin with: a text, or for tuples their first items.
             reverse: Whether to begin with the greatest key.
         """
-        if prefix is not None:
-            if not self:
-                return iter(())
-            low, high = self._bounds(self._index, (), None, None, prefix)
-            start = low if start is None or (low is not None and start < low) else start
-            stop = high if stop is None or (high is not None and not stop < high) else stop
-        return ((key, self[key]) for key in self._keys(start, stop, reverse=reverse))
+        return ((key, self[key]) for key in self._keys(start, stop, prefix, reverse))
 
     def popitem(self) -> tuple[K, V]:
         """Remove and return the item with the smallest key. Raise KeyError if there is none."""
@@ -88,7 +84,13 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
             return key, self.pop(key)
         raise KeyError("popitem(): the map is empty")
 
-    def _keys(self, start: Any, stop: Any, *, reverse: bool) -> Iterator[K]:
+    def _keys(self, start: Any, stop: Any, prefix: Any, reverse: bool) -> Iterator[K]:
+        if self._parts_of_any_key() and level_in_force() >= FEATURE_TYPED_RULES:
+            start, stop = (x if x is None or type(x) is tuple else (x,) for x in (start, stop))
+        if prefix is not None and self:
+            low, high = self._bounds(self._index, (), None, None, prefix)
+            start = low if start is None or (low is not None and start < low) else start
+            stop = high if stop is None or (high is not None and not stop < high) else stop
         # Each step searches again, so the map may change in between.
         if reverse:
             key = self._index.before(stop)

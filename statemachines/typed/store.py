@@ -188,14 +188,14 @@ class ObjectStore:
         return self._new_context().run(self._call, "discard", function, *arguments)
 
     def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
-        access, used = self._access, None
-        setcontext(self.layout.decimal_context.copy())
+        access, used, layout = self._access, None, self.layout
+        setcontext(layout.decimal_context.copy())
         if mode == "read":
-            access.may_forget = level_in_force() >= FEATURE_TYPED_RULES
+            access.may_forget, constants = level_in_force() >= FEATURE_TYPED_RULES, None
         else:
-            access.is_writing = True
-        if constants := access.is_writing and self.layout.constants:
-            constants.begin()
+            access.is_writing, constants = True, layout.constants
+            if constants:
+                constants.begin()
         try:
             result = function(self._live_state, *arguments)
             if access.failure is not None:
@@ -208,8 +208,9 @@ class ObjectStore:
                 for commit, change, checksum in changes.values():
                     commit(change)
                     self.checksum += checksum
-                self._viewed_attributes.clear()
-                self._cached_results.clear()
+                if self._viewed_attributes or self._cached_results:
+                    self._viewed_attributes.clear()
+                    self._cached_results.clear()
             elif used and mode == "read":
                 self._refuse_changes(used)
             return result
@@ -271,13 +272,12 @@ class ObjectStore:
         return changes
 
     def _refuse_changes(self, used: dict[str, Any]) -> None:
-        # Reading a missing key of a defaultdict adds it. A query may do that, and it is discarded.
         checked = {
             name: value
             for name, value in used.items()
             if (cell := self._cells.get(name)) is None
-            or not cell.has_defaultdict
             or cell.is_assigned(value)
+            or cell.is_checked_after_read()
         }
         for name in self._prepare(checked):
             raise read_only_error(self._cells[name].field.path)

@@ -29,16 +29,29 @@ if TYPE_CHECKING:
     from statemachines.typed.stored import StoredForm
 
 KEPT_VALUES_MAX = 256
-"""How many decoded values of one dictionary a query keeps.
+"""How many decoded values of one dictionary a query keeps, or a scan would hold the whole state."""
 
-Those are encoded again when it ends, to report a change. For a scan, that would take most of the
-time, and as much memory as the decoded state. A change of a forgotten value is only discarded.
+CHECKED_VALUES_MAX = 16
+"""A query that has read no more values of a dictionary fails if it has changed one of them.
+
+The check encodes them again, which would take most of the time of a page or a scan. Beyond this
+number, a change is only discarded.
 """
 
 _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
 
 _MISSING: Any = object()
+_get_item, _set_item, _delete_item = dict.__getitem__, dict.__setitem__, dict.__delitem__
+_has_item = dict.__contains__
+
+# Slots are read several times faster than other attributes of a ``dict``. A base class of a
+# ``defaultdict`` cannot have any, so each class that has instances declares them.
+_SLOTS = (
+    *("_path", "_annotation", "_access", "_form", "_load", "_fix_key", "_stored", "_touched"),
+    *("_removed", "_key_changes", "_index_entries", "_log", "_is_unordered"),
+    *("__dict__", "__weakref__"),
+)
 
 
 class Access:
@@ -107,7 +120,7 @@ class _TableType(type):
 
 
 class Table(dict[Any, Any], metaclass=_TableType):
-    """A top-level dictionary whose keys and values need no conversion, so reading is built in.
+    """A top-level dictionary.
 
     Its cell and its store use the attributes and methods that ``dict`` lacks. They are private all
     the same, because a template's ``counts.removed`` prefers an attribute to the item.
@@ -127,6 +140,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         _log: Every key that the call loads, assigns or deletes, once it has read an index.
         _is_unordered: Whether only ``_stored`` has the order of the committed keys.
     """
+
+    __slots__ = ()
 
     _builtin: ClassVar[type] = dict
     _path: str
@@ -159,20 +174,22 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def _show_stored(self, key: Any) -> None:
         """Make the dictionary show one stored item."""
-        dict.__setitem__(self, key, _PLACEHOLDER if self._load else self._stored[key])
+        _set_item(self, key, _PLACEHOLDER if self._load else self._stored[key])
 
     def _commit(self, changes: dict[Any, Any]) -> None:
         """Store the call's deletions, and the stored form of its added and changed items."""
-        stored, touched, is_decoding = self._stored, self._touched, self._load is not None
-        if self._removed:
-            for key in self._removed:
+        stored, touched, removed = self._stored, self._touched, self._removed
+        if self._index_entries is not None:
+            self._index_entries.commit(stored, changes, removed)
+        if removed:
+            for key in removed:
                 del stored[key]
-            self._removed = {}
+            removed.clear()
         for key, value in changes.items():
             if key not in stored:  # the dictionary must have the stored key, not the caller's
-                dict.__delitem__(self, key)
+                _delete_item(self, key)
             stored[key] = value
-            dict.__setitem__(self, key, _PLACEHOLDER if is_decoding else value)
+            _set_item(self, key, value if self._load is None else _PLACEHOLDER)
         if len(changes) == len(touched):  # otherwise some values were only loaded
             touched.clear()
 
@@ -205,10 +222,10 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def _restore_order(self) -> None:
         """Put the keys in the order that the call expects, and keep what it has touched."""
-        touched = {key: dict.__getitem__(self, key) for key in self._touched}
+        touched = {key: _get_item(self, key) for key in self._touched}
         self._reset()
         for key in self._removed:
-            dict.__delitem__(self, key)
+            _delete_item(self, key)
         dict.update(self, touched)
 
     def _start_log(self) -> list[Any]:
@@ -246,19 +263,19 @@ class Table(dict[Any, Any], metaclass=_TableType):
             key = self._find_key(key)
         if not self._access.is_writing:
             self._check_writing()
-        if not dict.__contains__(self, key):
+        if not _has_item(self, key):
             self._key_changes += 1
         self._touched[key] = True
         if self._log is not None:
             self._log.append(key)
-        dict.__setitem__(self, key, value)
+        _set_item(self, key, value)
 
     def __delitem__(self, key: Any) -> None:
         if self._fix_key:
             key = self._find_key(key)
         if not self._access.is_writing:
             self._check_writing()
-        dict.__delitem__(self, key)
+        _delete_item(self, key)
         self._key_changes += 1
         self._touched.pop(key, None)
         if key in self._stored:
@@ -389,16 +406,24 @@ for _name in (
     setattr(Table, _name, _make_level_9_attribute(_name))
 
 
-class _DecodingTable(Table):
+class _PlainTable(Table):
+    """Its keys and values need no conversion, so the built-in methods read them."""
+
+    __slots__ = _SLOTS
+
+
+class _ConvertingTable(Table):
     """Overrides the methods of ``dict`` that would meet a placeholder, or an unconverted key."""
 
+    __slots__ = ()
+
     def __contains__(self, key: object) -> bool:
-        return dict.__contains__(self, self._find_key(key) if self._fix_key else key)
+        return _has_item(self, self._find_key(key) if self._fix_key else key)
 
     def __getitem__(self, key: Any) -> Any:
         if self._fix_key:
             key = self._find_key(key)
-        value = dict.__getitem__(self, key)
+        value = _get_item(self, key)
         if value is _PLACEHOLDER:
             require_call(self._path)
             assert self._load is not None
@@ -408,7 +433,7 @@ class _DecodingTable(Table):
             self._touched[key] = False
             if self._log is not None:
                 self._log.append(key)
-            dict.__setitem__(self, key, value)
+            _set_item(self, key, value)
         return value
 
     def get(self, key: Any, default: Any = None, /) -> Any:
@@ -425,7 +450,13 @@ class _DecodingTable(Table):
         return repr(self.copy())
 
 
-class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
+class _DecodingTable(_ConvertingTable):
+    __slots__ = _SLOTS
+
+
+class _DefaultTable(_ConvertingTable, defaultdict[Any, Any]):
+    __slots__ = _SLOTS
+
     _builtin = defaultdict
 
     def __missing__(self, key: Any) -> Any:
@@ -437,7 +468,7 @@ class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
         self._touched[key] = False
         if self._log is not None:
             self._log.append(key)
-        dict.__setitem__(self, key, value)
+        _set_item(self, key, value)
         return value
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -462,7 +493,7 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
         table = dict.__new__(_CounterTable)
     else:
         table = dict.__new__(
-            _DecodingTable if attributes["load"] or attributes["fix_key"] else Table
+            _DecodingTable if attributes["load"] or attributes["fix_key"] else _PlainTable
         )
     for name, value in attributes.items():
         setattr(table, f"_{name}", value)
