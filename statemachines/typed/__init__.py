@@ -28,7 +28,7 @@ from statemachines.typed.client import (
     RequestNotKnown,
 )
 from statemachines.typed.idempotency import KeyReused
-from statemachines.typed.index import Index
+from statemachines.typed.index import BoundIndex, Index
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
@@ -52,6 +52,7 @@ __all__ = [
     "NOT_KNOWN",
     "BlockingClient",
     "BlockingMachineClient",
+    "BoundIndex",
     "Client",
     "Command",
     "Index",

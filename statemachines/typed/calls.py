@@ -16,6 +16,8 @@ from statemachines.typed.outbox import Outbox
 from statemachines.typed.requests import Watch, get_codec
 from statemachines.typed.serializers import Convert
 
+_CONSTANTS = {each: to_bytes(each) for each in (None, False, True)}
+
 
 def apply_command(
     state: Any,
@@ -61,6 +63,8 @@ def encode_result(
     """Encode the result of a request, or raise ``Mismatch``."""
     try:
         plain = get_codec(type(request), keep_set_fields).result.pack(result)
+        if plain is None or plain is True or plain is False:  # what most commands return
+            return _CONSTANTS[plain]
         return to_bytes(plain if add_defaults is None else add_defaults(plain))
     except Mismatch as error:
         raise Mismatch(f"the result of {type(request).__name__}: {error}") from None

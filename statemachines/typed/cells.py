@@ -21,16 +21,15 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.typed.effects import (
     checksum_of,
     dict_checksum,
-    find_removed_keys,
-    find_stored_key,
     is_unchanged,
     list_checksum,
 )
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.index_entries import IndexEntries, Trees
+from statemachines.typed.item_code import generate_encode_changes
 from statemachines.typed.layout import StateField
 from statemachines.typed.level import level_in_force
-from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_class, check_factory
+from statemachines.typed.serializers import Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, claim, identity
@@ -46,7 +45,6 @@ Change = tuple[Callable[[Any], None], Any, int]
 """A method that commits a prepared change, its argument, and its checksum; see ``effects``."""
 
 _NOT_OPEN = object()
-_peek = dict.get  # does not decode a value
 _logger = logging.getLogger("paxos")
 
 
@@ -69,7 +67,7 @@ class Cell:
         self.form, self._seed = field.value_form, field.checksum_seed
         self._has_defaultdict = defaultdict in (type(default), *self.form.classes)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
-        self._has_warned = False
+        self._warning = _SlowFieldWarning(field.path)
         self.stored: Any = None
 
     def install(self, stored: Any) -> None:
@@ -97,7 +95,7 @@ class Cell:
         if value is self._opened and self.form.is_same(self.stored, stored):
             return None
         if self.form.load:
-            self._warn_if_slow(stored, "this field")
+            self._warning.check(stored, "this field")
         if is_unchanged(self.stored, stored):
             return self.install, stored, 0
         data = stored if self.form.is_encoded else to_bytes(stored)
@@ -115,16 +113,23 @@ class Cell:
         """End the call."""
         self._opened = _NOT_OPEN
 
-    def _warn_if_slow(self, stored: Any, what: str) -> None:
-        if not self._has_warned and _size(stored) > SLOW_VALUE_ITEMS:
-            self._warn(f"{what} is decoded and encoded as a whole")
 
-    def _warn(self, cause: str) -> None:
-        self._has_warned = True
+class _SlowFieldWarning:
+    """Logs once that a field has grown slow."""
+
+    def __init__(self, path: str) -> None:
+        self._path, self.is_logged = path, False
+
+    def check(self, stored: Any, what: str) -> None:
+        if not self.is_logged and _size(stored) > SLOW_VALUE_ITEMS:
+            self.log(f"{what} is decoded and encoded as a whole")
+
+    def log(self, cause: str) -> None:
+        self.is_logged = True
         _logger.warning(
             "%s has grown slow: %s by each call that uses it. Keep many items in a dict or"
             " typed.SortedMap that is itself a field of the state",
-            self.field.path,
+            self._path,
             cause,
         )
 
@@ -181,8 +186,8 @@ class ListCell(Cell):
         stored = self.encode(value, owners)
         if len(stored) == len(self.stored) and all(map(self.form.is_same, self.stored, stored)):
             return None
-        if len(stored) > SLOW_VALUE_ITEMS // 10 and not self._has_warned:
-            self._warn_if_slow(to_bytes(stored), "this list")
+        if len(stored) > SLOW_VALUE_ITEMS // 10 and not self._warning.is_logged:
+            self._warning.check(to_bytes(stored), "this list")
         return self.install, stored, list_checksum(self.stored, stored, self._seed)
 
     def _prepare_changed_items(self, new: list[Any], owners: Owners) -> Change | None:
@@ -202,8 +207,8 @@ class ListCell(Cell):
                 items[position] = self.form.value_of(stored[position])
             else:
                 stored[position] = self.stored[source]
-        if len(new) > SLOW_LIST_ITEMS and not self._has_warned:
-            self._warn("this list is copied and compared")
+        if len(new) > SLOW_LIST_ITEMS and not self._warning.is_logged:
+            self._warning.log("this list is copied and compared")
         return (
             partial(self.install, items=items),
             stored,
@@ -218,6 +223,8 @@ class DictCell(Cell):
 
     Attributes:
         table: What a call gets.
+        encode_changes: Validates what a call has done to a table; see ``item_code``.
+        commit: Stores the changes that it has returned for ``table``, and ends the call.
     """
 
     table: Table
@@ -228,6 +235,14 @@ class DictCell(Cell):
         self._copy_key = key_form.copy_key if key_form.load else key_form.encode
         self._has_time_zones = any(each in (datetime, time) for each in key_form.classes)
         self._factory = getattr(default, "default_factory", None)
+        form, warning = self.form, self._warning
+
+        def store(value: Any, owners: Owners) -> Any:  # a method would make a reference cycle
+            stored = form.store(value, field.path, owners)
+            warning.check(stored, "one of its values")
+            return stored
+
+        self.encode_changes = generate_encode_changes(field, self._copy_key, store)
 
     def install(self, stored: Any, trees: Trees | None = None) -> None:
         """Replace the committed value with one in the stored form, and any known index entries."""
@@ -243,7 +258,7 @@ class DictCell(Cell):
             load=self.form.load,
             fix_key=self._copy_key if self._has_time_zones else None,
         )
-        self._commit = self.table._commit
+        self.commit = self.table._commit
 
     def copy_value(self) -> Any:
         """Return the committed value as objects that share nothing with the cell."""
@@ -269,65 +284,24 @@ class DictCell(Cell):
             check_factory(value, self._factory)
         table = value._values if isinstance(value, SortedMap) else value
         if not isinstance(table, Table) or table._annotation != self.field.annotation:
-            return self._encode_items(
-                dict(value.items()), dict.fromkeys(value, True), {}, {}, owners
-            )
+            # Treat every item as an addition to an empty table.
+            items = dict(value.items())
+            table = make_table({}, None, load=None, fix_key=None)
+            dict.update(table, items)
+            table._touched = dict.fromkeys(items, True)
         stored = table._stored.copy()  # for example in a migration, which need not decode it
         for key in table._removed:
             del stored[key]
-        stored.update(
-            self._encode_items(table, table._touched, table._stored, table._removed, owners)
-        )
+        stored.update(self.encode_changes(table, owners)[0])
         return stored
-
-    def _encode_items(
-        self,
-        items: dict[Any, Any],
-        touched: dict[Any, bool],
-        old: dict[Any, Any],
-        removed: dict[Any, None],
-        owners: Owners,
-    ) -> dict[Any, Any]:
-        """Return the stored form of the items that a call has added or changed; see ``Table``."""
-        changes, form, size = {}, self.form, len(old) - len(removed)
-        try:
-            for key, is_assigned in touched.items():
-                stored_key = key
-                if key not in old or key in removed:
-                    stored_key, size, is_assigned = self._copy_key(key), size + 1, True
-                    if stored_key != key:
-                        raise Mismatch(f"this key {UNEQUAL_KEY_TEXT}")
-                if form.can_change:
-                    stored = form.store(_peek(items, key), self.field.path, owners)
-                    self._warn_if_slow(stored, "one of its values")
-                    if is_assigned or not form.is_same(old[key], stored):
-                        changes[stored_key] = stored
-                elif is_assigned:
-                    changes[stored_key] = form.encode(_peek(items, key))
-        except Mismatch as error:
-            raise StateError(f"{self.field.path}[{key!r}]: {error}") from None
-        if size != len(items):
-            raise Mismatch("it was changed without its methods: change a copy, and assign that")
-        return changes
 
     def prepare(self, value: Any, owners: Owners) -> Change | None:
         """Validate the field's value after a call. Return None if it has not changed."""
         if value is not self._opened:
-            stored = self.encode(value, owners)
-            removed = find_removed_keys(self.stored, stored)
-            checksum = dict_checksum(self.stored, stored, removed, self._pack_key, self._seed)
-            return self.install, stored, checksum
-        table, stored = self.table, self.stored
-        removed = table._removed
-        changes = self._encode_items(table, table._touched, stored, removed, owners)
-        if not (changes or removed):
-            return None
-        checksum = dict_checksum(stored, changes, removed, self._pack_key, self._seed)
-        return self._commit, changes, checksum
-
-    def _pack_key(self, key: Any) -> Any:
-        """Return the plain data of an item's key, whichever equal key the command has used."""
-        return self.field.key_form.pack_key(find_stored_key(self.stored, key))
+            stored, pack_key = self.encode(value, owners), self.field.key_form.pack_key
+            return self.install, stored, dict_checksum(self.stored, stored, pack_key, self._seed)
+        changes, checksum = self.encode_changes(self.table, owners)
+        return (self.commit, changes, checksum) if changes or self.table._removed else None
 
     def is_checked_after_read(self) -> bool:
         """Whether a change in place fails the query that has ended. If not, it is discarded."""
@@ -411,7 +385,7 @@ class SortedCell(DictCell):
         """Replace the committed value with one in the stored form, and any known index entries."""
         super().install(stored, trees)
         self._opened = _StoredSortedMap(self.table, self._copy_key)
-        self._commit = self._opened._commit
+        self.commit = self._opened._commit
 
     def close(self) -> None:
         """End the call."""

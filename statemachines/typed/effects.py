@@ -14,7 +14,7 @@ Each is the square of a CRC-32, because a CRC is linear: two swapped values coul
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import compress, count, takewhile
 from operator import is_not
@@ -26,7 +26,7 @@ from statemachines.typed.encoding import to_bytes
 EFFECT_MODULUS = 2**32 - 5
 """A prime that reduces the sum of a command's checksums to four bytes."""
 
-_EXACT_TYPES = (str, int, bytes)
+EXACT_TYPES = (str, int, bytes)
 """Two values of one of these types have the same encoding exactly if they are equal."""
 
 
@@ -37,7 +37,7 @@ def checksum_of(data: bytes, seed: int = 0) -> int:
 
 def is_unchanged(old: Any, new: Any) -> bool:
     """Whether two stored forms have the same encoding. ``1 == True``, but they differ."""
-    if type(old) in _EXACT_TYPES:
+    if type(old) in EXACT_TYPES:
         return bool(old == new) and type(old) is type(new)
     return old is new or to_bytes(old) == to_bytes(new)
 
@@ -60,35 +60,25 @@ def _count_unchanged(old: Sequence[Any], new: Sequence[Any]) -> int:
 
 
 def dict_checksum(
-    old: Mapping[Any, Any],
-    changes: Mapping[Any, Any],
-    removed: Collection[Any],
-    pack_key: Callable[[Any], Any],
-    seed: int,
+    old: Mapping[Any, Any], new: Mapping[Any, Any], pack_key: Callable[[Any], Any], seed: int
 ) -> int:
-    """Cover the removed, updated and added items of a mapping.
+    """Cover the removed, updated and added items of a mapping that was assigned as a whole.
 
-    The order of the added items counts even in a ``SortedMap``, whose snapshot has that order.
-
-    Args:
-        old: The items before the command.
-        changes: The assigned items. New keys are in their order in the mapping.
-        removed: The keys of ``old`` that were deleted. They may have been added again.
-        pack_key: Returns the plain data of a key that is not a string, an integer or bytes.
-        seed: Identifies the field.
+    ``item_code`` computes the same for one that was changed in place. The order of the added items
+    counts even in a ``SortedMap``, whose snapshot has that order.
     """
-    total = added_count = 0
-    for key in removed:
-        total += checksum_of(to_bytes((key if type(key) in _EXACT_TYPES else pack_key(key),)), seed)
-    for key, value in changes.items():
+
+    def plain(key: Any) -> Any:
+        return key if type(key) in EXACT_TYPES else pack_key(find_stored_key(old, key))
+
+    removed = _find_removed_keys(old, new)
+    total, added_count = sum(checksum_of(to_bytes((plain(key),)), seed) for key in removed), 0
+    for key, value in new.items():
         if key not in old or key in removed:
-            position = added_count = added_count + 1
-        elif old[key] != value or not is_unchanged(old[key], value):
-            position = 0
-        else:
-            continue
-        plain_key = key if type(key) in _EXACT_TYPES else pack_key(key)
-        total += crc32(to_bytes((plain_key, value, position)), seed) ** 2
+            added_count += 1
+            total += checksum_of(to_bytes((plain(key), value, added_count)), seed)
+        elif not is_unchanged(old[key], value):
+            total += checksum_of(to_bytes((plain(key), value, 0)), seed)
     return total
 
 
@@ -120,7 +110,7 @@ def find_stored_key(items: Mapping[Any, Any], key: Any) -> Any:
     return probe.key
 
 
-def find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:
+def _find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:
     """Return the fewest keys that must be deleted to turn ``old`` into ``new`` by assignments."""
     # A key stays in its place only if it follows the previous one in ``old`` too.
     rest = iter(old)

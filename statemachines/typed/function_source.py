@@ -9,18 +9,18 @@ from typing import Any
 
 
 class FunctionSource:
-    """The source of a function of one argument, and the objects that it refers to.
+    """The source of a function, and the objects that it refers to.
 
     Args:
         name: The function's name.
-        argument: Its argument's name.
+        parameters: Its parameter list.
         subject: What it converts. Tracebacks and profiles show this.
         names: Objects that the source uses by name.
     """
 
-    def __init__(self, name: str, argument: str, subject: str, **names: Any) -> None:
+    def __init__(self, name: str, parameters: str, subject: str, **names: Any) -> None:
         self._name, self._file, self._globals = name, f"<{name} {subject}>", names
-        self._lines = [f"def {name}({argument}):"]
+        self._lines = [f"def {name}({parameters}):"]
 
     def refer_to(self, value: object) -> str:
         """Return a name for an object. No value of the user's is ever a part of the source."""
@@ -32,10 +32,10 @@ class FunctionSource:
         """Append lines at an indentation depth."""
         self._lines += ["    " * depth + line for line in lines]
 
-    def define(self) -> Callable[[Any], Any]:
+    def define(self) -> Callable[..., Any]:
         """Return the function."""
         exec(_compile("\n".join(self._lines), self._file), self._globals)  # noqa: S102
-        function: Callable[[Any], Any] = self._globals.pop(self._name)  # avoids a reference cycle
+        function: Callable[..., Any] = self._globals.pop(self._name)  # avoids a reference cycle
         return function
 
 

@@ -104,7 +104,7 @@ class IndexEntries:
     def commit(
         self, stored: Mapping[Any, Any], changes: Mapping[Any, Any], removed: Collection[Any]
     ) -> None:
-        """Follow a commit, before it changes ``stored``; see ``effects.dict_checksum``."""
+        """Follow a commit, before it changes ``stored``; see ``Table._commit``."""
         self.undo()
         old, new = {}, {}
         for key in removed:

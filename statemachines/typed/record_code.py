@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from inspect import getattr_static
 from keyword import iskeyword
 from types import NoneType
 from typing import Any, NamedTuple
@@ -154,12 +155,16 @@ def _add_construction(code: FunctionSource, cls: Any, fields: Sequence[RecordFie
         code.add(f"return {code.refer_to(tuple.__new__)}(cls, ({items}))")
         return
     code.add(f"record = {code.refer_to(object.__new__)}(cls)")
-    for i, field in enumerate(fields):
-        if cls.__setattr__ is object.__setattr__ and _is_plain_name(field.name):
-            code.add(f"record.{field.name} = v{i}")
-        else:
-            name = code.refer_to(field.name)
-            code.add(f"{code.refer_to(object.__setattr__)}(record, {name}, v{i})")
+    set_attribute = code.refer_to(object.__setattr__)
+    names = [code.refer_to(field.name) for field in fields]
+    has_descriptors = any(hasattr(getattr_static(cls, f.name, None), "__set__") for f in fields)
+    if cls.__setattr__ is object.__setattr__ and all(_is_plain_name(f.name) for f in fields):
+        code.add(*(f"record.{field.name} = v{i}" for i, field in enumerate(fields)))
+    elif len(fields) > 1 and not has_descriptors:  # such as slots
+        items = ", ".join(f"{name}: v{i}" for i, name in enumerate(names))
+        code.add(f"{set_attribute}(record, '__dict__', {{{items}}})")
+    else:
+        code.add(*(f"{set_attribute}(record, {name}, v{i})" for i, name in enumerate(names)))
     code.add("return record")
 
 

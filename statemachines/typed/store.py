@@ -99,10 +99,10 @@ class ObjectStore:
     def _reset_attributes(self) -> None:
         """Leave only the dictionaries in the state that calls get. They cost nothing to open."""
         self._attributes.clear()
-        self._tables = [(name, cell.table, cell.open()) for name, cell in self._dict_cells.items()]
-        for name, _, value in self._tables:
+        self._tables = [(name, c, c.table, c.open()) for name, c in self._dict_cells.items()]
+        for name, _, _, value in self._tables:
             self._attributes[name] = value
-        self._indexed_tables = [t for _, t, _ in self._tables if t._index_entries is not None]
+        self._indexed_tables = [t for _, _, t, _ in self._tables if t._index_entries is not None]
         self._idle_values = tuple(self._attributes.values())
         self._has_other_attributes = False
 
@@ -188,7 +188,7 @@ class ObjectStore:
         return self._new_context().run(self._call, "discard", function, *arguments)
 
     def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
-        access, used, layout = self._access, None, self.layout
+        access, layout, used, has_returned = self._access, self.layout, None, False
         setcontext(layout.decimal_context.copy())
         if mode == "read":
             access.may_forget, constants = level_in_force() >= FEATURE_TYPED_RULES, None
@@ -200,22 +200,13 @@ class ObjectStore:
             result = function(self._live_state, *arguments)
             if access.failure is not None:
                 raise access.failure
-            used = self._find_used_fields()
-            if used and mode == "write":
-                changes = self._prepare(used)
-                if constants:  # before the commit drops the call's objects
-                    constants.end(used)
-                for commit, change, checksum in changes.values():
-                    commit(change)
-                    self.checksum += checksum
-                if self._viewed_attributes or self._cached_results:
-                    self._viewed_attributes.clear()
-                    self._cached_results.clear()
-            elif used and mode == "read":
+            if mode == "write":
+                self._commit()
+            elif (used := self._find_used_fields()) and mode == "read":
                 self._refuse_changes(used)
+            has_returned = True
             return result
         except Exception as error:
-            used = None  # the validation may have loaded more
             if access.failure is not None and not isinstance(error, MemoryError):
                 raise access.failure from None
             if isinstance(error, Mismatch):  # the result has the wrong type
@@ -225,25 +216,64 @@ class ObjectStore:
             access.is_writing, access.may_forget, access.failure = False, False, None
             for table in self._indexed_tables:
                 table._end_log()
-            if constants and (not used or mode == "discard"):
-                constants.end(self._find_used_fields(), has_failed=used is None)
-            for name in self._find_used_fields() if used is None else used:
-                if name in self._cells:
-                    self._cells[name].close()
-            if self._has_other_attributes:
-                self._reset_attributes()
+            if mode != "write" or not has_returned:
+                if used is None or not has_returned:  # the validation may have loaded more
+                    used = self._find_used_fields()
+                if constants:
+                    constants.end(used, has_failed=not has_returned)
+                self._close(used)
+
+    def _commit(self) -> None:
+        """Validate every change of the call, and only then store them all. End the call."""
+        attributes, prepared = self._attributes, []
+        owners: Owners = {}
+        has_other_fields = len(attributes) != len(self._tables)
+        for name, cell, table, value in self._tables:
+            if attributes.get(name) is not value:
+                has_other_fields = True
+                if name in attributes:  # it was assigned
+                    continue
+            if table._touched or table._removed or len(table) != len(table._stored):
+                prepared.append((cell.commit, cell.encode_changes(table, owners)))
+        if has_other_fields or owners or self.layout.constants:
+            self._commit_whole_values(owners)
+        for commit, (changes, checksum) in prepared:
+            commit(changes)
+            self.checksum += checksum
+        if (prepared or has_other_fields) and (self._viewed_attributes or self._cached_results):
+            self._viewed_attributes.clear()
+            self._cached_results.clear()
+
+    def _commit_whole_values(self, owners: Owners) -> None:
+        """Finish the validation, and store the fields that were not changed item by item."""
+        used, tables = self._find_used_fields(), self._dict_cells
+        whole = {n: v for n, v in used.items() if n not in tables or tables[n].is_assigned(v)}
+        changes = self._prepare(whole, owners)
+        if self.layout.constants:  # before the commit drops the call's objects
+            self.layout.constants.end(used)
+        for commit, change, checksum in changes.values():
+            commit(change)
+            self.checksum += checksum
+        self._close(whole)
+
+    def _close(self, used: dict[str, Any]) -> None:
+        for name in used:
+            if name in self._cells:
+                self._cells[name].close()
+        if self._has_other_attributes:
+            self._reset_attributes()
 
     def effect_of(self, function: Callable[[Any], R]) -> tuple[R, dict[str, str]]:
         """Return a function's result and a text of its changes by field, and discard them."""
         result, changes = self.dry_run(
-            lambda state: (function(state), self._prepare(self._find_used_fields()))
+            lambda state: (function(state), self._prepare(self._find_used_fields(), {}))
         )
         return result, {self._cells[n].field.path: repr(each[1:]) for n, each in changes.items()}
 
     def _find_used_fields(self) -> dict[str, Any]:
         """Return the attributes that the call may have changed."""
         attributes, idle_values, used = self._attributes, self._idle_values, {}
-        for name, table, value in self._tables:
+        for name, _, table, value in self._tables:
             if table._touched or table._removed or len(table) != len(table._stored):
                 used[name] = value
         if len(attributes) != len(idle_values) or True in map(
@@ -255,16 +285,15 @@ class ObjectStore:
                     used[name] = value
         return used
 
-    def _prepare(self, used: dict[str, Any]) -> dict[str, Change]:
+    def _prepare(self, used: dict[str, Any], owners: Owners) -> dict[str, Change]:
         changes: dict[str, Change] = {}
-        owners: Owners = {}
         try:
             for name, value in used.items():
                 if name not in self._cells:
                     raise self.layout.undeclared_attribute_error(name)
                 if (change := self._cells[name].prepare(value, owners)) is not None:
                     changes[name] = change
-            for name, _, value in self._tables if owners else ():
+            for name, _, _, value in self._tables if owners else ():
                 if self._attributes.get(name) is value:
                     claim(value, self._cells[name].field.path, owners)
         except Mismatch as error:
@@ -279,7 +308,7 @@ class ObjectStore:
             or cell.is_assigned(value)
             or cell.is_checked_after_read()
         }
-        for name in self._prepare(checked):
+        for name in self._prepare(checked, {}):
             raise read_only_error(self._cells[name].field.path)
 
     # --- snapshots ---

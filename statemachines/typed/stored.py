@@ -130,24 +130,24 @@ def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
     def copy(value: Any) -> Any:
         return round_trip(serializer.pack(value))
 
-    # The most common types take a shortcut, which has the same result.
-    is_tuple = schema_kind(schema) == "tuple"
+    code = FunctionSource("copy_value", "value", "of a stored form", copy=copy)
+    code.add(f"return {inline_copy(schema, 'value', 'copy')}")
+    return code.define()
+
+
+def inline_copy(schema: Schema, variable: str, function: str) -> str:
+    """Return source that calls a copier, or for the most common types does the same itself."""
+    is_tuple, call = schema_kind(schema) == "tuple", f"{function}({variable})"
     parts = schema_content(schema) if is_tuple else [schema]
     if any(each not in ("str", "int") for each in parts):
-        return copy
-    code = FunctionSource("copy", "value", str(schema), copy_any=copy)
-    names = [f"item{i}" for i in range(len(parts))] if is_tuple else ["value"]
-    if is_tuple:
-        code.add(
-            f"if type(value) is not tuple or len(value) != {len(parts)}: return copy_any(value)"
-        )
-        code.add(f"{', '.join(names)}, = value")
+        return call
+    tests = [f"type({variable}) is tuple and len({variable}) == {len(parts)}"] if is_tuple else []
     copies = []
-    for name, kind in zip(names, parts, strict=True):
-        code.add(f"if type({name}) is not {kind}: return copy_any(value)")
-        copies.append(f"({name} + ' ')[:-1]" if kind == "str" else f"{name} + 0")
-    code.add(f"return {', '.join(copies)}{',' if is_tuple else ''}")
-    return code.define()
+    for position, kind in enumerate(parts):
+        item = f"{variable}[{position}]" if is_tuple else variable
+        tests.append(f"type({item}) is {kind}")
+        copies.append(f"({item} + ' ')[:-1]" if kind == "str" else f"{item} + 0")
+    return f"(({', '.join(copies)}{',' if is_tuple else ''}) if {' and '.join(tests)} else {call})"
 
 
 def claim(value: object, path: str, owners: Owners) -> None:

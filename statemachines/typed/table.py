@@ -177,9 +177,9 @@ class Table(dict[Any, Any], metaclass=_TableType):
         _set_item(self, key, _PLACEHOLDER if self._load else self._stored[key])
 
     def _commit(self, changes: dict[Any, Any]) -> None:
-        """Store the call's deletions, and the stored form of its added and changed items."""
+        """Store the call's deletions, and the stored form of its new and changed items. End it."""
         stored, touched, removed = self._stored, self._touched, self._removed
-        if self._index_entries is not None:
+        if self._index_entries is not None and (changes or removed):
             self._index_entries.commit(stored, changes, removed)
         if removed:
             for key in removed:
@@ -190,8 +190,10 @@ class Table(dict[Any, Any], metaclass=_TableType):
                 _delete_item(self, key)
             stored[key] = value
             _set_item(self, key, value if self._load is None else _PLACEHOLDER)
-        if len(changes) == len(touched):  # otherwise some values were only loaded
+        if len(changes) == len(touched):
             touched.clear()
+        else:  # some values were only loaded
+            self._roll_back()
 
     def _roll_back(self, *, is_order_visible: bool = True) -> None:
         """Make the dictionary show the stored items again, at the end of a call.

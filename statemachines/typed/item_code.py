@@ -1,0 +1,102 @@
+"""Generated code that validates and encodes the items that a call has touched in one table.
+
+It runs for every command, and calls would take half of its time. So the template is filled in for
+each field: the checks of the most common types are inlined, and the compiler drops the branch that
+the field cannot take.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from zlib import crc32
+
+from statemachines.typed.effects import EXACT_TYPES, find_stored_key, is_unchanged
+from statemachines.typed.encoding import Mismatch, to_bytes
+from statemachines.typed.function_source import FunctionSource
+from statemachines.typed.layout import StateField
+from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert
+from statemachines.typed.state import StateError
+from statemachines.typed.stored import Owners, inline_copy
+from statemachines.typed.table import Table
+
+EncodeChanges = Callable[[Table, Owners], tuple[dict[Any, Any], int]]
+"""Returns the stored form of a table's added and changed items, and the checksum of its changes.
+
+It changes nothing. The checksum equals that of ``effects.dict_checksum``.
+"""
+
+_TEMPLATE = """\
+old, removed = table._stored, table._removed
+changes, checksum, added_count = {{}}, 0, 0
+try:
+    for key, is_assigned in table._touched.items():
+        if key not in old or key in removed:
+            stored_key, is_assigned = {copy_key}, True
+            position = added_count = added_count + 1
+            if stored_key != key:
+                raise Mismatch("this key " + UNEQUAL_KEY_TEXT)
+        else:
+            stored_key, position = key, 0
+        value = peek(table, key)
+        if {can_change}:
+            stored = store(value, owners)
+            if not is_assigned and is_same(old[key], stored):
+                continue
+        elif is_assigned:
+            stored = {encode}
+        else:
+            continue
+        changes[stored_key] = stored
+        if position or old[key] != stored or not is_unchanged(old[key], stored):
+            plain = stored_key if type(stored_key) in EXACT_TYPES else pack_key(old, stored_key)
+            checksum += crc32(to_bytes((plain, stored, position)), seed) ** 2
+except Mismatch as error:
+    raise StateError(f"{{path}}[{{key!r}}]: {{error}}") from None
+for key in removed:
+    plain = key if type(key) in EXACT_TYPES else pack_key(old, key)
+    checksum += crc32(to_bytes((plain,)), seed) ** 2
+if len(old) - len(removed) + added_count != len(table):
+    raise StateError(path + ": it was changed without its methods: change a copy, and assign that")
+return changes, checksum
+"""
+
+
+def generate_encode_changes(
+    field: StateField, copy_key: Convert, store: Callable[[Any, Owners], Any]
+) -> EncodeChanges:
+    """Return the function for one dictionary field.
+
+    Args:
+        field: The field.
+        copy_key: Validates a new key, and returns it as it is stored.
+        store: Does the same for a mutable value, and records it in the ``Owners``.
+    """
+    keys, values = field.key_form, field.value_form
+    code = FunctionSource(
+        "encode_changes",
+        "table, owners",
+        field.path,
+        path=field.path,
+        seed=field.checksum_seed,
+        copy_key=copy_key,
+        pack_key=lambda old, key: keys.pack_key(find_stored_key(old, key)),
+        store=store,
+        encode=values.encode,
+        is_same=values.is_same,
+        peek=dict.get,  # does not decode a value
+        is_unchanged=is_unchanged,
+        to_bytes=to_bytes,
+        crc32=crc32,
+        Mismatch=Mismatch,
+        StateError=StateError,
+        EXACT_TYPES=EXACT_TYPES,
+        UNEQUAL_KEY_TEXT=UNEQUAL_KEY_TEXT,
+    )
+    source = _TEMPLATE.format(
+        copy_key=inline_copy(keys.serializer.schema, "key", "copy_key"),
+        encode=inline_copy(values.serializer.schema, "value", "encode"),
+        can_change=values.can_change,
+    )
+    code.add(*source.splitlines())
+    return code.define()
