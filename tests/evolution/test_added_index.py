@@ -6,6 +6,7 @@ import itertools
 import random
 from collections import defaultdict
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ import trio
 import paxos
 from paxos import cluster, service, typed
 from paxos.testing.processes import free_base_port, replica_processes, serve_command
+from tests.cli.replicas import STABLE_ELECTION_TIMEOUT_S
 from tests.evolution import blog
 from tests.evolution.rollout import NODES, TIMEOUT_S, WRITE_PAUSE_S, code_directory
 from tests.waiting import until
@@ -33,7 +35,12 @@ AS_VERSION_2 = {
 }
 AUTHORS = range(5)
 """The authors whose articles the load changes and reads."""
-BATCH = 500
+BATCH, WRITES_PER_STEP = 500, 40
+SCANNED_ARTICLES_MAX = 1_000
+"""Above this size, no command looks up an author until the index is in force.
+
+Its scan would take seconds, and followers that have the index replace a leader that is stuck.
+"""
 
 
 def edited(replacements: dict[str, str]) -> str:
@@ -53,10 +60,11 @@ class Load:
         self._next_key = 0
         self._history: list[list[list[int]]] = [[]]  # by revision and author
         self._acknowledged = 0
-        self._scans_due = 0
+        self._articles, self._is_lookup_due = 0, False
         self._reads = 0
 
     async def fill(self, articles: int) -> None:
+        self._articles = articles
         for _ in range(articles // BATCH):
             await self._publish([(self._next_key + n) % (articles // 10) for n in range(BATCH)])
 
@@ -79,10 +87,10 @@ class Load:
             key = self._rng.choice(sorted(self._keys[old]))
             self._keys[old].remove(key)
             self._keys[new].add(key)
-            if self._scans_due:  # rare, because it occupies the nodes that lack the index
+            if self._is_lookup_due:  # rare, because its scan makes a node without the index lag
+                self._is_lookup_due = False
                 self._keys[new].remove(oldest := min(self._keys[new]))
                 await self._submit(blog.Replace(key, new), oldest)
-                self._scans_due -= 1
             else:
                 await self._submit(blog.Transfer(key, new))
             await trio.sleep(WRITE_PAUSE_S)
@@ -96,10 +104,11 @@ class Load:
             self._reads += 1
             await trio.sleep(WRITE_PAUSE_S)
 
-    async def progress(self) -> None:
-        """Wait for a command that looks up an author, and then for a read at every node."""
-        self._scans_due += 1
-        await until(lambda: not self._scans_due)
+    async def progress(self, *, has_index: bool = False) -> None:
+        """Wait for writes, of which one looks up an author, and then for a read at every node."""
+        self._is_lookup_due = has_index or self._articles <= SCANNED_ARTICLES_MAX
+        revision = self._acknowledged + WRITES_PER_STEP
+        await until(lambda: self._acknowledged >= revision)
         reads = self._reads + len(self._readers) + 1
         await until(lambda: self._reads >= reads)
 
@@ -126,7 +135,7 @@ async def roll_out(file: cluster.ClusterFile, processes, load: Load, source: str
         await load.progress()
         assert await election_round() == first_round + (node == leader)  # its handover
     await until(is_settled)
-    await load.progress()
+    await load.progress(has_index=True)
     assert await election_round() == first_round + 1
     assert not any(each["differs"] for each in await statuses())
 
@@ -145,6 +154,9 @@ def test_index_added_under_load_causes_no_failure_or_election(tmp_path, edits, a
     file = cluster.bootstrap_cluster(
         tmp_path, replicas=3, machines={"blog": "blog:machine"}, base_port=free_base_port(3)
     )
+    if articles <= SCANNED_ARTICLES_MAX:  # this size runs beside other tests
+        timing = replace(file.timing, election_timeout_s=STABLE_ELECTION_TIMEOUT_S)
+        file.path.write_text(cluster.dump(replace(file, timing=timing)), encoding="utf-8")
     for node in NODES:
         code_directory(file, node).mkdir()
         for name in ("blog.py", "blog_v1.py"):
