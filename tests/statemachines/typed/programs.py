@@ -27,6 +27,8 @@ import yaml
 
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
+from statemachines.common import key_index
+from statemachines.typed import table
 
 PROGRAMS_PER_STATE = 25
 
@@ -141,6 +143,7 @@ STATEMENTS = [
     "out.append((isinstance(<map>, dict), type(<dict>)(), copy.copy(<map>), copy.deepcopy(<map>)))",
     "out.append((s.timers.first(), s.timers.last(), [*s.timers.scan(<key>, <key>, reverse=True)]))",
     "<map>.pop(<key>, None); <map>.pop(<key>, None); raise CommandFailed('no')",
+    "s.shows.pop(next(iter(s.shows))); raise CommandFailed('no')",
     "key = <key>; s.money[key] = s.money.pop(key); raise CommandFailed('no')",
     # counters
     *["<counter>[<key>] += <int>"] * 3,
@@ -372,7 +375,9 @@ def new_machine():
     return _initial_machine()._fork()
 
 
-def main(first_seed, programs):
+def main(check_state, first_seed, programs):
+    # With these limits, a few items take the paths of a large state.
+    table.KEPT_VALUES_MAX, table._UNORDERED_ITEMS_MIN, key_index._BLOCK_KEYS_MAX = 2, 2, 4
     counts, digest = Counter(), hashlib.sha256()
     for seed in range(first_seed, first_seed + programs // PROGRAMS_PER_STATE):
         check_state(seed, counts, digest)
@@ -380,4 +385,4 @@ def main(first_seed, programs):
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main(check_state, *map(int, sys.argv[1:]))

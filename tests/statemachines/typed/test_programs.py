@@ -11,9 +11,9 @@ import pytest
 ROOT = Path(__file__).parents[3]
 
 
-def run(programs, hash_seed):
+def run(module, programs, hash_seed):
     child = subprocess.run(
-        [sys.executable, "-m", "tests.statemachines.typed.programs", "0", str(programs)],
+        [sys.executable, "-m", f"tests.statemachines.typed.{module}", "0", str(programs)],
         cwd=ROOT,
         env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},
         capture_output=True,
@@ -29,8 +29,19 @@ def run(programs, hash_seed):
     [pytest.param(1500, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.nightly)],
 )
 def test_programs_match_an_ordinary_dataclass_on_running_and_restored_replicas(programs):
-    counts = run(programs, hash_seed=1)
-    assert counts == run(programs, hash_seed=2)
+    counts = run("programs", programs, hash_seed=1)
+    assert counts == run("programs", programs, hash_seed=2)
     assert counts["applied"] > programs / 2
     assert counts["raised"] > programs / 10
     assert programs / 200 < counts["refused"] < programs / 10
+
+
+@pytest.mark.parametrize(
+    "programs",
+    [pytest.param(1000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.nightly)],
+)
+def test_indexes_match_a_reference_on_plain_instances_and_on_every_replica(programs):
+    counts = run("index_programs", programs, hash_seed=1)
+    assert counts == run("index_programs", programs, hash_seed=2)
+    assert counts["applied"] > programs / 2
+    assert counts["raised"] > programs / 10
