@@ -111,11 +111,7 @@ async def open_client(
             yield client
         return
     target = read_target(target)
-    if tls and (tls_factory := _transports_from_options(target, tls)):
-        if transport_for is not transports.transport_for:
-            raise ConfigurationInvalid("pass either transport_for or the TLS options, not both")
-        transport_for = tls_factory
-    transport_for = transports_for(target, transport_for)
+    transport_for = select_transports(target, transport_for, tls)
     endpoints, cluster_id, options = _resolve_target(target)
     if watch_silence is not None:
         options = replace(options, watch_silence_timeout_s=watch_silence)
@@ -163,6 +159,17 @@ def target_from_environment(cluster: str) -> tuple[Target, str]:
             " PAXOS_PEERS to them"
         )
     return urls, cluster
+
+
+def select_transports(
+    target: ClusterFile | Sequence[str], factory: TransportFor, tls: TlsOptions
+) -> TransportFor:
+    """Like ``transports_for``, for a client that may have been given TLS options."""
+    if tls and (tls_factory := _transports_from_options(target, tls)):
+        if factory is not transports.transport_for:
+            raise ConfigurationInvalid("pass either transport_for or the TLS options, not both")
+        factory = tls_factory
+    return transports_for(target, factory)
 
 
 def transports_for(
@@ -291,6 +298,13 @@ async def node_status(
     return await discovery.node_status(
         url, transports_for([url], transport_for), cluster=cluster, timeout_s=timeout
     )
+
+
+def is_cluster(source: str | os.PathLike[str]) -> bool:
+    """Return whether a source names a running cluster, and not stored files."""
+    if isinstance(source, str) and "://" in source:
+        return source.partition("://")[0] in transports.schemes()
+    return Path(source).suffix == ".toml"
 
 
 def read_target(target: Target) -> ClusterFile | Sequence[str]:

@@ -6,10 +6,10 @@ Network code needs trio. In an asyncio program it runs in a trio event loop in a
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 import trio
 
@@ -38,27 +38,49 @@ def asyncio_compatible(function: Callable[P, Awaitable[R]]) -> Callable[P, Corou
     return call
 
 
+def run_blocking(function: Callable[[], Awaitable[R]]) -> R:
+    """Run a trio function to its end, even if this thread has an event loop. Ctrl-C cancels it."""
+    run = _CancellableRun(function)
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(run)
+        try:
+            return cast("R", future.result())
+        finally:
+            run.cancel()
+
+
 async def _run_in_trio_thread(function: Callable[[], Awaitable[R]]) -> R:
     import asyncio  # lazy: trio programs do not need it
 
-    scope = trio.CancelScope()
-    started: Future[trio.lowlevel.TrioToken] = Future()
-
-    async def run() -> Any:
-        started.set_result(trio.lowlevel.current_trio_token())
-        with scope:
-            return await function()
-
-    def cancel(_: object) -> None:
-        with suppress(trio.RunFinishedError):
-            started.result().run_sync_soon(scope.cancel)
-
+    run = _CancellableRun(function)
     try:
-        result: R = await asyncio.to_thread(trio.run, run)
+        return cast("R", await asyncio.to_thread(run))
     except asyncio.CancelledError:
-        started.add_done_callback(cancel)
+        run.cancel()
         raise
-    return result
+
+
+class _CancellableRun:
+    """A call of ``trio.run`` that another thread can cancel, even before it has started."""
+
+    def __init__(self, function: Callable[[], Awaitable[Any]]) -> None:
+        self._function, self._scope = function, trio.CancelScope()
+        self._started: Future[trio.lowlevel.TrioToken] = Future()
+
+    def __call__(self) -> Any:
+        return trio.run(self._run)
+
+    async def _run(self) -> Any:
+        self._started.set_result(trio.lowlevel.current_trio_token())
+        with self._scope:
+            return await self._function()
+
+    def cancel(self) -> None:
+        def cancel_scope(_: object) -> None:
+            with suppress(trio.RunFinishedError):
+                self._started.result().run_sync_soon(self._scope.cancel)
+
+        self._started.add_done_callback(cancel_scope)
 
 
 async def sleep(seconds: float) -> None:

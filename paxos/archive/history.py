@@ -1,4 +1,4 @@
-"""``paxos.open_history``: the past states and commands of a cluster, without a running node."""
+"""``paxos.open_history``: the states and commands of a cluster, in a program that is no node."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Unpack
 
 from paxos.archive.coverage import RestorableRange, restorable_ranges
 from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.format import Entry
+from paxos.archive.live import open_cluster, restore_machine
 from paxos.archive.replay import Replay
 from paxos.archive.sources import open_source
 from paxos.archive.timeline import Point, Timeline
+from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
+from paxos.connect import Target, is_cluster
 from paxos.core.acl import plain
 from paxos.core.consensus.value import Value
 from paxos.core.ids import RequestNumber, SessionId, Slot
@@ -26,6 +29,7 @@ from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine
 from paxos.logging.format_bytes import format_bytes
 from paxos.replay.descriptions import decode_command, idempotency_key
+from paxos.security.options import TlsOptions
 from statemachines import typed
 from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
@@ -142,8 +146,12 @@ class History:
         That is your state class for a typed state machine, a dictionary of keys and values for a
         configuration store, and the instance itself for any other.
         """
-        replay = self._replay_through(self._timeline.resolve(until), machine)
-        return _view(replay.machines[machine])
+        source, slot = self._timeline.source, self._timeline.resolve(until)
+        if not source.is_live or slot != self._timeline.last:
+            return _view(self._replay_through(slot, machine).machines[machine])
+        instance = self._make_machine(machine)
+        restore_machine(source.open_snapshot(source.files[0]), machine, instance)
+        return _view(instance)
 
     def commands(
         self, since: Point | None = None, until: Point | None = None
@@ -214,12 +222,28 @@ class History:
         return replay, replay.executor, last
 
     def _replay_through(self, slot: Slot, machine: str | None) -> Replay:
+        if self._timeline.source.is_live:
+            raise HistoryUnavailable(
+                "a running cluster gives only its current state; open its archive for commands and"
+                " earlier states"
+            )
         names = dict.fromkeys([*self._timeline.source.cluster.machines, *self._factories])
         if machine is not None and machine not in names:
             raise MachineInvalid(f"no state machine is named {machine!r}; use: {', '.join(names)}")
         replay = Replay(self._timeline, self._make_machines, slot, _ObservedExecutor)
         deque(replay.advance(slot), maxlen=0)
         return replay
+
+    def _make_machine(self, name: str) -> StateMachine:
+        if name in self._factories:
+            check_machine(name, machine := self._factories[name]())
+            return machine
+        if not (location := self._timeline.source.cluster.machines.get(name)):
+            raise MachineInvalid(
+                f"the classes of state machine {name!r} are unknown: pass its factory in machines=,"
+                f" or give --machine {name}=MODULE:CLASS"
+            )
+        return load_machines({name: location})[name]
 
     def _make_machines(self) -> dict[str, StateMachine]:
         machines = {name: factory() for name, factory in self._factories.items()}
@@ -230,18 +254,32 @@ class History:
 
 
 def open_history(
-    source: str | os.PathLike[str],
+    source: Target | None = None,
     machines: Mapping[str, Callable[[], StateMachine]] | None = None,
+    *,
+    cluster: str = "",
+    timeout: float = ADMIN_TIMEOUT_S,
+    **tls: Unpack[TlsOptions],
 ) -> History:
-    """Open an archive, a backup file or a copy of a data directory. It is only read.
+    """Open a running cluster, an archive, a backup file or a copy of a data directory, to read it.
+
+    From a running cluster, this downloads one state, with every write that was acknowledged before
+    the call. With ACLs, that needs the permission ``administer``. The call blocks, so in an async
+    program, run it and ``History.state`` in a thread.
 
     Args:
-        source: An ``s3://`` URL or a path.
+        source: An ``s3://`` URL or a path, or a cluster as for ``open_client``. None is the cluster
+            that the environment names.
         machines: State machine factories, such as classes, by name. The others are created from the
             ``module:Class`` entries of the cluster's settings.
+        cluster: For a running cluster, its expected ID.
+        timeout: For a running cluster, the timeout of its snapshot and of each chunk, in seconds.
+        tls: For a running cluster, the certificate or token; see ``TlsOptions``.
 
     Raises:
-        HistoryUnavailable: The source is empty or unreachable, or holds several clusters.
+        RequestRefused: A running cluster is unreachable, or has no leader.
+        AdminRefused: A running cluster denies the request, or cannot take a snapshot.
+        HistoryUnavailable: The stored source is empty or unreachable, or holds several clusters.
         MachineInvalid: A state machine is an instance instead of a factory.
     """
     for name, factory in (machines or {}).items():
@@ -250,7 +288,9 @@ def open_history(
                 f"state machine {name!r} is an instance, but each replay needs a new one: pass the"
                 " class or function that creates it"
             )
-    return History(Timeline(open_source(source)), machines or {})
+    if isinstance(source, str | os.PathLike) and not is_cluster(source):
+        return History(Timeline(open_source(source)), machines or {})
+    return History(Timeline(open_cluster(source, cluster, timeout, tls)), machines or {})
 
 
 def _view(machine: StateMachine) -> Any:

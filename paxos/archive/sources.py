@@ -39,6 +39,7 @@ class Source:
         read_log: Reads one of the log files.
         results: The results that a data directory has recorded, by slot.
         is_corrupt: Whether it is a data directory in which corruption may hide later slots.
+        is_live: Whether it is the one snapshot that was downloaded from a running cluster.
     """
 
     location: str
@@ -48,6 +49,7 @@ class Source:
     read_log: Callable[[FileInfo], tuple[Header, list[Entry]]]
     results: Mapping[Slot, SlotResults] = field(default_factory=dict)
     is_corrupt: bool = False
+    is_live: bool = False
 
 
 def open_source(location: str | os.PathLike[str]) -> Source:
@@ -106,7 +108,8 @@ def _read_newest_cluster_file(archive: ClusterArchive, files: list[FileInfo]) ->
     raise HistoryCorrupt(f"{archive.location} has no intact file; {reason}")
 
 
-def _default_cluster_file(cluster: str) -> ClusterFile:
+def default_cluster_file(cluster: str) -> ClusterFile:
+    """Return the settings to assume for a cluster whose own are unknown."""
     return ClusterFile(Path(FILE_NAME), cluster, (NodeEntry(1, "", "", 1),), DEFAULT_MACHINES)
 
 
@@ -114,10 +117,10 @@ def _open_backup(path: Path) -> Source:
     backup, head = verify_backup(path)
     text = backup.head.cluster_file
     cluster = (
-        cluster_file.parse(text, path) if text else _default_cluster_file(backup.head.cluster_id)
+        cluster_file.parse(text, path) if text else default_cluster_file(backup.head.cluster_id)
     )
     files = [describe_snapshot(head)]
-    return Source(str(path), cluster, files, lambda _: backup.snapshot, lambda _: _log_file([]))
+    return Source(str(path), cluster, files, lambda _: backup.snapshot, no_log_file)
 
 
 def _open_data_directory(path: Path) -> Source:
@@ -128,7 +131,7 @@ def _open_data_directory(path: Path) -> Source:
         if run is None:
             raise HistoryUnavailable(f"a replay of {path} needs its {FILE_NAME} at {beside}")
         cluster = replace(
-            _default_cluster_file(run.cluster),
+            default_cluster_file(run.cluster),
             machines={n: DEFAULT_MACHINES.get(n, "") for n in run.builtin_machines}
             | dict.fromkeys(run.app_machines, ""),
             alpha=run.alpha,
@@ -146,11 +149,12 @@ def _open_data_directory(path: Path) -> Source:
         cluster,
         [*by_file, describe_entries(entries)] if entries else [*by_file],
         by_file.__getitem__,
-        lambda _: _log_file(entries),
+        lambda _: (Header("", ""), entries),
         history.record.entries.results,
         history.is_corrupt,
     )
 
 
-def _log_file(entries: list[Entry]) -> tuple[Header, list[Entry]]:
-    return Header("", ""), entries
+def no_log_file(_file: FileInfo) -> tuple[Header, list[Entry]]:
+    """Serve as the ``read_log`` of a source that has only a snapshot."""
+    return Header("", ""), []

@@ -83,7 +83,7 @@ class Target:
 
 
 def split_endpoints(
-    _ctx: click.Context, _param: click.Parameter, value: str | None
+    _ctx: click.Context | None, _param: click.Parameter | None, value: str | None
 ) -> tuple[str, ...] | None:
     """Split and validate a comma-separated list of URLs."""
     if value is None:

@@ -11,11 +11,11 @@ import hashlib
 import json
 import os
 import secrets
-from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Protocol
+from typing import Any, BinaryIO, Protocol, TypeVar
 
 import trio
 
@@ -44,6 +44,8 @@ STALL_TIMEOUT_S = 30.0
 """How long to wait for a lagging node that makes no progress."""
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
+
+T = TypeVar("T")
 
 ProgressCallback = Callable[[int, int], None]
 """A callback that receives the bytes processed so far and the total."""
@@ -284,15 +286,53 @@ async def take_backup(
         OSError: The file cannot be written.
     """
     _require_unused_path(path)
+
+    async def download(cluster_id: str, member: Member, name: SnapshotName) -> BackupHeader:
+        through, size, digest = name
+        head = BackupHeader(
+            cluster_id, member.node, version, through, size, digest.hex(), cluster_file
+        )
+        writer = _BackupWriter(path, head, progress)
+        try:
+            await cluster.fetch_snapshot(member.url, name, writer.write)
+            await trio.to_thread.run_sync(writer.finish)
+        finally:
+            writer.discard()
+        return head
+
+    try:
+        return await download_state(cluster, download, node)
+    except RequestRefused as error:
+        if type(error) is not RequestRefused:
+            raise
+        raise RequestRefused(
+            f"{error.reason}, or use --node to back up one node's state"
+        ) from error
+
+
+async def download_state(
+    cluster: BackupSource,
+    download: Callable[[str, Member, SnapshotName], Awaitable[T]],
+    node: int | None,
+) -> T:
+    """Have a member take a snapshot with every acknowledged write, and download it.
+
+    Args:
+        cluster: The running cluster.
+        download: Called with the cluster ID, the member and its snapshot. It is called again if the
+            member fails, or deletes the snapshot.
+        node: See ``take_backup``, which also lists the errors.
+    """
     discovery = await cluster.survey()
     required_slot = await _required_slot(cluster, discovery, node)
     cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
     last_error: AdminRefused | NoReplicaReachable | None = None
     for member in _source_members(discovery, node):
-        template = BackupHeader(cluster_id, member.node, version, 0, 0, "", cluster_file)
+        source = member._replace(url=discovery.url_of(member))
         try:
-            source = member._replace(url=discovery.url_of(member))
-            return await _back_up_member(cluster, source, required_slot, path, template, progress)
+            return await _download_from_member(
+                cluster, source, required_slot, partial(download, cluster_id, source)
+            )
         except (AdminRefused, NoReplicaReachable) as error:
             last_error = error
     if last_error is not None:
@@ -325,51 +365,30 @@ async def _required_slot(
     except RequestRefused as error:
         raise RequestRefused(
             f"no leader could confirm the last acknowledged write ({error.reason}); wait for a"
-            " leader, or use --node to back up one node's state"
+            " leader"
         ) from error
 
 
-async def _back_up_member(
+async def _download_from_member(
     cluster: BackupSource,
     member: Member,
     required_slot: Slot,
-    path: Path,
-    template: BackupHeader,
-    progress: ProgressCallback | None,
-) -> BackupHeader:
+    download: Callable[[SnapshotName], Awaitable[T]],
+) -> T:
     take_snapshot = partial(cluster.take_snapshot, member.url)
     attempts = DOWNLOAD_ATTEMPTS_MAX
     while True:
         name = await wait_for_snapshot(
             required_slot, take_snapshot, f"node {member.node}", STALL_TIMEOUT_S
         )
-        head = replace(template, through=name.through, size=name.size, digest=name.digest.hex())
         try:
-            await _download_snapshot(cluster, member, name, path, head, progress)
+            return await download(name)
         except LookupError as error:
             attempts -= 1
             if attempts == 0:
                 raise NoReplicaReachable(
                     f"node {member.node} deleted its snapshot before the download finished: {error}"
                 ) from error
-        else:
-            return head
-
-
-async def _download_snapshot(
-    cluster: BackupSource,
-    member: Member,
-    name: SnapshotName,
-    path: Path,
-    head: BackupHeader,
-    progress: ProgressCallback | None,
-) -> None:
-    writer = _BackupWriter(path, head, progress)
-    try:
-        await cluster.fetch_snapshot(member.url, name, writer.write)
-        await trio.to_thread.run_sync(writer.finish)
-    finally:
-        writer.discard()
 
 
 def backup_fields(head: BackupHeader) -> dict[str, Any]:

@@ -23,14 +23,15 @@ from paxos.archive.errors import (
     HistoryUnavailable,
 )
 from paxos.archive.history import History, LoggedCommand
+from paxos.archive.live import download_source
 from paxos.archive.replay import Replay
 from paxos.archive.sources import open_archive, open_source
 from paxos.archive.timeline import Timeline
-from paxos.cli.admin_common import translate_admin_errors
+from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
 from paxos.cli.data.backup import translate_corruption_errors
 from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.options import read_cluster_file
+from paxos.cli.options import Target, read_cluster_file
 from paxos.cli.output import print_json, print_line, warn
 from paxos.cluster.machines import load_machines
 from paxos.core.ids import Slot
@@ -88,7 +89,7 @@ def restore_archive(
 
 
 def print_history(
-    source: str,
+    source: str | Target,
     since: str | None,
     until: str | None,
     state: str | None,
@@ -98,8 +99,12 @@ def print_history(
     """Print a state, the commands in a range, or else the ranges that can be restored."""
     if state is not None and since is not None:
         raise click.UsageError("a state has one time: give --until instead of --since")
-    with _translate_errors(source):
-        timeline = Timeline(open_source(source))
+    with _translate_errors(source if isinstance(source, str) else source.endpoints[0]):
+        timeline = Timeline(
+            open_source(source)
+            if isinstance(source, str)
+            else run_admin_operation(source, partial(download_source, file=source.file))
+        )
         history = History(timeline, {name: partial(_load, name, classes) for name in classes})
         if classes and (state, since, until) == (None, None, None):
             history.state(next(iter(classes)))  # replays every machine, as a restore would

@@ -6,6 +6,7 @@ as crash recovery.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,16 @@ import click
 from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import json_option, machines_option
+from paxos.cli.options import (
+    ADMIN_TIMEOUT_S,
+    RawClientOptions,
+    Target,
+    machines_option,
+    raw_client_options,
+    split_endpoints,
+)
 from paxos.cli.output import format_bytes, print_json, print_line, print_table
+from paxos.connect import is_cluster
 from paxos.core.messages import SnapshotName
 from paxos.operations.backups import is_backup
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
@@ -44,12 +53,13 @@ EXAMPLES = [
         "check today's code against a copy of a data directory",
         "paxos inspect ./copy-of-node-1 --replay cluster.toml",
     ),
+    ("print the current state of a running cluster", "paxos inspect --state config"),
     ("print JSON", "paxos inspect ./cluster/node-1 --json"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.argument("source", metavar="SOURCE", type=click.Path())
+@click.argument("source", metavar="[SOURCE]", type=click.Path(), required=False)
 @click.option("--since", metavar="TIME", help="Print the commands from this time or slot on.")
 @click.option("--until", metavar="TIME", help="Print the commands up to this time or slot.")
 @click.option(
@@ -64,17 +74,21 @@ EXAMPLES = [
     "results with those that the node recorded.",
 )
 @machines_option("Replay through this state machine. On its own, it implies --replay. Repeatable.")
-@json_option
+@raw_client_options(ADMIN_TIMEOUT_S)
 def inspect(
-    source: str,
+    options: RawClientOptions,
+    *,
+    source: str | None,
     since: str | None,
     until: str | None,
     state: str | None,
     cluster_file: Path | None,
     machines: dict[str, str],
-    as_json: bool,
 ) -> None:
-    """Look inside a data directory, an archive or a backup file.
+    """Look inside a data directory, an archive, a backup file or a running cluster.
+
+    Without SOURCE, --state prints the current state of the running cluster, with every write that
+    was acknowledged before the command started. Like a backup, it needs an administrator.
 
     With --since or --until, the command prints each command with its slot, time, caller and
     outcome. With --state, it prints a state. A time is written like 2026-11-21T14:02:59+01:00.
@@ -89,14 +103,22 @@ def inspect(
     With --replay, it names the first command whose result differs and exits with status 7. If no
     command can be checked, it exits with status 1.
     """
-    if (since, until, state) != (None, None, None) or _is_archive_or_backup(source):
+    as_json = options.json
+    selected = _select_source(
+        source, options, is_current_state=bool(state and not (since or until))
+    )
+    if (
+        isinstance(selected, Target)
+        or (since, until, state) != (None, None, None)
+        or _is_archive_or_backup(selected)
+    ):
         from paxos.cli.data.history import print_history  # lazy: it imports the executor
 
         if cluster_file is not None:
             raise click.UsageError("--replay needs a data directory, and no time or --state")
-        print_history(source, since, until, state, machines, as_json)
+        print_history(selected, since, until, state, machines, as_json)
         return
-    directory = DataDirectory().convert(source, None, click.get_current_context())
+    directory = DataDirectory().convert(selected, None, click.get_current_context())
     if cluster_file is not None or machines:
         from paxos.cli.data.replay_check import check_replay  # lazy: it imports the executor
 
@@ -122,6 +144,27 @@ def inspect(
                 "again."
             )
         raise CommandError(Exit.CORRUPT, f"{directory}: the log is corrupt", hint)
+
+
+def _select_source(
+    source: str | None, options: RawClientOptions, *, is_current_state: bool
+) -> str | Target:
+    """Return the stored source, or the cluster that SOURCE, the options or the variables name."""
+    if source is not None:
+        if options.config_file or options.endpoints:
+            raise click.UsageError("give SOURCE, --config or --endpoints, not several")
+        if not is_cluster(source):
+            return source
+    if not is_current_state:
+        raise click.UsageError(
+            "give a data directory, an archive or a backup file as SOURCE. A running cluster gives"
+            " only its current state, with --state NAME"
+        )
+    if source is not None and "://" in source:
+        options = replace(options, endpoints=split_endpoints(None, None, source))
+    elif source is not None:
+        options = replace(options, config_file=Path(source))
+    return options.target()
 
 
 def _is_archive_or_backup(source: str) -> bool:
