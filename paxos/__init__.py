@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from paxos.archive.errors import HistoryUnavailable
     from paxos.archive.history import History, LoggedCommand, open_history
     from paxos.client.access import Access
+    from paxos.client.admin.purge import PurgeIncomplete, PurgeReport
     from paxos.client.admin.requests import AdminRefused
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
@@ -103,6 +104,8 @@ _MODULE_BY_EXPORT = {
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
     "LoggedCommand": "paxos.archive.history",
+    "PurgeIncomplete": "paxos.client.admin.purge",
+    "PurgeReport": "paxos.client.admin.purge",
     "MachineIncompatible": "paxos.core.errors",
     "MachineInvalid": "paxos.service",
     "Need": "paxos.core.state_machine",
@@ -184,6 +187,8 @@ __all__ = [
     "Ownership",
     "PaxosError",
     "PayloadTooLarge",
+    "PurgeIncomplete",
+    "PurgeReport",
     "Refused",
     "RequestFailed",
     "RequestForbidden",

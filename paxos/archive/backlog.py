@@ -43,6 +43,7 @@ class Backlog:
         missed_since: The monotonic time of the oldest slot that was dropped or never seen, or None.
             The uploader resets it once the archive has a later snapshot.
         unseen_through: The last slot that this node applied without capturing it.
+        urgent_through: Up to this slot, ``IDLE_DELAY_S`` does not apply.
     """
 
     def __init__(self) -> None:
@@ -52,6 +53,8 @@ class Backlog:
         self._last_removed: Entry | None = None
         self.missed_since: float | None = None
         self.unseen_through: Slot = 0
+        self.urgent_through: Slot = 0
+        self._purge_slot: Slot = 0
 
     @property
     def after(self) -> Slot:
@@ -76,7 +79,7 @@ class Backlog:
             digest = executor.results_digest_at(slot) or b""
             self._queue.append((Entry(slot, held.value, digest), now))
             self._size += len(held.value.commands) + ENTRY_OVERHEAD_BYTES
-        self._captured_through = through
+        self._captured_through, self._purge_slot = through, executor.purge_slot
         while self._size > BACKLOG_BYTES_MAX:
             self.mark_missed(self._queue[0][1])
             self._remove_first()
@@ -101,7 +104,8 @@ class Backlog:
         if not self._queue or not delay_s or self._size >= delay_s * FILE_BYTES_MAX:
             return bool(self._queue)
         has_command = next((at for entry, at in self._queue if entry.value.commands), now)
-        return now - min(has_command, self._queue[0][1] + IDLE_DELAY_S) >= delay_s
+        idle_delay_s = IDLE_DELAY_S if self.after >= self.urgent_through else 0.0
+        return now - min(has_command, self._queue[0][1] + idle_delay_s) >= delay_s
 
     def remove_archived(self, files: Iterable[FileInfo]) -> None:
         """Remove the leading entries that these log files hold.
@@ -117,7 +121,8 @@ class Backlog:
 
     def next_file(self, files: Iterable[FileInfo]) -> tuple[list[Entry], int]:
         """Return the leading entries up to a gap or one of ``files``, and ``Header.previous``."""
-        after, starts = self.after, {file.first for file in files}
+        # A file expires with its last slot, so none may continue past a purge.
+        after, starts = self.after, {self._purge_slot + 1, *(file.first for file in files)}
         entries: list[Entry] = []
         size = 0
         for slot, (entry, _) in enumerate(self._queue, after + 1):

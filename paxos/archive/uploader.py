@@ -31,6 +31,7 @@ from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
 from paxos.codec.snapshot import read_stream
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.errors import PaxosError
+from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import timestamp_text
@@ -140,6 +141,11 @@ class Uploader:
         if self._replica.snapshots.diverged_peers:  # they may have uploaded wrong digests
             self._required_slot = self._replica.executor.applied_through
 
+    def expedite(self, slot: Slot) -> bool:
+        """Upload the slots up to ``slot`` without waiting for more. Return whether that is done."""
+        self._backlog.urgent_through = slot
+        return self._backlog.after >= slot
+
     @property
     def _is_uploading(self) -> bool:
         """Whether this node leads, or has recently had to upload in the leader's place."""
@@ -243,7 +249,9 @@ class Uploader:
     async def maintain(self) -> None:
         """Check the archive. If this node is uploading, add a snapshot when one is due."""
         backlog, executor, now = self._backlog, self._replica.executor, trio.current_time()
-        self._required_slot = max(self._required_slot, executor.versions.changed_at)
+        # What precedes a purge can expire only once a later snapshot has replaced it.
+        changed_at = max(executor.versions.changed_at, executor.purge_slot)
+        self._required_slot = max(self._required_slot, changed_at)
         is_urgent = backlog.missed_since is not None or (
             self._is_uploading and self._required_slot > self._snapshot_slot
         )

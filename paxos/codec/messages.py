@@ -82,6 +82,7 @@ from paxos.core.messages import (
     PeerMessage,
     Prepare,
     Promise,
+    Purged,
     Read,
     ReadAnswer,
     Reconfigure,
@@ -241,6 +242,7 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
     0x35: (SubscribeVotes, ()),
     0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes, check_bool)),
+    0x38: (Purged, (check_integer,)),
     **_SNAPSHOT_MESSAGE_SPECS,
 }
 

@@ -37,7 +37,7 @@ It also names the ACL's snapshot section.
 """
 
 ADMINISTER = "administer"
-"""Permission to change the ACL and the members, and to take snapshots.
+"""Permission to change the ACL and the members, to take snapshots, and to purge.
 
 It implies ``PLAIN_RIGHTS``.
 """

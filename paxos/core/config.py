@@ -111,6 +111,8 @@ a task."""
 FEATURE_KEY_QUOTA = 10
 """The feature level at which idempotency keys have a quota, and outlast a renamed record or a lost
 permission."""
+FEATURE_PURGE = 10
+"""The feature level that adds the purge command, and the message ``Purged``."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

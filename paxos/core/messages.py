@@ -10,7 +10,7 @@ Between replicas:
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
 - Supports -> Supports, if it wants an answer
-- Busy, TakeOver, GaveResults, Rehearsed and SubscribeVotes, which have no response
+- Busy, TakeOver, GaveResults, Rehearsed, SubscribeVotes and Purged, which have no response
 
 Between a client and a replica:
 
@@ -129,6 +129,16 @@ class SubscribeVotes:
 
     def __str__(self) -> str:
         return "SubscribeVotes()"
+
+
+@dataclass(slots=True)
+class Purged:
+    """Tells a witness, which applies no commands, the slot of the latest purge command."""
+
+    slot: Slot
+
+    def __str__(self) -> str:
+        return f"Purged({self.slot})"
 
 
 @dataclass(slots=True)
@@ -514,6 +524,7 @@ PeerMessage = (
     | Supports
     | Rehearsed
     | SubscribeVotes
+    | Purged
     | Busy
 )
 

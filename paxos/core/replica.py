@@ -80,6 +80,7 @@ from paxos.core.messages import (
     Overloaded,
     Prepare,
     Promise,
+    Purged,
     Reconfigure,
     Redirect,
     Rehearsed,
@@ -362,6 +363,7 @@ class Replica:
             BarrierRequest: self._on_barrier_request,
             BarrierAnswer: self._on_barrier_response,
             GaveResults: self.snapshots.on_results,
+            Purged: self.snapshots.on_purged,
             Supports: self._on_supports,
             Rehearsed: self._on_rehearsed,
             SubscribeVotes: self._vote_subscriptions.on_subscribe,
@@ -1195,6 +1197,7 @@ class Replica:
             self._slow_disk.on_heartbeat_due()
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
+            self.snapshots.announce_purge(out)
             self._vote_subscriptions.expire(now)
             if self._clients.subscriptions or self._clients.watches_by_client:
                 self._vote_subscriptions.subscribe(now, out)

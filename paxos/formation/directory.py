@@ -14,8 +14,9 @@ Invariants:
 
 - A log is created only while ``candidate`` exists, and opened only after it is gone. Otherwise,
   deleting ``node-N`` would yield a voter that has forgotten its votes.
-- The only log that is ever deleted is an unfinished one, whose name has the candidate's own
-  incarnation. A node that finds other contents than it has read writes nothing more.
+- Except in a purge, the only log that is ever deleted is an unfinished one, whose name has the
+  candidate's own incarnation. A node that finds other contents than it has read writes nothing
+  more.
 """
 
 from __future__ import annotations
@@ -53,10 +54,9 @@ from paxos.formation.records import (
 from paxos.formation.rules import CandidateRules
 from paxos.formation.steps import Bind, Copied, Install, Open, Step
 from paxos.formation.survey import Survey
-from paxos.operations.disaster_recovery import OLD_LOG_SUFFIX
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
-from paxos.storage.directory import IDENTITY_FILE_NAME, TEMPORARY_SUFFIX
+from paxos.storage.directory import IDENTITY_FILE_NAME, OLD_LOG_SUFFIX, TEMPORARY_SUFFIX
 
 T = TypeVar("T")
 

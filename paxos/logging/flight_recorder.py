@@ -36,6 +36,7 @@ class FlightRecorder:
     """
 
     def __init__(self, directory: Path, bytes_max: int = FILE_BYTES_MAX) -> None:
+        self.directory = directory
         self._path = directory / EVENTS_FILE_NAME
         self._rotated_path = directory / ROTATED_FILE_NAME
         self._bytes_max = bytes_max
@@ -62,6 +63,16 @@ class FlightRecorder:
             self._lost_events += 1
         if event in CONTEXT_EVENTS:
             self._context_lines[event] = line
+
+    def clear(self) -> None:
+        """Delete the events. An exception or a divergence in them may quote a command.
+
+        Raises:
+            OSError: A file cannot be deleted.
+        """
+        self._pin.check()
+        self._path.unlink(missing_ok=True)
+        self._rotated_path.unlink(missing_ok=True)
 
 
 def read_events(directory: Path) -> list[dict[str, Any]]:

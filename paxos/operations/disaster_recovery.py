@@ -33,10 +33,8 @@ from paxos.operations.membership_plans import PlanRefused
 from paxos.replay.history import read_history
 from paxos.replay.startup import check_at_startup
 from paxos.storage.base import Damage, Identity
+from paxos.storage.directory import OLD_LOG_SUFFIX
 from paxos.storage.read_only import open_snapshot, read_directory
-
-OLD_LOG_SUFFIX = ".old"
-"""The suffix of a log that its node has set aside, because it was corrupt, stale or replaced."""
 
 
 @dataclass(frozen=True, slots=True)

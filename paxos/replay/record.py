@@ -27,7 +27,8 @@ import os
 import struct
 import sys
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
@@ -39,6 +40,8 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
+from paxos.storage.directory import TEMPORARY_SUFFIX
+from paxos.storage.disk import create_private_file, flush_and_fsync
 
 RESULTS_FILE_NAME = "results.log"
 ROTATED_FILE_NAME = "results.before.log"
@@ -277,6 +280,28 @@ def _apply_frame(frame: Any, entries: RecordedEntries) -> bool:
 # --- writing ------------------------------------------------------------------------------------
 
 
+def _drop_results(data: bytes, through: Slot) -> bytes:
+    """Return a file's valid frames, except for the results of the slots up to ``through``."""
+    kept, start = [MAGIC], len(MAGIC)
+    for frame, end in _iter_frames(data):
+        match frame:
+            case (kind, int(slot), *_) if kind == RESULTS_FRAME and slot <= through:
+                pass
+            case (kind, int(slot), *_) if kind == STATE_FRAME and 0 < slot < through:
+                pass
+            case _:
+                kept.append(data[start:end])
+        start = end
+    return b"".join(kept)
+
+
+def _write_private_file(path: Path, data: bytes) -> None:
+    path.unlink(missing_ok=True)
+    with create_private_file(path) as file:
+        file.write(data)
+        flush_and_fsync(file)
+
+
 class RecordWriter:
     """Buffers the frames of one run, and appends them to the record.
 
@@ -303,6 +328,7 @@ class RecordWriter:
         )
         self._has_run_frame = False  # whether the current file has the frame of this run
         self.buffer = bytearray()
+        self._is_purging = False
 
     def _encode_frame(self, items: tuple[Any, ...]) -> bytes:
         body: bytes = self._pack(items)
@@ -353,11 +379,46 @@ class RecordWriter:
         is_rotated_file_obsolete = compacted_through > self._rotation_slot and (
             compacted_through >= self._last_rotated_slot
         )
-        if self._size and is_rotated_file_obsolete:
+        if self._size and is_rotated_file_obsolete and not self._is_purging:
             self._size, self._rotation_slot = 0, compacted_through
             self._last_rotated_slot = self._last_slot
             self.path.replace(self.path.with_name(ROTATED_FILE_NAME))
         self._append(frames + self._encode_frame((TRUSTED_FRAME, *trusted)))
+
+    @contextmanager
+    def purging(self, through: Slot) -> Iterator[Callable[[], None]]:
+        """Remove the results up to ``through`` from the files. The buffer must have none of them.
+
+        Call the function that this yields in another thread. Writes may continue meanwhile.
+
+        Raises:
+            OSError: Some of those results may be left.
+        """
+        rotated, size = self.path.with_name(ROTATED_FILE_NAME), self._size
+        temp_path = self.path.with_name(RESULTS_FILE_NAME + TEMPORARY_SUFFIX)
+
+        def filter_files() -> None:
+            if rotated.is_file():
+                _write_private_file(temp_path, _drop_results(rotated.read_bytes(), through))
+                temp_path.replace(rotated)
+            data = _read_optional_file(self.path)[:size]
+            _write_private_file(temp_path, _drop_results(data, through))
+
+        self._pin.check()
+        self._is_purging = True
+        try:
+            yield filter_files
+            if self.path.is_file():
+                with self.path.open("rb") as old, temp_path.open("ab") as new:
+                    old.seek(size or len(MAGIC))
+                    new.write(self._run_frame + old.read(max(0, self._size - old.tell())))
+                    new_size = new.tell()
+                self.close()
+                temp_path.replace(self.path)
+                self._size, self._has_run_frame = new_size, True
+        finally:
+            self._is_purging = False
+            temp_path.unlink(missing_ok=True)
 
     def _append(self, frames: bytearray) -> None:
         # Opened each time, so that a deleted file is created again. O_NONBLOCK is for a FIFO.

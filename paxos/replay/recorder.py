@@ -15,7 +15,8 @@ therefore not be trusted, or they would block the correct code afterwards:
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -183,6 +184,13 @@ class ResultsRecorder:
             self._record_state_digests(replica, None)
         self._flush(replica, now)
         self._writer.close()
+
+    def purging(
+        self, replica: Replica, now: float, through: Slot
+    ) -> AbstractContextManager[Callable[[], None]]:
+        """Remove the results of applied slots up to ``through``; see ``RecordWriter.purging``."""
+        self._flush(replica, now)
+        return self._writer.purging(through)
 
     def _record_state_digests(self, replica: Replica, bytes_max: int | None) -> None:
         self._last_digest_slot = replica.executor.applied_through

@@ -7,10 +7,13 @@ from typing import Any, Protocol
 
 
 class Archiver(Protocol):
-    """Both methods get the monotonic time in seconds, and must neither block nor raise."""
+    """No method may block or raise. ``now`` is the monotonic time in seconds."""
 
     def capture(self, now: float) -> None:
         """Take note of the slots that an event loop iteration has applied."""
+
+    def expedite(self, slot: int) -> bool:
+        """Upload the slots up to ``slot`` without waiting for more. Return whether that is done."""
 
     def status(self, now: float) -> Mapping[str, Any]:
         """Return the ``archive`` field of the node's status."""

@@ -122,6 +122,7 @@ from paxos.runtime.log_writer import InlineSyncer, LogWriter, Syncer, ThreadSync
 from paxos.runtime.membership import MembershipTracker, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
+from paxos.runtime.purge import Purger, remove_old_logs
 from paxos.runtime.recovery import RecoveryResult, recover, rollback_error
 from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
@@ -362,6 +363,7 @@ class Node(StepOrder):
             poller.wake,
         )
         self._snapshots = self._make_snapshot_tasks()
+        self._purger = self._make_purger()
         self._removal_watcher = self._make_removal_watcher()
         self.url = setup.members[self._me.node].url
         """The URL that the node listens on, with the port that was actually bound."""
@@ -460,6 +462,34 @@ class Node(StepOrder):
             self._poller.wake,
             executor_factory=self._replica.executor.empty_copy,
         )
+
+    def _make_purger(self) -> Purger:
+        def sync() -> None:
+            self._writer.compact(self._replica.acceptor.compacted_through)
+            self._poller.wake()
+
+        return Purger(
+            self._replica,
+            self._storage,
+            self._snapshots,
+            self._log,
+            sync=sync,
+            get_archiver=lambda: self.archiver,
+            clean_files=self._purge_files,
+        )
+
+    async def _purge_files(self, through: Slot) -> list[str]:
+        """Remove the slots up to ``through`` from the files that are not the storage's."""
+        setup = self._setup
+        if (recorder := self._results_recorder) is not None:
+            with recorder.purging(self._replica, self._now.monotonic, through) as filter_files:
+                await trio.to_thread.run_sync(filter_files)
+        if setup.recorder is None:  # the node has no data directory
+            return []
+        setup.recorder.clear()
+        parent, is_owner = setup.recorder.directory.parent, self._supervisor is not None
+        kept = await trio.to_thread.run_sync(remove_old_logs, parent, setup.identity, is_owner)
+        return [f"node {self.id} has an old log in {path}: delete it yourself" for path in kept]
 
     def _make_removal_watcher(self) -> RemovalWatcher:
         timeout_s = self._setup.timing.election_timeout_s
@@ -664,6 +694,7 @@ class Node(StepOrder):
         for task in (
             self._disk_space.run,
             *self._snapshots.tasks,
+            self._purger.run,
             self._removal_watcher.run,
             self._serve,
         ):
@@ -846,6 +877,7 @@ class Node(StepOrder):
                 self._before_heartbeat()
             self._handle(DeadlinePassed(self._writer.log_end))
             self._disk_space.check()
+            self._purger.check()
             self._log_leader_change()
             while self._replica.replaced_peers:  # see ``held_clients``
                 self._connections.abort(self._replica.replaced_peers.pop(), "stuck in user code")
@@ -1199,6 +1231,7 @@ class Node(StepOrder):
             idempotency_keys={n: m._key_usage() for n, m in self._typed_machines.items()},
             stalls=self._stalls.status(self._now.monotonic),
             archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
+            purge=self._purger.status(),
         )
 
     def _enqueued_tasks(self) -> dict[str, Any]:

@@ -67,6 +67,7 @@ class RuntimeStatus:
         formation: For a node with a peer list, what it waits for and its conflicts.
         archive: For a node with an archive, its location, lag and error.
         stalls: The stalls of the event loop, by cause; see ``StallMonitor.status``.
+        purge: The progress of the latest purge; see ``Purger.status``.
     """
 
     cluster: str
@@ -101,6 +102,7 @@ class RuntimeStatus:
     archive: Mapping[str, Any] | None = None
     stalls: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     idempotency_keys: Mapping[str, KeyUsage] = field(default_factory=dict)
+    purge: Mapping[str, Any] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -144,6 +146,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "edge": runtime.edge,
         "formation": runtime.formation,
         "archive": runtime.archive,
+        "purge": dict(runtime.purge),
         "certificate": _certificate_fields(runtime.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

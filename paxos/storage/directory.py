@@ -19,6 +19,9 @@ IDENTITY_FORMAT = 1
 TEMPORARY_SUFFIX = ".tmp"
 """Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
+OLD_LOG_SUFFIX = ".old"
+"""Suffix of a log that its node has set aside, because it was corrupt, stale or replaced."""
+
 DATABASE_NAME = "log.sqlite3"
 SQLITE_WAL_NAME = DATABASE_NAME + "-wal"
 """SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""

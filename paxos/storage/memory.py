@@ -50,6 +50,7 @@ class _MemoryDisk:
         self.open_storage: MemoryStorage | None = None
         self.batches = 0  # number of durable batches
         self.history = LocationHistory()
+        self.purged_through: Slot = 0
 
 
 class MemoryStorage:
@@ -67,6 +68,7 @@ class MemoryStorage:
     def __init__(self, identity: Identity, *, capacity: int = DEFAULT_CAPACITY_BYTES) -> None:
         self.identity = identity
         self.fails_next_sync = False
+        self.sealed_through: Slot | None = None
         self._staged_records: list[Record] = []
         self._compaction_target: Slot = 0  # requested, but not yet durable
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
@@ -221,6 +223,27 @@ class MemoryStorage:
         """Make the next ``sync`` discard the records of slots at or below ``through``."""
         self._require_usable()
         self._compaction_target = max(self._compaction_target, through)
+
+    @property
+    def purged_through(self) -> Slot:
+        """See ``Purgeable``."""
+        return self._disk.purged_through
+
+    def seal(self) -> None:
+        """See ``Purgeable``. Records are removed one by one, so only the compacted are sealed."""
+        self.sealed_through = self._compaction_target
+
+    @property
+    def has_sealed_records(self) -> bool:
+        """See ``Purgeable``."""
+        return self._disk.compacted_through < (self.sealed_through or 0)
+
+    def finish_purge(self, slot: Slot) -> None:
+        """See ``Purgeable``."""
+        self._require_usable()
+        disk = self._disk
+        disk.snapshots = {n: data for n, data in disk.snapshots.copy().items() if n.through >= slot}
+        disk.purged_through = slot
 
     def close(self) -> None:
         """Close the log and discard staged records. Use ``reopen`` to open it again."""

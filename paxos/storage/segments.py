@@ -203,7 +203,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._newest_segment_number = 0  # of the newest published segment
         self._segment: SegmentFile | None = None  # the current segment
         self._offset = BLOCK_BYTES  # of the next batch in the current segment
-        self._needs_rollover = False  # whether a write to the current segment hit a full disk
+        self._needs_rollover = False  # whether the current segment is sealed, or hit a full disk
         self._spare_bytes = 0  # free space that must remain after reserving a segment
         # Earlier segments, oldest first. A segment moves to _obsolete_segments once a durable batch
         # has recorded its compaction, and reserve() then deletes it.
@@ -223,6 +223,10 @@ class SegmentStorage(SnapshotFilesMixin):
         self._history = LocationHistory()
         self._segment_headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
         self._peer_segments: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
+        self._peer_records: dict[Voter, PeerLogRecord] = {}  # those records, staged ones included
+        self._should_seal = False
+        self._last_sealed_segment = 0
+        self.sealed_through: Slot | None = None
 
     @property
     def sync_method(self) -> str:
@@ -300,6 +304,7 @@ class SegmentStorage(SnapshotFilesMixin):
             scan.is_tail_corrupt,
         )
         self._compaction_target = result.compacted_through
+        self._peer_records = {each.peer: each for each in records if type(each) is PeerLogRecord}
         self.torn = tuple(scan.torn)
         return result, partial(self._finish_load, scan)
 
@@ -341,6 +346,7 @@ class SegmentStorage(SnapshotFilesMixin):
             batch.add(framed_record, slot, high_water)
             if type(record) is PeerLogRecord:
                 batch.peers.add(record.peer)
+                self._peer_records[record.peer] = record
 
     def _stage_fragments(self, framed_record: bytes, slot: Slot) -> None:
         """Split a record that exceeds the batch capacity across dedicated batches."""
@@ -360,9 +366,36 @@ class SegmentStorage(SnapshotFilesMixin):
         staged = self._staged_batches
         if not staged and self._compaction_target > self._durable_compaction_slot:
             staged.append(self._empty_batch())
+        self._write_staged()
+        if self._should_seal:
+            self._seal_log()
+
+    def _write_staged(self) -> None:
+        staged = self._staged_batches
         while staged:
             self._write(staged[0])
             staged.popleft()
+
+    def seal(self) -> None:
+        """See ``Purgeable``."""
+        self.sealed_through = None
+        self._should_seal = True
+
+    def _seal_log(self) -> None:
+        """Start a new segment, and repeat the records that would keep the earlier ones."""
+        assert self._segment is not None  # the log is loaded
+        self._last_sealed_segment, self._needs_rollover = self._segment.number, True
+        self.append(list(self._peer_records.values()))
+        # The first batch of a segment cannot yet declare the previous segment obsolete.
+        self._staged_batches += [self._empty_batch(), self._empty_batch()]
+        self._write_staged()
+        self._should_seal = False
+        self.sealed_through = self._highest_slot
+
+    @property
+    def has_sealed_records(self) -> bool:
+        """See ``Purgeable``."""
+        return self._oldest_segment <= self._last_sealed_segment or bool(self._obsolete_segments)
 
     def _empty_batch(self) -> StagedBatch:
         """Return a batch without records, whose only purpose is to write a header."""
@@ -474,6 +507,11 @@ class SegmentStorage(SnapshotFilesMixin):
         self._high_water = HighWaterMarks(
             replacement_batch.promised, replacement_batch.issued, replacement_batch.highest
         )
+        # After a torn write, the scan has no bound for its segment, which would never be deleted.
+        self._closed_segments = deque(
+            each._replace(highest=min(each.highest, header.highest))
+            for each in self._closed_segments
+        )
         self._sequence = header.sequence - 1
         self._checksum = header.previous_checksum
         self._last_slot_range = (header.previous_lowest, header.previous_highest)
@@ -575,12 +613,12 @@ class SegmentStorage(SnapshotFilesMixin):
         self._last_slot_range = batch.slots
         self._highest_slot = batch.highest
         self._durable_compaction_slot = encoded.compacted_through
-        self._oldest_segment = encoded.oldest_segment
         if batch.peers:
             assert self._segment is not None  # the batch was just written to it
             self._peer_segments |= dict.fromkeys(batch.peers, self._segment.number)
         while self._closed_segments and self._closed_segments[0].number < encoded.oldest_segment:
             self._obsolete_segments.append(self._closed_segments.popleft())
+        self._oldest_segment = encoded.oldest_segment  # last, for ``has_sealed_records``
 
     def _roll_segment(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
         """Roll over to a new segment that starts with ``batch``."""

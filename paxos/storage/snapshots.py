@@ -29,6 +29,7 @@ from paxos.core.serving.snapshots.compaction import SNAPSHOT_RETENTION_COUNT
 from paxos.storage.base import DataDamaged, StorageError, StorageFull
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, File, ReadableDisk
+from paxos.storage.purge import read_marker, write_marker
 from paxos.storage.segment_format import (
     BLOCK_BYTES,
     HEADER_FIELDS_OFFSET,
@@ -59,6 +60,7 @@ _FORMAT_VERSION = 1
 _CHECKSUM_STRUCT = struct.Struct(">I")
 _BLOCK_NUMBER_STRUCT = struct.Struct(">Q")
 _FILE_NAME_PATTERN = re.compile(r"snapshot-(\d{19})-(\d{1,19})-([0-9a-f]{32})\.snap")
+_ANY_FILE_PATTERN = re.compile(r"snapshot-(\d{19})-")
 
 
 class SnapshotCorrupt(Exception):
@@ -262,6 +264,7 @@ class SnapshotFiles:
         self._obsolete_files: set[str] = set()  # names of corrupt or obsolete files
         self._temp_file_count = 0
         self._disk_bytes = 0  # total size, including unfinished files
+        self.purged_through: Slot = 0
 
     @property
     def names(self) -> tuple[SnapshotName, ...]:
@@ -284,6 +287,7 @@ class SnapshotFiles:
         self._valid_snapshots = scan.valid_snapshots
         self._obsolete_files = scan.obsolete_files
         self._disk_bytes = scan.disk_bytes
+        self.purged_through = read_marker(self._disk, self._directory)
         return scan.findings
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
@@ -315,6 +319,26 @@ class SnapshotFiles:
                     each for each in self._valid_snapshots if each.name != name
                 ]
                 self._obsolete_files.add(snapshot_file_name(name))
+
+    def purge(self, slot: Slot) -> None:
+        """Delete every snapshot file before ``slot``, even a corrupt or unfinished one.
+
+        Raises:
+            StorageFull: The disk is full.
+            StorageFailed: The disk failed.
+        """
+        try:
+            with self._lock:
+                self._valid_snapshots = [s for s in self._valid_snapshots if s.name.through >= slot]
+            for file_name in self._disk.names(self._directory):
+                if (match := _ANY_FILE_PATTERN.match(file_name)) and int(match[1]) < slot:
+                    with self._lock:
+                        self._obsolete_files.discard(file_name)
+                        self._remove(self._directory / file_name)
+            write_marker(self._disk, self._directory, slot)
+        except OSError as error:
+            self.raise_storage_error("purging the snapshots", error)
+        self.purged_through = slot
 
     def begin(self, through: Slot) -> SnapshotFile:
         """Start writing a snapshot.
@@ -542,6 +566,16 @@ class SnapshotFilesMixin:
                 ``snapshots``.
         """
         return self._snapshots.read(name, offset, length)
+
+    @property
+    def purged_through(self) -> Slot:
+        """See ``Purgeable``."""
+        return self._snapshots.purged_through
+
+    def finish_purge(self, slot: Slot) -> None:
+        """See ``Purgeable``."""
+        self._require_usable()
+        self._snapshots.purge(slot)
 
     def _require_usable(self) -> None:
         error = self._write_error

@@ -209,6 +209,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._directory = directory
         self._path = directory / DATABASE_NAME
         self._wal_path = directory / SQLITE_WAL_NAME
+        self._wal_backup_path = directory / f"{SQLITE_WAL_NAME}-kept"
         self._lock = lock
         self._free_bytes = _free_bytes if free_bytes is None else free_bytes
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
@@ -216,6 +217,10 @@ class SqliteStorage(SnapshotFilesMixin):
         self._staged_records: list[bytes] = []
         # Batch of each peer's latest PeerLogRecord.
         self._latest_batch_by_peer: dict[Voter, int] = {}
+        self._peer_records: dict[Voter, PeerLogRecord] = {}  # those records
+        self._should_seal = False
+        self._last_sealed_batch = 0  # 0 once no trace of it is left
+        self.sealed_through: Slot | None = None
         self._sequence = 0  # of the last durable batch
         self._checksum = 0
         self._available_bytes = 0
@@ -409,6 +414,46 @@ class SqliteStorage(SnapshotFilesMixin):
         elif self._staged_records:
             self._write(b"".join(self._staged_records))
         self._staged_records.clear()
+        if self._should_seal:
+            self._seal_log()
+        elif 0 < self._last_sealed_batch <= self._last_deleted_row.sequence:
+            self._vacuum()
+
+    def seal(self) -> None:
+        """See ``Purgeable``."""
+        self.sealed_through = None
+        self._should_seal = True
+
+    def _seal_log(self) -> None:
+        """Write a new row, which repeats the records that would keep the earlier ones."""
+        sealed_batch = self._sequence
+        self._write(b"".join(map(frame_record, self._peer_records.values())))
+        self._latest_batch_by_peer = dict.fromkeys(self._peer_records, self._sequence)
+        self._should_seal, self._last_sealed_batch = False, sealed_batch
+        self.sealed_through = self._high_water.highest
+
+    @property
+    def has_sealed_records(self) -> bool:
+        """See ``Purgeable``."""
+        return bool(self._last_sealed_batch)
+
+    def _vacuum(self) -> None:
+        """Remove the deleted rows from the free space of the database, and from its WAL."""
+        connection = self._require_connection()
+        try:
+            connection.execute("PRAGMA temp_store=MEMORY")  # the remaining rows are few
+            connection.execute("VACUUM")
+            # As in ``load``: while the database is marked as running, its WAL must not be empty.
+            if self._is_marked_running:
+                self._set_format(connection, FORMAT_CLOSED)
+            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            if self._format == FORMAT_CLOSED:
+                self._set_format(connection, FORMAT_RUNNING)
+                self._checkpoint(connection)
+            self._wal_backup_path.unlink(missing_ok=True)  # left by a crash during ``close``
+        except (sqlite3.Error, OSError) as error:
+            self._fail("vacuuming the log", error)
+        self._last_sealed_batch = 0
 
     def _last_deletable_row(self) -> _BatchRow | None:
         """Return the last row of the prefix that can be deleted, if any.
@@ -505,7 +550,7 @@ class SqliteStorage(SnapshotFilesMixin):
         SQLite deletes the file after its final checkpoint. No data is lost, but the next startup
         could not distinguish this deletion from the loss of the file.
         """
-        backup = self._wal_path.with_suffix(self._wal_path.suffix + "-kept")
+        backup = self._wal_backup_path
         with suppress(OSError):
             backup.hardlink_to(self._wal_path)
         connection.close()
@@ -641,6 +686,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._high_water.update(record)
         if type(record) is PeerLogRecord:
             self._latest_batch_by_peer[record.peer] = sequence
+            self._peer_records[record.peer] = record
 
     def _track_row(self) -> None:
         high_water = self._high_water

@@ -294,6 +294,14 @@ class EdgeConfig:
         self._store, self._leases, self._quota = other._store, other._leases, other._quota
         self._watches = WatchIndex()
 
+    def _purge(self) -> None:
+        """Discard the history and the deleted keys; see ``paxos.core.serving.purge``.
+
+        Active readers keep their place, because what they have pinned is only in memory.
+        """
+        self._compact_before(self._store.revision)
+        self._store.compacted_deletions = DeletionLog(self._store.revision)
+
     def _describe_limits(self) -> bytes:
         """Return the limits of the constructor; see ``paxos.core.serving.versions.HasLimits``."""
         return encode_limits(self._configured_limits)

@@ -27,7 +27,7 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
-from statemachines.typed.idempotency import KeyReused
+from statemachines.typed.idempotency import KeyReused, ResultPurged
 from statemachines.typed.index import BoundIndex, Index
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
@@ -61,6 +61,7 @@ __all__ = [
     "Page",
     "Query",
     "RequestNotKnown",
+    "ResultPurged",
     "SortedMap",
     "State",
     "StateError",

@@ -18,7 +18,9 @@ from statemachines.typed.encoding import Mismatch
 from statemachines.typed.idempotency import (
     KEY_REUSED_PREFIX,
     KEY_TTL_S,
+    RESULT_PURGED_PREFIX,
     KeyReused,
+    ResultPurged,
     make_key_wrapper,
 )
 from statemachines.typed.names import wire_name
@@ -148,6 +150,8 @@ class _ClientBase:
             ) from None
         if reason.startswith(KEY_REUSED_PREFIX):
             raise KeyReused(reason, getattr(failure, "slot", 0)) from None
+        if reason.startswith(RESULT_PURGED_PREFIX):
+            raise ResultPurged(reason, getattr(failure, "slot", 0)) from None
         if not is_denied and not reason.startswith(NOT_KNOWN):
             raise decode_rejection(failure) from failure.__cause__
         if last_encoding is Encoding.EXACT:
@@ -235,6 +239,7 @@ class Client(_ClientBase):
 
         Raises:
             KeyReused: The key belongs to another command.
+            ResultPurged: The command was applied earlier, and a purge has erased its result.
         """
         send = self._sender(command, timeout, key, key_ttl)
         result: R = await self._call(command, Command, send, key)

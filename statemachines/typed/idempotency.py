@@ -33,12 +33,19 @@ KEY_TTL_S_MAX: Final = 10 * 365 * KEY_TTL_S
 KEY_CHARS_MAX: Final = 255
 
 KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
+RESULT_PURGED_PREFIX: Final = "the command with this key was applied, but its result was purged"
 
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)  # never rounds
 
 
 class KeyReused(RequestFailed):
     """The idempotency key belongs to another command. Nothing was applied."""
+
+
+class ResultPurged(RequestFailed):
+    """An earlier command with this key **was applied**, but a purge has erased its result."""
+
+    applied = True
 
 
 class KeyedCommand(NamedTuple):

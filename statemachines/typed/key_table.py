@@ -22,7 +22,7 @@ from statemachines.common.fields import fail_malformed
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
 from statemachines.typed.encoding import from_bytes, to_bytes
-from statemachines.typed.idempotency import KEY_REUSED_PREFIX, KeyedCommand
+from statemachines.typed.idempotency import KEY_REUSED_PREFIX, RESULT_PURGED_PREFIX, KeyedCommand
 
 KEY_QUOTA: Final = "\0key quota"
 """The name of the command that sets the quota, and of the query for the usage."""
@@ -42,6 +42,7 @@ DIGEST_BYTES: Final = 8
 _EXPIRED_PER_COMMAND = 8  # more than one, so that the table shrinks while it is in use
 _BUCKET_US = 2**22  # about four seconds
 _HASHED_NAME_PREFIX = b"\0"  # a name of level 9 starts with a digit
+_PURGED_RESULT = b"\xc1"  # starts no msgpack value, and so no result
 _ENTRY_HEADER = struct.Struct(">QB")  # the expiry, and the length of the digests
 
 
@@ -119,12 +120,12 @@ class KeyTable:
                     f"{KEY_REUSED_PREFIX}: {keyed.key}; give different commands different keys. A"
                     " retry must have equal fields, also those that a default_factory fills"
                 )
-            return _unpack(entry)[2]
+            return _stored_result(entry)
         if is_current and at.caller:
             # The first attempt may have preceded the first grant, when callers had no names.
             entry = self._find(_full_name("", keyed.key), at.time)
             if entry is not None and _is_same_command(entry, digests, is_current):
-                return _unpack(entry)[2]
+                return _stored_result(entry)
         self._check_quota(at.time, level)
         result = apply(keyed.command, at)
         name = _hash_name(full_name) if is_current else full_name
@@ -136,6 +137,21 @@ class KeyTable:
             self._remove(expired)
         self._add(name, at.time + keyed.ttl_us, digests, result)
         return result
+
+    def purge(self) -> None:
+        """Erase every result, and the keys that are stored in full. The keys stay in force."""
+        entries, full_names = self._entries, []
+        for name, entry in entries.items():
+            end = _ENTRY_HEADER.size + entry[_ENTRY_HEADER.size - 1]
+            entries[name] = entry[:end] + _PURGED_RESULT
+            self._size -= len(entry) - end - len(_PURGED_RESULT)
+            if not name.startswith(_HASHED_NAME_PREFIX):
+                full_names.append(name)
+        for name in full_names:
+            fields = _unpack(entries[name])
+            self._remove(name)
+            if (hashed_name := _hash_name(name)) not in entries:  # or it was used again since
+                self._add(hashed_name, *fields)
 
     def _check_quota(self, time: int, level: int) -> None:
         _, size, bytes_max = self.usage(level)
@@ -227,6 +243,14 @@ def _unpack(entry: bytes) -> tuple[int, bytes, bytes]:
     expiry, length = _ENTRY_HEADER.unpack_from(entry)
     end = _ENTRY_HEADER.size + length
     return expiry, entry[_ENTRY_HEADER.size : end], entry[end:]
+
+
+def _stored_result(entry: bytes) -> bytes:
+    if (result := _unpack(entry)[2]) == _PURGED_RESULT:
+        raise CommandFailed(
+            f"{RESULT_PURGED_PREFIX}; it was not applied again. Read the state for its outcome"
+        )
+    return result
 
 
 def _shorten(digest: bytes) -> bytes:

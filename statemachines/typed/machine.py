@@ -269,6 +269,10 @@ class Machine(Generic[S]):
             return False
         return self._tables.keys.has_key(_parse_keyed(parse(command)[1]).key, at)
 
+    def _purge(self) -> None:
+        """See ``paxos.core.serving.purge``."""
+        self._tables.keys.purge()
+
     def _key_usage(self) -> KeyUsage:
         return self._tables.keys.usage(self._level)
 

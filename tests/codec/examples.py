@@ -49,6 +49,7 @@ from paxos.core.messages import (
     Overloaded,
     Prepare,
     Promise,
+    Purged,
     Read,
     ReadAnswer,
     Reconfigure,
@@ -207,7 +208,7 @@ MESSAGES_9: tuple[Message, ...] = (
 )
 """The messages and fields of feature level 9."""
 
-MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41, "shop", b"Report"))
+MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41, "shop", b"Report"), Purged(41))
 """The messages of feature level 10."""
 
 LEVEL_10 = Configuration(5, Quorums.majority([Voter(1, 101)]), feature=10)
@@ -396,6 +397,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(SubscribeResults, numbers),
     st.builds(SubscribeVotes),
     st.builds(Busy, ballots, numbers),
+    st.builds(Purged, numbers),
     st.builds(Reconfigure, numbers, configurations()),
     st.builds(TransferLeader, numbers, numbers),
     st.builds(TakeSnapshot, numbers),

@@ -32,6 +32,7 @@ from paxos.core.messages import (
     Heartbeat,
     HeartbeatAnswer,
     Message,
+    Purged,
     Rehearsed,
     SubscribeResults,
     SubscribeVotes,
@@ -71,6 +72,7 @@ LATER = (
     SubscribeResults,
     SubscribeVotes,
     Busy,
+    Purged,
 )
 """Messages of later feature levels. They are never sent at a lower level, or to an older peer."""
 

@@ -1,38 +1,62 @@
-"""``paxos snapshot``: on-demand snapshots and log compaction."""
+"""``paxos snapshot``: on-demand snapshots, log compaction and purges."""
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 import click
 
-from paxos.cli.admin_common import run_admin_operation
+from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
+from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, admin_options
 from paxos.cli.output import format_bytes, print_json, print_line, warn
+from paxos.client.admin.purge import PurgeIncomplete, PurgeReport
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Member, Part
 from paxos.core.messages import SnapshotName
 from paxos.errors import NoReplicaReachable
+from paxos.exception_groups import unwrap_groups
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [
     ("snapshot every node, one at a time", "paxos snapshot"),
     ("snapshot one node whose disk is nearly full", "paxos snapshot --node 2"),
+    ("erase deleted data from the disks of all nodes", "paxos snapshot --purge"),
 ]
+
+NEVER_PURGED = (
+    "backup files, edges, removed nodes and the archives of earlier clusters never forget by"
+    " themselves"
+)
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option("--node", type=click.IntRange(min=1), metavar="N", help="Snapshot only this node.")
+@click.option(
+    "--purge", is_flag=True, help="Also erase the copies of deleted data from every node's disk."
+)
 @admin_options
-def snapshot(target: Target, node: int | None) -> None:
+def snapshot(target: Target, node: int | None, purge: bool) -> None:
     """Take a snapshot now and compact the log.
 
     Nodes take snapshots automatically as their logs grow (see limits.snapshot_log_bytes and
     limits.snapshot_entries). Use this command to free disk space sooner. Nodes keep serving
     meanwhile, and the command returns when the snapshots are durable. A tail of the log is kept for
     followers that lag slightly.
+
+    --purge removes the whole log so far, earlier snapshots, all stored results, and the history of
+    the configuration store. A retry of an earlier command is not applied again, but gets an error
+    instead of its result. If a node is unreachable or makes no progress for --timeout, the command
+    names it and exits with status 4. That node finishes the purge by itself when it can.
     """
+    if purge:
+        if node is not None:
+            raise click.UsageError("a purge covers every node: leave out --node")
+        _purge(target)
+        return
 
     async def work(cluster: LiveCluster) -> list[tuple[Member, SnapshotName | str]]:
         discovery = await cluster.survey()
@@ -59,6 +83,42 @@ def snapshot(target: Target, node: int | None) -> None:
     if not any(isinstance(name, SnapshotName) for _, name in results):
         raise CommandError(
             Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
+        )
+
+
+def _purge(target: Target) -> None:
+    async def work() -> PurgeReport:
+        with translate_admin_errors(), unwrap_groups():
+            async with open_client(target) as client:
+                try:
+                    return await client.purge(timeout=target.timeout_s)
+                except PurgeIncomplete as error:
+                    return error.report
+
+    report = run(work)
+    archives = {
+        location: time and f"{time:%Y-%m-%dT%H:%M:%SZ}"
+        for location, time in report.archives.items()
+    }
+    if target.json:
+        pending = {str(node): reason for node, reason in report.pending.items()}
+        print_json(asdict(report) | {"pending": pending, "archives": archives})
+    else:
+        for node in report.purged:
+            print_line(f"node {node}: purged through slot {report.slot}")
+        for location, time in archives.items():
+            print_line(
+                f"archive {location}: forgets the data by {time}, if the cluster keeps running"
+                if time
+                else f"archive {location}: forgets nothing while it fails; see `paxos status`"
+            )
+        for note in (*report.kept, NEVER_PURGED):
+            print_line(f"kept: {note}")
+    if report.pending:
+        raise CommandError(
+            Exit.UNREACHABLE,
+            str(PurgeIncomplete(report)),
+            "A node finishes the purge by itself when it can. Run the command again to confirm it.",
         )
 
 

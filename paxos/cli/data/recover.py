@@ -27,14 +27,13 @@ from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.disaster_recovery import (
-    OLD_LOG_SUFFIX,
     RecoveredState,
     build_snapshot,
     merge_sources,
     read_sources,
 )
 from paxos.storage.base import DataDamaged, StorageError
-from paxos.storage.directory import IDENTITY_FILE_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME, OLD_LOG_SUFFIX
 from paxos.storage.read_only import read_directory
 from paxos.storage.snapshots import SnapshotCorrupt
 

@@ -1,7 +1,7 @@
 """The client's administrative methods: status, membership changes, snapshots and backups.
 
 Each call opens dedicated connections to the nodes involved. It therefore does not queue behind the
-client's commands, and needs no session.
+client's commands, and needs no session. Only a purge also submits a command.
 """
 
 # ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
@@ -19,17 +19,21 @@ from paxos.client.admin.discovery import (
     StatusFetcher,
     StatusResult,
     decided_through,
+    discover_members,
     latest_configuration,
     node_status,
     query_members,
     query_nodes,
 )
 from paxos.client.admin.explain import Explanation, explain_request
+from paxos.client.admin.purge import STATUS_TIMEOUT_S, PurgeReport, purge_cluster
 from paxos.client.admin.requests import AdminDone
 from paxos.core.client import protocol as pure
+from paxos.core.client.events import Done
 from paxos.core.config import Configuration, Governing
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
+from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.errors import NoReplicaReachable
 from paxos.net.urls import format_url_errors, normalize_url
 from paxos.transport import Transport
@@ -55,6 +59,10 @@ class AdminMixin(ABC):
     @abstractmethod
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Return a slot at or above that of every command acknowledged so far."""
+
+    @abstractmethod
+    async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
+        """Submit a command and wait for its result."""
 
     async def status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
         """Fetch the status of every endpoint.
@@ -194,6 +202,34 @@ class AdminMixin(ABC):
         """
         return await admin.take_snapshot(
             url or self.endpoints[0], self._get_transport, cluster=self._cluster, timeout=timeout
+        )
+
+    async def purge(self, *, timeout: float = ADMIN_TIMEOUT_S) -> PurgeReport:
+        """Erase the copies of deleted data from every member, as ``paxos snapshot --purge`` does.
+
+        This removes the log so far, earlier snapshots, all stored results, and the history of the
+        configuration store. A retry of an earlier command is never applied again, but gets an error
+        instead of its result. Repeating a purge is safe.
+
+        Args:
+            timeout: How long the reachable members may make no progress, in seconds.
+
+        Raises:
+            PurgeIncomplete: A member is unreachable or stuck. It finishes by itself when it can.
+            AdminRefused: The cluster is below feature level 10. Nothing was changed.
+            RequestForbidden: The client is not an administrator.
+            RequestRefused, OutcomeUnknown: As for ``submit``.
+        """
+        fetch = self._status_fetcher(STATUS_TIMEOUT_S)
+
+        async def submit(command: bytes) -> Slot:
+            return (await self.submit(PURGE_MACHINE, command, timeout=timeout)).slot
+
+        return await purge_cluster(
+            lambda: discover_members(fetch, self.urls),
+            submit,
+            partial(self.take_snapshot, timeout=timeout),
+            timeout,
         )
 
     async def backup(

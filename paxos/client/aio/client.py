@@ -154,6 +154,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
     reconfigure = _asyncio_method(Client.reconfigure)
     transfer_leader = _asyncio_method(Client.transfer_leader)
     take_snapshot = _asyncio_method(Client.take_snapshot)
+    purge = _asyncio_method(Client.purge)
     backup = _asyncio_method(Client.backup)
     end_leases = _asyncio_method(Client.end_leases)
     wait_for_cleanup = _asyncio_method(Client.wait_for_cleanup)

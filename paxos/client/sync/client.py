@@ -254,6 +254,7 @@ class Client(ClientFacade):
     reconfigure = _blocking_method(TrioClient.reconfigure)
     transfer_leader = _blocking_method(TrioClient.transfer_leader)
     take_snapshot = _blocking_method(TrioClient.take_snapshot)
+    purge = _blocking_method(TrioClient.purge)
     backup = _blocking_method(TrioClient.backup)
     wait_for_cleanup = _blocking_method(TrioClient.wait_for_cleanup)
 

@@ -27,9 +27,11 @@ from paxos.core.config import (
     FEATURE_HIDDEN_PATHS,
     FEATURE_LRU_TIEBREAK,
     FEATURE_OWNERS,
+    FEATURE_PURGE,
     FEATURE_SHARED_USE,
 )
 from paxos.core.ids import SessionId
+from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.core.serving.sessions import Session, SessionTable
 from paxos.core.state_machine import (
     FeatureGate,
@@ -97,6 +99,9 @@ class Authorizer:
         guarded_machine = self._guarded_machines.get(machine)
         requirements: Iterable[RequiredPermission | Ownership]
         if guarded_machine is None:
+            is_purge = machine == PURGE_MACHINE and self.acl.feature >= FEATURE_PURGE
+            if is_purge and not self.acl.administers(name):
+                raise refusal(name, Grant(name, ADMINISTER))
             requirements = _DEFAULT_COMMAND_PERMISSIONS
         elif machine in self._key_lookups and self._key_lookups[machine](command, at):
             requirements = ()  # the caller gets the result of its own first attempt

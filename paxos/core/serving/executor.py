@@ -28,6 +28,7 @@ from paxos.core.config import (
     FEATURE_BASELINE,
     FEATURE_MACHINE_ROSTER,
     FEATURE_OWNERS,
+    FEATURE_PURGE,
     FEATURE_SESSION_CLEANUP,
     FEATURE_VERSIONS,
     Governing,
@@ -49,6 +50,7 @@ from paxos.core.serving.divergence.snapshot_digests import (
     SnapshotDigestCache,
     omits_error_texts,
 )
+from paxos.core.serving.purge import PURGE_MACHINE, apply_purge
 from paxos.core.serving.recursion import set_recursion_budget
 from paxos.core.serving.results import Applied, describe_failure, pack_effect, result_digest_inputs
 from paxos.core.serving.sessions import EXPIRY_INTERVAL_US, Session, SessionTable
@@ -236,6 +238,11 @@ class Executor:
     def sessions(self) -> int:
         """The number of sessions in the table."""
         return len(self._sessions)
+
+    @property
+    def purge_slot(self) -> Slot:
+        """The slot of the latest purge command, or 0."""
+        return self._sessions.purge_slot
 
     def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
@@ -837,6 +844,8 @@ class Executor:
             return self._machines[machine].apply
         if machine == ACCESS and name:
             return partial(self.acl.apply, name)
+        if machine == PURGE_MACHINE and self.acl.feature >= FEATURE_PURGE:
+            return partial(apply_purge, self._sessions, self._machines.values())
         text = self._unknown_machine_error(machine).decode()
 
         def refuse(_command: bytes, _at: Stamp) -> bytes:

@@ -21,13 +21,13 @@ from operator import attrgetter
 
 from paxos.core.errors import ensure
 from paxos.core.ids import RequestNumber, SessionId, Slot
-from paxos.core.messages import Result
+from paxos.core.messages import Result, Status
 from paxos.core.serving.results import comparable_result
 
 _TABLE_HEADER_STRUCT = struct.Struct(">QQ")  # last ID, session count
 _SESSION_STRUCT = struct.Struct(">QQQ")  # ID, acked_through, result count
 _RESULT_STRUCT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
-_TRAILER_STRUCT = struct.Struct(">Q")  # the slot of the last expiry round, omitted if it is 0
+_SLOT_STRUCT = struct.Struct(">Q")
 _get_owner = attrgetter("owner")
 
 HashUpdater = Callable[[bytes], object]
@@ -48,6 +48,9 @@ RETAINED_BYTES_MAX = 1024
 Most results are that small, and a retry then gets them after an outage of any length. It affects
 replicated state: never change it.
 """
+
+_PURGED_RESULT = b"it was applied, but a purge has erased its result"
+_PURGED_ERROR = b"it failed, and a purge has erased the reason"
 
 
 class Session:
@@ -87,6 +90,9 @@ class SessionTable:
 
     Args:
         sessions_max: The capacity. It must be the same on every node.
+
+    Attributes:
+        purge_slot: The slot of the latest purge, or 0.
     """
 
     def __init__(self, sessions_max: int) -> None:
@@ -94,6 +100,7 @@ class SessionTable:
         self._sessions: dict[SessionId, Session] = {}
         self._last_id: SessionId = 0
         self._last_expiry_slot: Slot = 0
+        self.purge_slot: Slot = 0
         # The capture that is still being read.
         self._active_snapshot: SessionTableSnapshot | None = None
 
@@ -151,6 +158,23 @@ class SessionTable:
                 session.acknowledge(max(session.results))
         self._last_expiry_slot = slot
 
+    def purge(self, slot: Slot) -> None:
+        """Replace every cached result with a fixed text. Their requests are never applied again.
+
+        A retry of a command that succeeded is refused, because a failure would tell the client that
+        the command has changed nothing.
+        """
+        for session_id, session in self._sessions.items():
+            if self._active_snapshot is not None:
+                self._active_snapshot.copy_on_write(session_id, session)
+            for request, result in session.results.items():
+                session.results[request] = (
+                    result._replace(data=_PURGED_ERROR)
+                    if result.status == Status.FAILED
+                    else result._replace(status=Status.REFUSED, data=_PURGED_RESULT)
+                )
+        self.purge_slot = slot
+
     def skip_id(self) -> SessionId:
         """Consume and return an ID without creating a session."""
         self._last_id += 1
@@ -188,7 +212,14 @@ class SessionTable:
 
         The table must not change during the iteration. Use ``capture`` if it might.
         """
-        return encode_table(self._last_id, self._last_expiry_slot, self._sessions, {}, update_hash)
+        return encode_table(self._last_id, self._trailer(), self._sessions, {}, update_hash)
+
+    def _trailer(self) -> bytes:
+        """Encode the slots of the last expiry round and the last purge, without trailing zeros."""
+        expiry = _SLOT_STRUCT.pack(self._last_expiry_slot)
+        if self.purge_slot:
+            return expiry + _SLOT_STRUCT.pack(self.purge_slot)
+        return expiry if self._last_expiry_slot else b""
 
     def capture(self, update_hash: HashUpdater | None = None) -> Iterable[bytes]:
         """Return a copy-on-write snapshot of the table, as chunks that can be read once.
@@ -199,7 +230,7 @@ class SessionTable:
         if self._active_snapshot is not None:
             self._active_snapshot.is_latest = False
         self._active_snapshot = SessionTableSnapshot(
-            self, self._last_id, self._last_expiry_slot, dict(self._sessions), update_hash
+            self, self._last_id, self._trailer(), dict(self._sessions), update_hash
         )
         return self._active_snapshot
 
@@ -228,9 +259,10 @@ class SessionTable:
                     reader.take(_RESULT_STRUCT.size)
                 )
                 session.results[request] = Result(request, status, slot, reader.take(length))
-        self._last_expiry_slot = 0
-        if not reader.at_end():
-            (self._last_expiry_slot,) = _TRAILER_STRUCT.unpack(reader.take(_TRAILER_STRUCT.size))
+        self._last_expiry_slot, self.purge_slot = (
+            0 if reader.at_end() else int.from_bytes(reader.take(_SLOT_STRUCT.size))
+            for _ in range(2)
+        )
         ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
@@ -242,6 +274,7 @@ class SessionTable:
         """
         self._sessions = {}
         self._last_id += skip
+        self.purge_slot = 0
 
 
 class SessionTableSnapshot:
@@ -251,13 +284,13 @@ class SessionTableSnapshot:
         self,
         table: SessionTable,
         last_id: SessionId,
-        last_expiry_slot: Slot,
+        trailer: bytes,
         sessions: dict[SessionId, Session],
         update_hash: HashUpdater | None,
     ) -> None:
         self._table = table
         self._update_hash = update_hash
-        self._last_id, self._last_expiry_slot = last_id, last_expiry_slot
+        self._last_id, self._trailer = last_id, trailer
         self._sessions = sessions
         self._copies: dict[SessionId, Session] = {}
         self.is_latest = True
@@ -269,7 +302,7 @@ class SessionTableSnapshot:
 
     def __iter__(self) -> Iterator[bytes]:
         for chunk in encode_table(
-            self._last_id, self._last_expiry_slot, self._sessions, self._copies, self._update_hash
+            self._last_id, self._trailer, self._sessions, self._copies, self._update_hash
         ):
             ensure(self.is_latest, "an earlier capture of the session table is still being read")
             yield chunk
@@ -278,7 +311,7 @@ class SessionTableSnapshot:
 
 def encode_table(
     last_id: SessionId,
-    last_expiry_slot: Slot,
+    trailer: bytes,
     sessions: Mapping[SessionId, Session],
     copies: Mapping[SessionId, Session],
     update_hash: HashUpdater | None = None,
@@ -306,10 +339,9 @@ def encode_table(
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
                 chunk.clear()
-    if last_expiry_slot:
-        chunk += _TRAILER_STRUCT.pack(last_expiry_slot)
-        if update_hash is not None:
-            update_hash(_TRAILER_STRUCT.pack(last_expiry_slot))
+    chunk += trailer
+    if update_hash is not None:
+        update_hash(trailer)
     if chunk:
         yield bytes(chunk)
 

@@ -258,6 +258,7 @@ class SnapshotFetcher:
         self._pending_chunks: deque[StoreChunk] = deque()
         self._wakeup = trio.Event()
         self._download: _PartialDownload | None = None
+        self._is_idle = True
         self.last_error = ""
         """Why the last download failed, or empty if it succeeded."""
 
@@ -289,6 +290,7 @@ class SnapshotFetcher:
             while True:
                 await self._wakeup.wait()
                 self._wakeup = trio.Event()
+                self._is_idle = False
                 while self._pending_chunks:
                     chunk = self._pending_chunks.popleft()
                     try:
@@ -296,8 +298,17 @@ class SnapshotFetcher:
                     except StorageFull as error:
                         await self._on_disk_full(chunk.name, str(error))
                     self._on_drained()
+                self._is_idle = True
         finally:
             self._abort_download()
+
+    def drop_before(self, slot: Slot) -> bool:
+        """Delete a partial download that ends before ``slot``. Return False to be called again."""
+        if not self._is_idle or self._pending_chunks:
+            return False
+        if self._download is not None and self._download.name.through < slot:
+            self._abort_download()
+        return True
 
     async def _store(self, chunk: StoreChunk) -> None:
         if chunk.offset == 0:

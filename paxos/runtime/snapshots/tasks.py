@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from paxos import codec
 from paxos.core.effects import SaveSnapshot, StoreChunk
-from paxos.core.ids import ClientId, NodeId, Voter
+from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
 from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, SnapshotSaver
@@ -95,6 +95,11 @@ class SnapshotTasks:
     def serve_peer(self, to: NodeId, name: SnapshotName, offset: int) -> None:
         """Send a chunk to a peer."""
         self._server.enqueue(Fetcher(False, to), name, offset)
+
+    def drop_unfinished_before(self, slot: Slot) -> bool:
+        """Try to end the work on snapshots before ``slot``. Return whether none is left."""
+        saving = self._saver.progress
+        return self._fetcher.drop_before(slot) and (saving is None or saving.through >= slot)
 
     # --- requests and events from the network -----------------------------------------------------
 

@@ -132,6 +132,10 @@ class CompactionScheduler:
         self._snapshot_names.remove(name)
         return True
 
+    def discard_before(self, slot: Slot) -> None:
+        """Stop serving the snapshots before ``slot``, which a purge is about to delete."""
+        self._snapshot_names = [name for name in self._snapshot_names if name.through >= slot]
+
     def _schedule_next(self, slot: Slot, log_bytes: int) -> None:
         size = self._snapshot_names[-1].size if self._snapshot_names else 0
         interval_bytes = self._limits.snapshot_log_bytes

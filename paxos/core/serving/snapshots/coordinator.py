@@ -11,7 +11,7 @@ have in their own snapshots. A witness never serves snapshots.
 
 from __future__ import annotations
 
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULT_DIFF, FEATURE_VERSIONS
+from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULT_DIFF, FEATURE_VERSIONS, Part
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.records import Recovered
 from paxos.core.effects import Effect, Reply, SaveSnapshot, Send, ServeSnapshot
@@ -31,6 +31,7 @@ from paxos.core.messages import (
     GaveResults,
     Heartbeat,
     HeartbeatAnswer,
+    Purged,
     SnapshotChunk,
     SnapshotName,
     SnapshotOffer,
@@ -97,6 +98,8 @@ class SnapshotCoordinator:
         self._needs_snapshot = False  # whether an unscheduled snapshot is needed
         self._peer_snapshot_slots: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
         self._durable_head_slot: Slot = 0  # on a witness, the slot of the latest durable head
+        self._announced_purge_slot: Slot = 0  # on a witness, the highest slot in a ``Purged``
+        self._discard_through: Slot = 0  # compaction keeps no tail at or below this slot
         name, log_bytes = None, 0
         if recovered.snapshot is not None:
             stored_name, snapshot = recovered.snapshot
@@ -274,10 +277,12 @@ class SnapshotCoordinator:
         covered_slot = self._compaction.covered_slot
         entries_max, bytes_max = self._limits.kept_entries, self._limits.kept_bytes
         through = self._acceptor.compaction_point(covered_slot, entries_max, bytes_max)
+        through = max(through, min(covered_slot, self._discard_through))
         pinned_slot = self._compaction.lowest_pinned_slot(now)
         if pinned_slot is not None:
             through = min(through, pinned_slot)
         self._agreement.compact(through, out)
+        self._compaction.discard_before(min(through, self._discard_through))
 
     def _compact_witness(self, now: Instant, out: list[Effect]) -> None:
         """On a witness, compact the slots that full voters have in durable snapshots.
@@ -293,6 +298,27 @@ class SnapshotCoordinator:
         elif not self._compaction.in_flight_snapshot_slot:
             timeline = self._configurations.recorded(through)
             self._captured_snapshot = Snapshot(SnapshotHead(through, 0, 0, b"", timeline), tuple)
+
+    # --- purging; see ``paxos.core.serving.purge`` ---
+
+    @property
+    def purge_slot(self) -> Slot:
+        """The slot of the latest purge command that this node knows of, or 0."""
+        return max(self._executor.purge_slot, self._announced_purge_slot)
+
+    def announce_purge(self, out: list[Effect]) -> None:
+        """Tell the witnesses of the latest purge. It is repeated, because they may restart."""
+        if slot := self._executor.purge_slot:
+            members = self._configurations.latest.members
+            out.extend(Send(m.node, Purged(slot)) for m in members if m.part is Part.WITNESS)
+
+    def on_purged(self, peer: Voter, m: Purged, now: Instant, out: list[Effect]) -> None:
+        """Handle a peer's announcement of a purge."""
+        self._announced_purge_slot = max(self._announced_purge_slot, m.slot)
+
+    def discard_log_through(self, slot: Slot) -> None:
+        """Compact the log through ``slot`` as soon as that is safe, and keep no tail of it."""
+        self._discard_through = max(self._discard_through, slot)
 
     # --- serving ---
 
@@ -474,6 +500,8 @@ class SnapshotCoordinator:
         """Retry an overdue chunk and expire pins. Called at least once per heartbeat."""
         out.extend(self._fetcher.retry(reachable, now))
         self._compaction.lowest_pinned_slot(now)
+        if self._discard_through > self._acceptor.compacted_through:
+            (self._compact if self._is_executor else self._compact_witness)(now, out)
 
     def _has_membership_feature(self, slot: Slot) -> bool:
         return self._configurations.at(slot).feature >= FEATURE_MEMBERSHIP
