@@ -250,7 +250,7 @@ def _check_ordered(arms: list[Any], path: str) -> None:
         if is_class and (is_typed_dict(cls) or (is_record(cls) and not is_named_tuple(cls))):
             example = ".".join(filter(None, [path, *(f.name for f in record_fields(arm)[:1])]))
             raise TypeError(
-                f"{subject} is a {cls.__name__}: name a field of it, such as {example!r}"
+                f"{subject} is a record of {cls.__name__}: name a field of it, such as {example!r}"
             )
         if hasattr(cls, "get_secret_value"):
             raise TypeError(f"{subject} is a secret, which a cursor would reveal")
