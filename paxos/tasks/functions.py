@@ -34,13 +34,13 @@ from paxos.tasks.payload import decode_with_zones, encode_with_zones
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
+from statemachines.typed.access import CURRENT_CALL, fail_call
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import may_have_aware_datetime
 from statemachines.typed.level import level_in_force
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 from statemachines.typed.state import StateError
-from statemachines.typed.table import CURRENT_CALL, fail_call
 from statemachines.typed.zones import join_zones, split_zones, without_zones
 
 P = ParamSpec("P")

@@ -18,6 +18,7 @@ from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed.access import Access, fail_call
 from statemachines.typed.effects import (
     checksum_of,
     dict_checksum,
@@ -33,7 +34,7 @@ from statemachines.typed.serializers import Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, claim, identity
-from statemachines.typed.table import CHECKED_VALUES_MAX, Access, Table, fail_call, make_table
+from statemachines.typed.table import CHECKED_VALUES_MAX, Table, make_table
 
 SLOW_LIST_ITEMS = 20_000
 """The length at which a list of immutable items costs each call about a millisecond."""

@@ -8,11 +8,11 @@ from functools import cache
 from types import new_class
 from typing import Any, NoReturn
 
+from statemachines.typed.access import fail_call
 from statemachines.typed.cells import Cell, DictCell
 from statemachines.typed.index_entries import IndexEntries
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.state import State, read_only_error
-from statemachines.typed.table import fail_call
 
 _get_attributes = vars(State)["__dict__"].__get__
 

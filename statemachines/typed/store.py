@@ -16,6 +16,7 @@ from typing import Any, Literal, TypeVar
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.errors import Interrupted
 from statemachines.common.snapshot_records import encode_chunks, read_records
+from statemachines.typed.access import CURRENT_CALL, Access, require_call
 from statemachines.typed.cells import Cell, Change, CounterCell, DictCell, make_cell
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.index_entries import Trees
@@ -27,7 +28,7 @@ from statemachines.typed.snapshots import encode_batches, restore_batch
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError, read_only_error
 from statemachines.typed.stored import Owners, claim
-from statemachines.typed.table import CURRENT_CALL, Access, Table, require_call
+from statemachines.typed.table import Table
 
 R = TypeVar("R")
 

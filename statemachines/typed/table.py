@@ -11,18 +11,19 @@ Whatever would not behave as in a ``dict`` fails the call, even if the call catc
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import ItemsView, Iterator, KeysView, ValuesView
+from collections.abc import Iterator
 from contextlib import suppress
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.access import CURRENT_CALL, Access, fail_call, require_call
 from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.level import level_in_force
 from statemachines.typed.ordered_sets import make_ordered
 from statemachines.typed.serializers import Convert
-from statemachines.typed.state import StateError, read_only_error
+from statemachines.typed.state import read_only_error
+from statemachines.typed.table_views import TableItems, TableKeys, TableValues
 
 if TYPE_CHECKING:
     from statemachines.typed.index_entries import IndexEntries
@@ -52,39 +53,6 @@ _SLOTS = (
     *("_removed", "_key_changes", "_index_entries", "_log", "_is_unordered"),
     *("__dict__", "__weakref__"),
 )
-
-
-class Access:
-    """The call that is running on one store.
-
-    Attributes:
-        is_writing: Whether it may change the state.
-        may_forget: Whether it cannot, and need not keep every value that it has read.
-        failure: The error that fails it, whether or not it has caught that.
-    """
-
-    __slots__ = ("failure", "is_writing", "may_forget")
-
-    def __init__(self) -> None:
-        self.is_writing = self.may_forget = False
-        self.failure: StateError | None = None
-
-
-CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)
-
-
-def fail_call(reason: str) -> NoReturn:
-    """Raise ``StateError``, and fail the current call even if it catches that."""
-    error, access = StateError(reason), CURRENT_CALL.get()
-    if access is not None:
-        access.failure = access.failure or error
-    raise error
-
-
-def require_call(path: str) -> None:
-    """Raise ``StateError`` if a part of the state is used after the call that got it has ended."""
-    if CURRENT_CALL.get() is None:
-        raise StateError(f"{path} was kept from an earlier call: keep a copy instead")
 
 
 class _Placeholder:
@@ -379,15 +347,15 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def keys(self) -> Any:
         """Like ``dict.keys``."""
-        return _Keys(self)
+        return TableKeys(self)
 
     def values(self) -> Any:
         """Like ``dict.values``."""
-        return _Values(self)
+        return TableValues(self)
 
     def items(self) -> Any:
         """Like ``dict.items``."""
-        return _Items(self)
+        return TableItems(self)
 
 
 def _make_level_9_attribute(name: str) -> property:
@@ -503,56 +471,3 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
     table._log = None
     table._reset()
     return table
-
-
-class _Keys(KeysView[Any]):
-    _mapping: Table
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._mapping)
-
-    def __reversed__(self) -> Iterator[Any]:
-        return reversed(self._mapping)
-
-    def __repr__(self) -> str:
-        return f"dict_keys({list(self)!r})"
-
-
-class _Values(ValuesView[Any]):
-    _mapping: Table
-
-    def __iter__(self) -> Iterator[Any]:
-        table = self._mapping
-        if table._load is None:
-            return table._guard(iter(dict.values(table)))
-        if table._can_stream():
-            return table._form.load_all(table._stored.values())
-        return map(table.__getitem__, table)
-
-    def __reversed__(self) -> Iterator[Any]:
-        return map(self._mapping.__getitem__, reversed(self._mapping))
-
-    def __repr__(self) -> str:
-        return f"dict_values({list(self)!r})"
-
-
-class _Items(ItemsView[Any, Any]):
-    _mapping: Table
-
-    def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        table = self._mapping
-        if table._load is None:
-            return table._guard(iter(dict.items(table)))
-        if table._can_stream():
-            return zip(table._stored, table._form.load_all(table._stored.values()), strict=True)
-        return ((key, table[key]) for key in table)
-
-    def __reversed__(self) -> Iterator[tuple[Any, Any]]:
-        return ((key, self._mapping[key]) for key in reversed(self._mapping))
-
-    def __contains__(self, item: Any) -> bool:
-        is_pair = isinstance(item, tuple) and len(item) == 2
-        return is_pair and item[0] in self._mapping and super().__contains__(item)
-
-    def __repr__(self) -> str:
-        return f"dict_items({list(self)!r})"

@@ -494,8 +494,7 @@ class Elector:
         if self._preempted_ballot != BALLOT_ZERO:
             self._campaign_retried_at = now.monotonic
             self._preempted_ballot = BALLOT_ZERO
-        self._election_deadline = now.monotonic + self._random_timeout(1.0)
-        self.is_campaign_due = False
+        self.postpone_campaign(now)
         self._campaign_deferred_since = math.inf
 
     def on_catch_up(self, has_won_election: bool, now: Instant) -> None:
@@ -512,7 +511,7 @@ class Elector:
             self.postpone_campaign(now)
 
     def postpone_campaign(self, now: Instant) -> None:
-        """Restart the election timeout, because the current campaign is slow but progressing."""
+        """Restart the election timeout, for example because a campaign is slow but progressing."""
         self._election_deadline = now.monotonic + self._random_timeout(1.0)
         self.is_campaign_due = False
 
@@ -737,8 +736,7 @@ class Elector:
         self._leader = leader
         self._leader_seen_at = now.monotonic
         self._preempted_ballot = BALLOT_ZERO
-        self._election_deadline = now.monotonic + self._random_timeout(1.0)
-        self.is_campaign_due = False
+        self.postpone_campaign(now)
         self._campaign_deferred_since = math.inf
 
     def _on_leader_lost(self, failure: str, now: Instant) -> None:

@@ -141,8 +141,6 @@ def _lookups():
     for index, kinds in ORDERS.items():
         found["index"].append(index)
         bounds = _bounds(kinds)
-        if index == "by_key(s.threads)":  # its ``scan`` compares ``start`` and ``stop`` with keys
-            bounds = [each for each in bounds if not re.search("(start|stop)=<", each)]
         found["scan"] += [f"{index}.scan({each}reverse=<bool>)" for each in bounds]
         for fixed in range(len(kinds) + 1):
             values = "".join(f"{kind}, " for kind in kinds[:fixed])
