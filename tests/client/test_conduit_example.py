@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -136,3 +139,18 @@ def test_deleted_user_leaves_no_article_comment_favorite_or_follower(guest: Visi
     assert guest("GET /tags") == {"tags": []}
     guest.register("bob").publish("C")
     assert ann.titles("/feed") == ("", 0)
+
+
+def test_export_prints_the_articles_of_the_running_cluster(guest: Visitor) -> None:
+    def export(*tag: str) -> list[Any]:
+        command = [sys.executable, "-W", "error", EXAMPLES / "conduit/export.py", *tag]
+        return [json.loads(line) for line in subprocess.check_output(command).splitlines()]
+
+    ann = guest.register("ann")
+    ann.publish("A", "x")
+    ann.publish("B")
+    assert [(each["title"], each["author"]["username"]) for each in export()] == [
+        ("A", "ann"),
+        ("B", "ann"),
+    ]
+    assert [each["title"] for each in export("x")] == ["A"]

@@ -18,6 +18,7 @@ TIMEOUT_S = 300.0
 EXERCISED_ELSEWHERE = {
     "conduit/api.py": ("tests/client/test_conduit_example.py", 'fastapi_served("conduit/api")'),
     "conduit/conduit.py": ("examples/conduit/api.py", "import conduit"),
+    "conduit/export.py": ("tests/client/test_conduit_example.py", "conduit/export.py"),
     "counter_service.py": ("README.md", "python examples/counter_service.py"),
     "shop/app.py": ("docs/tutorial.md", "uvicorn app:app"),
     "shop/load.py": ("docs/tutorial.md", "python load.py"),
