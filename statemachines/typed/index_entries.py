@@ -11,9 +11,9 @@ command ends, whether or not it commits.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from heapq import merge
-from itertools import compress, islice
+from itertools import chain, compress, islice
 from operator import is_not
 from typing import Any, NamedTuple
 
@@ -32,6 +32,7 @@ LENGTH_BYTES = 4
 
 _BATCH_ITEMS = 100  # decoded at a time; more would start the garbage collector
 _RUN_ENTRIES = 30_000  # sorted at a time, because a sort keeps all other threads waiting
+_SAMPLE_DISTANCE = 100
 
 
 class StoredIndex(NamedTuple):
@@ -134,7 +135,7 @@ def _make_entries(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> 
 
 def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
     # The runs are tuples, which the garbage collector visits only once.
-    runs: list[list[tuple[bytes, ...]]] = [[] for _ in indexes]
+    runs: list[list[Sequence[bytes]]] = [[] for _ in indexes]
     unsorted: list[list[bytes]] = [[] for _ in indexes]
     items = iter(stored.items())
     while indexes and (batch := dict(islice(items, _BATCH_ITEMS))):
@@ -144,9 +145,23 @@ def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
                 done.append(tuple(sorted(rest)))
                 rest.clear()
     return {
-        index.spec.signature: LargeKeyIndex(merge(*done, sorted(rest)))
+        index.spec.signature: LargeKeyIndex(chain.from_iterable(_merge([*done, sorted(rest)])))
         for index, done, rest in zip(indexes, runs, unsorted, strict=True)
     }
+
+
+def _merge(runs: list[Sequence[bytes]]) -> Iterator[list[bytes]]:
+    """Yield the entries of sorted runs in order, in pieces of about the size of a run.
+
+    Sorting a piece is several times faster than ``heapq.merge``.
+    """
+    samples = sorted(entry for run in runs for entry in run[::_SAMPLE_DISTANCE])
+    starts = [0] * len(runs)
+    for bound in [*samples[:: _RUN_ENTRIES // _SAMPLE_DISTANCE], None]:
+        ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
+        slices = (run[start:end] for run, start, end in zip(runs, starts, ends, strict=True))
+        yield sorted(chain.from_iterable(slices))
+        starts = ends
 
 
 class _UncommittedChanges:

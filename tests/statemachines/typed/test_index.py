@@ -231,6 +231,14 @@ def test_garbage_collector_does_not_visit_the_entries():
     assert not any(gc.is_tracked(block) for tree in trees for block in tree._blocks)
 
 
+def test_entries_that_are_sorted_in_many_runs_are_complete_and_in_order(monkeypatch):
+    monkeypatch.setattr(index_entries, "_RUN_ENTRIES", 150)
+    monkeypatch.setattr(index_entries, "_SAMPLE_DISTANCE", 7)
+    state, plain = shop_with(1000).machine.state, Shop(make_orders(1000))
+    assert state.by_email.find_keys() == plain.by_email.find_keys()
+    assert state.by_tag.find_keys() == plain.by_tag.find_keys()
+
+
 # --- copies and versions ---
 
 
