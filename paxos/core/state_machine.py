@@ -134,6 +134,9 @@ MIGRATION_CHECK_BYTES = 256 * 1024
 CRASH_PREFIX = "unhandled exception in the state machine: "
 """From feature level 6 on, precedes the class name of any exception but ``CommandFailed``."""
 
+SECRET_MARKER = b"\0secret"
+"""Precedes a secret in a command or result. Logs and errors show nothing that follows it."""
+
 
 class CommandFailed(PaxosError):
     """Raised by ``apply`` or ``query`` to reject a request with a message for the client.

@@ -13,6 +13,8 @@ from typing import Any
 
 from msgpack import OutOfData, Unpacker, UnpackException
 
+from paxos.core.state_machine import SECRET_MARKER
+
 OUTPUT_CHARS_MAX = 160
 """Maximum length of the output, in characters."""
 
@@ -24,7 +26,7 @@ _CONTROL_CHAR_PATTERN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # these 
 
 def format_bytes(data: bytes) -> str:
     """Return a readable, truncated form of ``data``."""
-    prefix = data[:_DECODE_BYTES_MAX]
+    prefix = _before_secrets(data)[:_DECODE_BYTES_MAX]
     formatted = _format_text(prefix) or _format_array(prefix) or repr(prefix)
     return (
         formatted
@@ -44,7 +46,12 @@ def format_differing_bytes(left: bytes, right: bytes) -> tuple[str, str]:
     return _format_excerpt(left, start), _format_excerpt(right, start)
 
 
+def _before_secrets(data: bytes) -> bytes:
+    return b"".join(data.partition(SECRET_MARKER)[:2])
+
+
 def _format_excerpt(data: bytes, start: int) -> str:
+    data = _before_secrets(data)
     return f"{data[start : start + 2 * _CONTEXT_BYTES]!r} from byte {start} on"
 
 

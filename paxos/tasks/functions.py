@@ -11,6 +11,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import update_wrapper
+from operator import eq, ne
 from typing import (
     Any,
     Generic,
@@ -26,7 +27,6 @@ from uuid import uuid4
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.tasks.details import decode_details, encode_details
-from paxos.tasks.json_values import json_serializer
 from paxos.tasks.legacy_origin import LegacyOrigin, has_moved
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
 from paxos.tasks.origin import Origin, find_origin, is_stub
@@ -35,9 +35,12 @@ from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
 from statemachines.typed.access import CURRENT_CALL, fail_call
+from statemachines.typed.annotations import resolve
+from statemachines.typed.arms import kinds_in
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import may_have_aware_datetime
 from statemachines.typed.level import level_in_force
+from statemachines.typed.nesting import call_with_stack
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 from statemachines.typed.state import StateError
@@ -46,6 +49,8 @@ from statemachines.typed.zones import join_zones, split_zones, without_zones
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+_DECODING = Decoding.STORED | Decoding.FIELDS_SET | Decoding.DECLARED_ORDER
 
 
 @dataclass(frozen=True)
@@ -188,7 +193,8 @@ class TaskFunction(Generic[P, R_co]):
         return {
             name: self._serializers[name].schema
             for name, value in plain.items()
-            if (complete := self._default_adders[name](value)) is not value and complete != value
+            if (complete := self._default_adders[name](value)) is not value
+            and call_with_stack(ne, complete, value)
         }
 
     def _attempt_timeout_s(self, details: bytes) -> float | None:
@@ -219,7 +225,9 @@ class TaskFunction(Generic[P, R_co]):
             return False  # this function cannot have been called with those arguments
         for each in calls:
             each.apply_defaults()
-        return spec.payload == other.payload or calls[0].arguments == calls[1].arguments
+        return spec.payload == other.payload or call_with_stack(
+            eq, *(each.arguments for each in calls)
+        )
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
@@ -266,7 +274,7 @@ class TaskFunction(Generic[P, R_co]):
         return to_bytes(plain), encode_details(schemas, zones=zones) if schemas or zones else b""
 
     def _has_records(self, name: str) -> bool:
-        return "{'fields': {" in repr(self._serializers[name].schema)
+        return "fields" in kinds_in(self._serializers[name].schema)
 
     def _needs_result_details(self, data: bytes) -> bool:
         return self._has_records("return") or may_have_aware_datetime(data)
@@ -316,9 +324,9 @@ def _build_serializers(
                 f" `{example_annotation}`"
             )
         try:
-            serializers[name] = json_serializer(hints[name]) or form_of(
-                hints[name], decoding=Decoding.STORED | Decoding.FIELDS_SET
-            )
+            default = getattr(signature.parameters.get(name), "default", None)
+            annotation = resolve(hints[name], function.__module__, {})
+            serializers[name] = form_of(annotation, decoding=_DECODING, default=default)
         except TypeError as error:
             raise TypeError(f"{_describe_parameter(kind, name)}: {error}") from None
     return serializers

@@ -13,7 +13,7 @@ the state class.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
-and ``needs_level`` if its state has a ``set``.
+and ``needs_level`` if its state has a ``set``, or if a schema has one of ``arms.LEVEL_10_KINDS``.
 For its last version, a generation must match the schema exactly. For an earlier one it may have
 more, because it also serves later versions.
 """
@@ -21,12 +21,20 @@ more, because it also serves later versions.
 from __future__ import annotations
 
 import json
+import logging
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from paxos.core.config import FEATURE_EFFECTS, FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
-from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
+from statemachines.typed.arms import (
+    LEVEL_10_KINDS,
+    Schema,
+    is_plain,
+    kinds_in,
+    schema_content,
+    schema_kind,
+)
 from statemachines.typed.compatibility import (
     find_conflict,
     find_difference,
@@ -54,13 +62,15 @@ _NEEDS_OBJECTS_REASON = (
     " previous code on every node, run `paxos upgrade` and then `paxos snapshot`"
 )
 _NEEDS_LEVEL_10_REASON = (
-    "a set in the state needs feature level 10. With the previous code on every node, run"
-    " `paxos upgrade` and then `paxos snapshot`. Or use dict[X, None]"
+    "{} needs feature level 10. With the previous code on every node, run `paxos upgrade` and then"
+    " `paxos snapshot`"
 )
 _RESTORE_FIELDS_HINT = (
     "Restore it, and add a new field or command instead. To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
+
+_logger = logging.getLogger("paxos")
 
 
 def encode(value: object) -> bytes:
@@ -100,7 +110,7 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         reason = f"the values of state.{name} can now be records, so they are stored differently"
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
     if local.get("needs_level", 0) > level_of(active):
-        return _NEEDS_LEVEL_10_REASON
+        return _explain_needed_level(local)
     if active["timers"] != local["timers"] and (is_last_version or active["timers"]):
         reason = f"the state's timers were {'removed' if active['timers'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["timers"] else _NEW_VERSION_HINT
@@ -122,6 +132,23 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
             if reason:
                 return reason
     return ""
+
+
+def find_level_10_type(description: SchemaDescription) -> str:
+    """Name a type in a generation's state or commands that earlier levels lack, or return ""."""
+    schemas = {f"state.{n}": each for n, (each, _) in schema_content(description["state"]).items()}
+    for name, command in description["commands"].items():
+        schemas |= {name: command["fields"], f"the result of {name}": command["result"]}
+    for place, schema in schemas.items():
+        for kind in (each for each in kinds_in(schema) if each in LEVEL_10_KINDS):
+            return f"{LEVEL_10_KINDS[kind]} in {place}"
+    return ""
+
+
+def _explain_needed_level(description: SchemaDescription) -> str:
+    if found := find_level_10_type(description):
+        return _NEEDS_LEVEL_10_REASON.format(found)
+    return _NEEDS_LEVEL_10_REASON.format("a set in the state") + ". Or use dict[X, None]"
 
 
 def _find_moved_task(old: dict[str, str], new: dict[str, str]) -> str:
@@ -252,6 +279,9 @@ def _common_schema(
         for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
     level = max(min(feature, FEATURE_TYPED_RULES), level_of(base))
+    for each in (each for each in members if each.get("needs_level", 0) > level):
+        _logger.warning("version %d cannot take effect: %s", version, _explain_needed_level(each))
+        return None
     modules = _common_task_modules(active or {}, members) if level >= FEATURE_TYPED_RULES else {}
     schema = {
         "state": base["state"],

@@ -57,18 +57,21 @@ class _Reference:
 
     text: str
     module: str
+    variables: tuple[tuple[Any, Any], ...]
 
     def __repr__(self) -> str:
         return self.text
 
     def evaluate(self) -> Any:
-        holder = SimpleNamespace(__annotations__={"value": self.text})
         names = getattr(sys.modules.get(self.module), "__dict__", {})
+        if self.text in names:
+            return resolve(names[self.text], self.module, dict(self.variables))
+        holder = SimpleNamespace(__annotations__={"value": self.text})
         try:
             value = get_type_hints(holder, names, {}, include_extras=True)["value"]
         except NameError as error:
             raise TypeError(f"{error} at module level in {self.module}") from None
-        return resolve(value, self.module, {})
+        return resolve(value, self.module, dict(self.variables))
 
 
 def unwrap_annotation(annotation: Any) -> Any:
@@ -129,10 +132,10 @@ def resolve(annotation: Any, module: str, variables: TypeVariables) -> Any:
     """Replace the type variables in an annotation, and tie its quoted names to their module."""
 
     def convert(leaf: Any) -> Any:
-        if isinstance(leaf, str):
-            return _Reference(leaf, module)
-        if isinstance(leaf, ForwardRef):
-            return _Reference(leaf.__forward_arg__, leaf.__forward_module__ or module)
+        if isinstance(leaf, str | ForwardRef):
+            text = leaf if isinstance(leaf, str) else leaf.__forward_arg__
+            home = getattr(leaf, "__forward_module__", None) or module
+            return _Reference(text, home, tuple(e for e in variables.items() if e[0] != "Self"))
         if isinstance(leaf, TypeVar) or getattr(leaf, "_name", None) == "Self":
             return variables.get(leaf if isinstance(leaf, TypeVar) else "Self", leaf)
         # A generic pydantic model is a class, even with type variables as its arguments.

@@ -9,23 +9,38 @@ from collections.abc import Iterator
 from typing import Any
 
 from statemachines.typed.arms import (
+    ANY_SCHEMA,
+    MULTI_ITEM_KINDS,
     NONE_SCHEMA,
+    OPTIONAL_KEY,
+    RECORD_KINDS,
+    SINGLE_ITEM_KINDS,
     Schema,
     arms_overlap,
+    close_references,
     is_scalar_or_literal,
     is_supertype,
     literal_value,
     make_union,
+    outline_of,
     schema_content,
     schema_kind,
+    unfold,
     union_arms,
 )
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.validation import validator
 
-_SINGLE_ITEM_KINDS = ("items", "set", "state_list")
-_MULTI_ITEM_KINDS = ("tuple", "map", "state_dict", "state_sorted")
 _ENUM_KINDS = ("enum", "flags")
+_SINGLE_ITEM_NAMES = {
+    "items": "tuple[{}, ...]",
+    "set": "set[{}]",
+    "state_list": "list[{}]",
+    "object": "dict[str, {}]",
+}
+
+_Seen = list[tuple[Schema, Schema]]
+"""The pairs of recursive schemas that a comparison has entered. Once is enough for each."""
 
 
 def describe(schema: Schema) -> str:
@@ -36,22 +51,38 @@ def describe(schema: Schema) -> str:
     kind, content = schema_kind(schema), schema_content(schema)
     if kind == "scalar":
         return "None" if schema == NONE_SCHEMA else str(content)
+    if kind == "recursive":
+        return describe(outline_of(schema))
+    if kind in ("ref", "json"):
+        return "..." if kind == "ref" else "Any"
+    if kind in ("text", "secret"):
+        return str(content) if kind == "text" else f"Secret{content.capitalize()}"
     if kind == "literal":
         return ascii(literal_value(schema))
     if kind == "tagged":
         return str(content[0])
-    if kind in _SINGLE_ITEM_KINDS:
-        name = {"items": "tuple[{}, ...]", "set": "set[{}]", "state_list": "list[{}]"}[kind]
-        return name.format(describe(content))
-    if kind in _MULTI_ITEM_KINDS:
+    if kind in SINGLE_ITEM_KINDS:
+        return _SINGLE_ITEM_NAMES[kind].format(describe(content))
+    if kind in MULTI_ITEM_KINDS:
         name = {"tuple": "tuple", "state_sorted": "SortedMap"}.get(kind, "dict")
         return f"{name}[{', '.join(map(describe, content))}]"
-    return f"{'record' if kind == 'fields' else kind}({', '.join(content)})"
+    name = {"fields": "record", "typed_dict": "TypedDict"}.get(kind, kind)
+    return f"{name}({', '.join(content)})"
+
+
+def _enter(old: Schema, new: Schema, seen: _Seen) -> bool:
+    """Return False for a pair that includes a recursive schema and was entered before."""
+    if "recursive" not in (schema_kind(old), schema_kind(new)):
+        return True
+    if (old, new) in seen:
+        return False
+    seen.append((old, new))
+    return True
 
 
 def _same_default(a: str | None, b: str | None) -> bool:
     """Compare encoded defaults, ignoring the order of the fields within them."""
-    if a is None or b is None or a == b:
+    if not a or not b or a == b:
         return a == b
     first, second = (to_bytes(_sort_fields(from_bytes(bytes.fromhex(each)))) for each in (a, b))
     return first == second
@@ -72,11 +103,11 @@ def _pair_children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Sc
     kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
     if kind != schema_kind(new):
         return None
-    if kind in _SINGLE_ITEM_KINDS:
+    if kind in SINGLE_ITEM_KINDS:
         return [(before, after, f"{path}[]")]
     if kind == "tagged" and before[0] == after[0]:
         return [(before[1], after[1], f"{path}<{before[0]}>")]
-    if kind in _MULTI_ITEM_KINDS and len(before) == len(after):
+    if kind in MULTI_ITEM_KINDS and len(before) == len(after):
         suffixes = range(len(before)) if kind == "tuple" else ("key", "")
         return [(a, b, f"{path}[{s}]") for a, b, s in zip(before, after, suffixes, strict=True)]
     return None
@@ -100,32 +131,74 @@ def intersect(a: Schema, b: Schema) -> Schema | None:
     fields are sorted. It forgets the defaults of dropped fields, so for three or more schemas,
     check each pair for changed defaults with ``find_conflict``.
     """
-    intersections = (
-        _intersect_arms(arm_a, arm_b) for arm_a in union_arms(a) for arm_b in union_arms(b)
-    )
-    return make_union(each for each in intersections if each is not None)
+    return _Product().solve(a, b)
 
 
-def _intersect_arms(a: Schema, b: Schema) -> Schema | None:
+class _Product:
+    """The definitions of an intersection of recursive schemas: one for each pair of theirs.
+
+    A definition starts as ``Any``, and is computed again until none changes. None accepts nothing.
+    """
+
+    def __init__(self) -> None:
+        self._pairs: list[tuple[Schema, Schema]] = []
+        self.definitions: list[Schema | None] = []
+
+    def reference(self, a: Schema, b: Schema) -> Schema | None:
+        """Return the reference to the intersection of two arms, or None if it is empty."""
+        if (a, b) not in self._pairs:
+            self._pairs.append((a, b))
+            self.definitions.append(ANY_SCHEMA)
+        index = self._pairs.index((a, b))
+        return None if self.definitions[index] is None else {"ref": index}
+
+    def solve(self, a: Schema, b: Schema) -> Schema | None:
+        """Return the intersection of two schemas."""
+        while True:
+            previous = self.definitions.copy()
+            result = _intersect(a, b, self)
+            for index, (first, second) in enumerate(self._pairs):  # it grows
+                self.definitions[index] = _intersect_arms(unfold(first), unfold(second), self)
+            if previous == self.definitions:
+                return result and self.close(result)
+
+    def close(self, schema: Schema) -> Schema:
+        """Replace the references in a schema with the current definitions."""
+        return close_references(schema, [each or {"enum": []} for each in self.definitions])
+
+
+def _intersect(a: Schema, b: Schema, product: _Product) -> Schema | None:
+    arms = (_intersect_arms(x, y, product) for x in union_arms(a) for y in union_arms(b))
+    return make_union(each for each in arms if each is not None)
+
+
+def _intersect_arms(a: Schema, b: Schema, product: _Product) -> Schema | None:
     if is_scalar_or_literal(a) or is_scalar_or_literal(b):
         return b if is_supertype(a, b) else a if is_supertype(b, a) else None
+    if "recursive" in (schema_kind(a), schema_kind(b)):
+        return product.reference(a, b) if arms_overlap(a, b) else None
     a, b = _as_tuple(a, b), _as_tuple(b, a)
     kind, first, second = schema_kind(a), schema_content(a), schema_content(b)
-    if kind == schema_kind(b) == "fields":
-        return _intersect_fields(first, second)
+    if kind == schema_kind(b) and kind in RECORD_KINDS:
+        fields = _intersect_fields(first, second, product)
+        return None if fields is None else {kind: fields}
     if kind == schema_kind(b) and kind in _ENUM_KINDS:
         names = [name for name in first if name in second]
         return {kind: names} if names or kind == "flags" else None
     children = _pair_children(a, b, "")
-    inner = [intersect(x, y) for x, y, _ in children or ()]
-    if children is None or None in inner:
+    if children is None:
+        return a if a == b else None
+    inner = [_intersect(x, y, product) for x, y, _ in children]
+    if None in inner:
         return None
     if kind == "tagged":
         return {kind: [first[0], inner[0]]}
-    return {kind: inner[0] if kind in _SINGLE_ITEM_KINDS else inner}
+    return {kind: inner[0] if kind in SINGLE_ITEM_KINDS else inner}
 
 
-def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
+def _intersect_fields(
+    a: dict[str, Any], b: dict[str, Any], product: _Product
+) -> dict[str, Any] | None:
     fields = {}
     for name in sorted(a | b):
         if name not in a or name not in b:
@@ -133,15 +206,17 @@ def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
                 return None
             continue
         (first, default), (second, other) = a[name], b[name]
-        inner = intersect(first, second)
+        inner = _intersect(first, second, product)
         if inner is None:
             return None
         # Equal bytes can still mean different values, for example if a nested default has changed.
-        has_common_default = (
-            default and _same_default(default, other) and _accepts_value(inner, default)
+        has_common_default = default == other == OPTIONAL_KEY or (
+            default
+            and _same_default(default, other)
+            and _accepts_value(product.close(inner), default)
         )
         fields[name] = [inner, min(default, other) if has_common_default else None]
-    return {"fields": fields}
+    return fields
 
 
 def _accepts_value(schema: Schema, encoded: str) -> bool:
@@ -165,26 +240,28 @@ def find_conflict(old: Schema, new: Schema, path: str, *, allow_removals: bool =
         allow_removals: Tolerate removed fields, enum members, literal values and union arms. A
             value that uses one of them is rejected by ``new``, but is never reinterpreted.
     """
-    return next(_iter_conflicts(old, new, path, allow_removals), "")
+    return next(_iter_conflicts(old, new, path, allow_removals, []), "")
 
 
 def find_changed_default(old: Schema, new: Schema, path: str) -> str:
     """Return the first conflict that is a changed default, or ``""``."""
-    messages = _iter_conflicts(old, new, path, True)
+    messages = _iter_conflicts(old, new, path, True, [])
     return next((each for each in messages if each.startswith("the default of ")), "")
 
 
-def _iter_conflicts(old: Schema, new: Schema, path: str, allow_removals: bool) -> Iterator[str]:
+def _iter_conflicts(
+    old: Schema, new: Schema, path: str, allow_removals: bool, seen: _Seen
+) -> Iterator[str]:
     before, after = union_arms(old), union_arms(new)
     arm_matches = [(arm, _matching_arms(arm, before, after)) for arm in before]
     has_match = any(matches for arm, matches in arm_matches if arm != NONE_SCHEMA)
     for arm, matches in arm_matches:
         if len(matches) > 1 and any(
-            not any(_arm_conflicts(arm, each, path, False)) for each in matches
+            not any(_arm_conflicts(arm, each, path, False, seen.copy())) for each in matches
         ):
             continue  # one arm accepts all of its values, and the arms of a union are disjoint
         for each in matches:
-            yield from _arm_conflicts(arm, each, path, allow_removals)
+            yield from _arm_conflicts(arm, each, path, allow_removals, seen)
         if matches:
             continue
         if any(_has_tagging_changed(arm, each) for each in after if each not in before):
@@ -202,13 +279,14 @@ def _matching_arms(arm: Schema, before: list[Schema], after: list[Schema]) -> li
     """Return the new arms that could decode an old arm's values, or else its replacement."""
     if matches := [each for each in after if arms_overlap(arm, each)]:
         return matches
+    arm = unfold(arm)
     kind = schema_kind(arm)
-    if kind not in ("fields", "enum"):
+    if kind not in (*RECORD_KINDS, "enum"):
         return []
     added_arms = [
         new_arm
         for new_arm in after
-        if schema_kind(new_arm) == kind
+        if schema_kind(unfold(new_arm)) == kind
         and not any(arms_overlap(old_arm, new_arm) for old_arm in before)
     ]
     if all(len([each for each in arms if each != NONE_SCHEMA]) == 1 for arms in (before, after)):
@@ -216,7 +294,7 @@ def _matching_arms(arm: Schema, before: list[Schema], after: list[Schema]) -> li
     return [
         each
         for each in added_arms
-        if all(name in schema_content(each) for name in schema_content(arm))
+        if all(name in schema_content(unfold(each)) for name in schema_content(arm))
     ]
 
 
@@ -224,41 +302,53 @@ def _has_tagging_changed(old: Schema, new: Schema) -> bool:
     if (schema_kind(old) == "tagged") == (schema_kind(new) == "tagged"):
         return False
     old, new = (
-        schema_content(each)[1] if schema_kind(each) == "tagged" else each for each in (old, new)
+        unfold(schema_content(each)[1] if schema_kind(each) == "tagged" else each)
+        for each in (old, new)
     )
     return schema_kind(old) == schema_kind(new) and arms_overlap(old, new)
 
 
-def _arm_conflicts(old: Schema, new: Schema, path: str, allow_removals: bool) -> Iterator[str]:
+def _arm_conflicts(
+    old: Schema, new: Schema, path: str, allow_removals: bool, seen: _Seen
+) -> Iterator[str]:
+    if old == new or not _enter(old, new, seen):
+        return
+    old, new = unfold(old), unfold(new)
     kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
-    if kind == schema_kind(new) == "fields":
-        yield from _field_conflicts(before, after, path, allow_removals)
+    if kind == schema_kind(new) and kind in RECORD_KINDS:
+        missing = "has no default" if kind == "fields" else "is required"
+        yield from _field_conflicts(before, after, path, allow_removals, seen, missing)
     elif kind == schema_kind(new) and kind in _ENUM_KINDS:
         if not allow_removals:
             yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
     elif (children := _pair_children(old, _as_tuple(new, old), path)) is not None:
         for child in children:
-            yield from _iter_conflicts(*child, allow_removals)
+            yield from _iter_conflicts(*child, allow_removals, seen)
     elif not is_supertype(new, old):
         yield _type_change_message(old, new, path)
 
 
 def _field_conflicts(
-    old: dict[str, Any], new: dict[str, Any], path: str, allow_removals: bool
+    old: dict[str, Any],
+    new: dict[str, Any],
+    path: str,
+    allow_removals: bool,
+    seen: _Seen,
+    missing: str,
 ) -> Iterator[str]:
     for name, (schema, default) in old.items():
         if name not in new:
             if not allow_removals:
                 yield f"the field {path}.{name} was removed or renamed"
             continue
-        yield from _iter_conflicts(schema, new[name][0], f"{path}.{name}", allow_removals)
+        yield from _iter_conflicts(schema, new[name][0], f"{path}.{name}", allow_removals, seen)
         if default is not None and new[name][1] is None:
-            yield f"{path}.{name} no longer has a default"
+            yield f"{path}.{name} {'no longer has a default' if default else 'is now required'}"
         elif default is not None and not _same_default(default, new[name][1]):
             yield f"the default of {path}.{name} has changed"
     for name, (_, default) in new.items():
         if name not in old and default is None:
-            yield f"the field {path}.{name} is new and has no default"
+            yield f"the field {path}.{name} is new and {missing}"
 
 
 # --- differences ----------------------------------------------------------------------------------
@@ -266,44 +356,67 @@ def _field_conflicts(
 
 def find_difference(old: Schema, new: Schema, path: str) -> str:
     """Return the first difference that could change encoded bytes or their meaning, or ``""``."""
-    return next(_iter_differences(old, new, path), "")
+    return next(_find_differences(old, new, path), "")
 
 
 def find_reordering(old: Schema, new: Schema, path: str) -> str:
     """Return the first difference in the order of the fields that both have, or ``""``."""
-    messages = _iter_differences(old, new, path)
+    messages = _find_differences(old, new, path)
     return next((each for each in messages if each.startswith("the fields of ")), "")
 
 
-def _iter_differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
+def _find_differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
+    is_same = repr(old) == repr(new)  # ``==`` ignores the order of fields
+    return iter(()) if is_same else _iter_differences(old, new, path, [])
+
+
+def _iter_differences(old: Schema, new: Schema, path: str, seen: _Seen) -> Iterator[str]:
+    if not _enter(old, new, seen):
+        return
+    old, new = unfold(old), unfold(new)
     kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
     same_kind = kind == schema_kind(new)
     if same_kind and kind == "optional":
-        yield from _iter_differences(before, after, path)
+        yield from _iter_differences(before, after, path, seen)
     elif same_kind and kind == "union" and len(before) == len(after):
-        changed_arms = [each for each in before if each not in after]
-        replacements = iter([each for each in after if each not in before])
-        for each in before:
-            match = next(replacements) if each in changed_arms else after[after.index(each)]
-            yield from _iter_differences(each, match, path)
-    elif same_kind and kind == "fields":
-        yield from _field_differences(before, after, path)
+        for each, match in _pair_arms(before, after):
+            yield from _iter_differences(each, match, path, seen)
+    elif same_kind and kind in RECORD_KINDS:
+        yield from _field_differences(before, after, path, seen)
     elif same_kind and kind in _ENUM_KINDS:
         yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
         yield from (f"{path} has the new member {n}" for n in after if n not in before)
     elif (children := _pair_children(old, new, path)) is not None:
         for child in children:
-            yield from _iter_differences(*child)
+            yield from _iter_differences(*child, seen)
     elif old != new:
         yield _type_change_message(old, new, path)
 
 
-def _field_differences(old: dict[str, Any], new: dict[str, Any], path: str) -> Iterator[str]:
+def _pair_arms(before: list[Schema], after: list[Schema]) -> Iterator[tuple[Schema, Schema]]:
+    replacements = [each for each in after if each not in before]
+    for arm in before:
+        if arm in after:
+            yield arm, after[after.index(arm)]
+            continue
+        # The order of recursive arms depends on the numbers of their definitions.
+        match = max(
+            replacements, key=lambda e: (arms_overlap(arm, e), describe(arm) == describe(e))
+        )
+        replacements.remove(match)
+        yield arm, match
+
+
+def _field_differences(
+    old: dict[str, Any], new: dict[str, Any], path: str, seen: _Seen
+) -> Iterator[str]:
     yield from (f"the field {path}.{n} was removed or renamed" for n in old if n not in new)
     yield from (f"the field {path}.{n} is new" for n in new if n not in old)
     for name in (name for name in old if name in new):
-        yield from _iter_differences(old[name][0], new[name][0], f"{path}.{name}")
-        if old[name][1] != new[name][1]:
+        yield from _iter_differences(old[name][0], new[name][0], f"{path}.{name}", seen)
+        if {old[name][1], new[name][1]} == {None, OPTIONAL_KEY}:
+            yield f"{path}.{name} is {'now' if new[name][1] is None else 'no longer'} required"
+        elif old[name][1] != new[name][1]:
             yield f"the default of {path}.{name} has changed"
     if [name for name in old if name in new] != [name for name in new if name in old]:
         yield f"the fields of {path} were reordered: their order was {', '.join(old)}"

@@ -7,21 +7,25 @@ the marked fields that it knows, and ignores the others.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
-from functools import partial
+from functools import cache, lru_cache, partial
 from typing import Any
 
 from statemachines.typed.arms import (
     TAG_KEY,
     Schema,
     is_scalar_or_literal,
+    kinds_in,
     schema_content,
     schema_kind,
+    unfold,
     union_arms,
 )
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.nesting import call_with_stack
 from statemachines.typed.serializers import Convert
-from statemachines.typed.validation import validator
+from statemachines.typed.validation import extract_tag, make_arm_filter, validator
 
 DEFAULT_VALUE_MARKER = "\0"
 """Precedes the wire name of a field that has the sender's default. Wire names are printable."""
@@ -37,15 +41,15 @@ def make_default_adder(schema: Schema, prefix: str = DEFAULT_VALUE_MARKER) -> Co
         nested_converters = [
             (name, convert) for name, convert, _ in fields if convert is not _identity
         ]
-        defaults = [
-            (n, prefix + n, convert(from_bytes(data))) for n, convert, data in fields if data
-        ]
+        defaults = [(n, prefix + n, convert, data) for n, convert, data in fields if data]
+        # Not now, because the default of a recursive record may need the function that this builds.
+        completed = cache(lambda: [(n, key, c(from_bytes(data))) for n, key, c, data in defaults])
 
         def add(plain: dict[str, Any]) -> Any:
             result = plain | {
                 name: convert(plain[name]) for name, convert in nested_converters if name in plain
             }
-            for name, prefixed_name, default in defaults:
+            for name, prefixed_name, default in completed():
                 if name not in plain:
                     result[prefixed_name] = default
             return result
@@ -107,6 +111,13 @@ def _compile(
             for name, (each, default) in content.items()
         ]
         return _restrict_to_type(dict, compile_record(fields))
+    if kind == "recursive" and "fields" in kinds_in(schema):
+        key = json.dumps(schema), compile_record, validate_input
+        return lambda plain: call_with_stack(_compile_unfolded(*key), plain)
+    if kind == "typed_dict":
+        return _keys_converter({name: inner(each) for name, (each, _) in content.items()})
+    if kind == "object":
+        return _values_converter(inner(content))
     if kind in ("items", "set"):
         return _items_converter(inner(content))
     if kind == "map":
@@ -118,14 +129,36 @@ def _compile(
         return (
             _identity
             if pair is _identity
-            else _restrict_to_type(dict, partial(_convert_tagged, pair))
+            else _restrict_to_type(dict, partial(_convert_tagged, content[0], pair))
         )
     if kind in ("optional", "union"):
         arms = [(arm, inner(arm)) for arm in union_arms(schema) if not is_scalar_or_literal(arm)]
         if all(convert is _identity for _, convert in arms):
             return _identity
+        arms.sort(key=lambda each: schema_kind(each[0]) != "tagged")  # a tag looks like JSON
         return arms[0][1] if len(arms) == 1 else _union_converter(arms, validate_input)
     return _identity
+
+
+@lru_cache(1024)
+def _compile_unfolded(
+    text: str, compile_record: Callable[[_FieldConverters], Convert], validate_input: bool
+) -> Convert:
+    return _compile(unfold(json.loads(text)), compile_record, validate_input=validate_input)
+
+
+def _keys_converter(converters: dict[str, Convert]) -> Convert:
+    if all(each is _identity for each in converters.values()):
+        return _identity
+    return _restrict_to_type(
+        dict, lambda plain: {k: converters.get(k, _identity)(v) for k, v in plain.items()}
+    )
+
+
+def _values_converter(convert: Convert) -> Convert:
+    if convert is _identity:
+        return _identity
+    return _restrict_to_type(dict, lambda plain: {k: convert(v) for k, v in plain.items()})
 
 
 def _restrict_to_type(kind: type, convert: Convert) -> Convert:
@@ -155,15 +188,22 @@ def _tuple_converter(converters: list[Convert]) -> Convert:
     )
 
 
-def _convert_tagged(pair: Convert, plain: dict[str, Any]) -> Any:
-    return plain | {TAG_KEY: pair(plain[TAG_KEY])} if TAG_KEY in plain else plain
+def _convert_tagged(tag: str, pair: Convert, plain: dict[str, Any]) -> Any:
+    return plain | {TAG_KEY: pair(plain[TAG_KEY])} if extract_tag(plain) == tag else plain
 
 
 def _union_converter(arms: list[tuple[Schema, Convert]], validate_input: bool) -> Convert:
-    candidates = [(validator(arm), convert) for arm, convert in arms]
+    candidates = [
+        (make_arm_filter(arm, DEFAULT_VALUE_MARKER), validator(arm), convert)
+        for arm, convert in arms
+    ]
+    is_recursive = any("recursive" in kinds_in(arm) for arm, _ in arms)
 
     def convert_first_match(plain: Any) -> Any:
-        for check, convert in candidates:
+        matches = [(check, convert) for may_match, check, convert in candidates if may_match(plain)]
+        if is_recursive and len(matches) == 1:
+            return matches[0][1](plain)  # validation at each level would take quadratic time
+        for check, convert in matches:
             converted = convert(plain)
             try:
                 check(plain if validate_input else converted, "")

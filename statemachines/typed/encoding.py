@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal, InvalidOperation
 from operator import attrgetter
@@ -20,6 +21,7 @@ from uuid import UUID
 from msgpack import ExtType, Packer, UnpackException, unpackb
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from paxos.core.state_machine import SECRET_MARKER
 from statemachines.typed.level import level_in_force
 from statemachines.typed.zones import ZoneError, attach_zone, label_of
 
@@ -44,6 +46,13 @@ SCALARS: dict[type, tuple[type, ...]] = {
 
 class Mismatch(TypeError):
     """A value does not match its annotation."""
+
+
+@dataclass(frozen=True)
+class Secret:
+    """The plain data of a secret. Its ``repr`` hides the content, so no error can repeat it."""
+
+    content: str | bytes = field(repr=False)
 
 
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
@@ -203,6 +212,21 @@ def _unpack_datetime(data: bytes) -> Any:
     return _unpack_time(datetime, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :])
 
 
+def _pack_secret(value: Secret) -> bytes:
+    if isinstance(value.content, bytes):
+        return SECRET_MARKER + b"b" + value.content
+    return SECRET_MARKER + b"s" + value.content.encode(errors="surrogatepass")
+
+
+def _unpack_secret(data: bytes) -> Secret:
+    size = len(SECRET_MARKER) + 1
+    if level_in_force() >= FEATURE_TYPED_RULES and data[:size] == SECRET_MARKER + b"b":
+        return Secret(data[size:])
+    if level_in_force() >= FEATURE_TYPED_RULES and data[:size] == SECRET_MARKER + b"s":
+        return Secret(data[size:].decode(errors="surrogatepass"))
+    raise ValueError("unknown extension type")
+
+
 _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {
     int: (  # only integers beyond msgpack's 64 bits
         1,
@@ -219,6 +243,7 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
         lambda value: _DURATION_STRUCT.pack(value.days, value.seconds, value.microseconds),
         _unpack_duration,
     ),
+    Secret: (8, _pack_secret, _unpack_secret),
 }
 """The extension code, encoder and decoder of each type. The codes are part of the wire format."""
 

@@ -5,14 +5,13 @@ Every replica must accept the same commands, so the schema decides, and not the 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.errors import CommandUnreadable
 from paxos.core.state_machine import CommandFailed
-from statemachines.typed.arms import Schema
-from statemachines.typed.compatibility import find_conflict, intersect
+from statemachines.typed.arms import Schema, kinds_in, schema_content, unfold
+from statemachines.typed.compatibility import find_conflict
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.generation import Generation
@@ -65,7 +64,7 @@ class SchemaGate:
         self._commands_with_records = {
             name: None
             for name, schema in cluster_schemas.items()
-            if json.dumps(schema).count('{"fields": {') > 1
+            if [*kinds_in(unfold(schema))].count("fields") > 1
         }
         self.disabled_paths = [
             each
@@ -125,10 +124,10 @@ def _find_disabled_paths(name: str, local: Any, cluster_schema: Any) -> list[str
         return [name]
     if not find_conflict(local, cluster_schema, name):
         return []
-    fields = cluster_schema["fields"]
+    fields = schema_content(unfold(cluster_schema))
     paths = [
         f"{name}.{field}"
-        for field, (schema, _) in local["fields"].items()
-        if field not in fields or intersect(schema, schema) != fields[field][0]
+        for field, (schema, _) in schema_content(unfold(local)).items()
+        if field not in fields or find_conflict(schema, fields[field][0], "")
     ]
     return paths or [name]

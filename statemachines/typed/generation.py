@@ -15,6 +15,7 @@ from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import Stamp
+from statemachines.typed.active_schema import find_level_10_type
 from statemachines.typed.compatibility import find_changed_default, find_conflict
 from statemachines.typed.constants import SharedConstants
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
@@ -138,13 +139,12 @@ class Generation:
     def describe(self) -> dict[str, Any]:
         """Return the JSON description that ``statemachines.typed.active_schema`` compares."""
         modules = {kind: each.module for kind, each in sorted(self.task_origins.items()) if each}
-        return {
+        description = {
             "first": self.first_version,
             "last": self.last_version,
             "state": self.layout.schema(),
             **({"transactional": True} if self.layout.is_transactional else {}),
             **({"needs_objects": True} if self.layout.needs_object_store else {}),
-            **({"needs_level": FEATURE_TYPED_RULES} if self.layout.has_sets else {}),
             "timers": self.hooks.has_timers,
             **_describe_tasks(self._timer_tasks),
             **({"task_modules": {"": self.layout.cls.__module__, **modules}} if modules else {}),
@@ -158,6 +158,9 @@ class Generation:
                 for name, each in self.requests.commands.items()
             },
         }
+        if self.layout.has_sets or find_level_10_type(description):
+            description["needs_level"] = FEATURE_TYPED_RULES
+        return description
 
     @cached_property
     def _scans(self) -> dict[str, ScanResult]:

@@ -12,7 +12,7 @@ from dataclasses import MISSING
 from datetime import datetime, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
-from functools import cache
+from functools import cache, partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -21,7 +21,9 @@ from statemachines.common.fields import fail_malformed
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.encoding import to_bytes
 from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.nesting import call_with_stack
 from statemachines.typed.serialization import has_fixed_factory
+from statemachines.typed.text_values import as_plain
 
 KEYED_COMMAND: Final = "\0keyed"
 """The name of the wrapping request. The wire name of a class is printable."""
@@ -34,6 +36,8 @@ KEY_CHARS_MAX: Final = 255
 
 KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
 RESULT_PURGED_PREFIX: Final = "the command with this key was applied, but its result was purged"
+
+_CANONICAL_DEPTH_MAX = 150  # a deeper part is hashed, because each level takes up to 3 in msgpack
 
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)  # never rounds
 
@@ -76,7 +80,7 @@ def make_key_wrapper(request: Any, key: str, ttl: float | timedelta) -> Callable
         raise RequestInvalid(f"key_ttl must be from 0.001 seconds to ten years, not {ttl!r}")
 
     def wrap(command: bytes) -> bytes:  # encoding it has validated the request
-        digest = blake2b(to_bytes(_canonical(request)), digest_size=16).digest()
+        digest = blake2b(to_bytes(call_with_stack(_canonical, request)), digest_size=16).digest()
         return to_bytes((KEYED_COMMAND, KeyedCommand(key, digest, round(seconds * 1e6), command)))
 
     return wrap
@@ -89,7 +93,7 @@ def digest_fields(name: str, fields: Any) -> bytes:
     clients of different releases retry each other's commands. This one does not, so it still
     identifies a retry after such a class was renamed.
     """
-    return blake2b(to_bytes((name, _canonical(fields))), digest_size=8).digest()
+    return blake2b(to_bytes((name, call_with_stack(_canonical, fields))), digest_size=8).digest()
 
 
 def _list_fields(cls: type) -> list[tuple[str, str, Any]]:
@@ -103,8 +107,13 @@ def _list_fields(cls: type) -> list[tuple[str, str, Any]]:
 _fields_of: Callable[[type], list[tuple[str, str, Any]]] = cache(_list_fields)
 
 
-def _canonical(value: Any) -> Any:
+def _canonical(value: Any, depth: int = 0) -> Any:
     """Return plain data that is the same for equal values, and omits a field at its default."""
+    if type(value) is str or type(value) is int:
+        return value
+    if depth > _CANONICAL_DEPTH_MAX:
+        return blake2b(to_bytes(_canonical(value))).digest()
+    convert = partial(_canonical, depth=depth + 1)
     if isinstance(value, Decimal) and value.is_finite():
         return value.normalize(_EXACT) or Decimal(0)
     if isinstance(value, float) and value.is_integer() and abs(value) < 2**63:
@@ -120,10 +129,10 @@ def _canonical(value: Any) -> Any:
             for name, stored_name, default in _fields_of(type(value))
             if default is MISSING or getattr(value, name) != default or name in was_set
         }
-        return wire_name(type(value)), _canonical(fields)
+        return wire_name(type(value)), convert(fields)
     if isinstance(value, Mapping):
-        pairs = [(_canonical(key), _canonical(item)) for key, item in value.items()]
+        pairs = [(convert(key), convert(item)) for key, item in value.items()]
         return {"": pairs if isinstance(value, OrderedDict) else sorted(pairs, key=to_bytes)}
     if isinstance(value, set | frozenset):
-        return sorted(map(_canonical, value), key=to_bytes)
-    return list(map(_canonical, value)) if isinstance(value, list | tuple | deque) else value
+        return sorted(map(convert, value), key=to_bytes)
+    return list(map(convert, value)) if isinstance(value, list | tuple | deque) else as_plain(value)

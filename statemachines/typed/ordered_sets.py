@@ -19,6 +19,7 @@ from uuid import UUID
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.text_values import as_plain
 
 _SELF_ORDERING_TYPES = (str, int, bytes, UUID, date, timedelta)
 
@@ -55,6 +56,8 @@ def _order_key(item: Any) -> tuple[Any, ...]:
     if is_record(kind):
         fields = [(wire, _order_key(getattr(item, name))) for wire, name in _sorted_fields(kind)]
         return "record", fields, wire_name(kind)
+    if (plain := as_plain(item)) is not item:  # the ``repr`` of every secret is the same
+        return "text", repr(getattr(plain, "content", plain)), kind.__name__
     return "other", repr(item)  # None, or something that a command has added and cannot store
 
 

@@ -17,16 +17,20 @@ from threading import RLock, local
 from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 
 from paxos.core.state_machine import RetryLater
-from statemachines.typed.arms import Schema
-from statemachines.typed.names import declared_fields, is_record
+from statemachines.typed.arms import (
+    RECORD_KINDS,
+    Schema,
+    children,
+    schema_content,
+    schema_kind,
+    unfold,
+)
+from statemachines.typed.names import declared_fields, is_record, is_typed_dict
 from statemachines.typed.serialization import unwrap_annotation
 
 R = TypeVar("R")
 
 NOT_IN_FORCE_PREFIX: Final = "a field is not in force yet: "
-
-_Path = tuple[str, ...]
-"""The wire names that lead from the state to a field, through any containers and unions."""
 
 
 class _GuardedCall(local):
@@ -56,7 +60,7 @@ class PendingFields:
     def __init__(self, state: type, schema: Schema, version: int) -> None:
         self._version = version
         self._fields: dict[type, list[str]] = {}
-        for cls, attribute in _find_new_fields(state, (), dict.fromkeys(_iter_paths(schema, ()))):
+        for cls, attribute in dict.fromkeys(_find_new_fields(state, [schema], (state, ""), [])):
             self._fields.setdefault(cls, []).append(attribute)
         for cls in self._fields:
             _intercept_reads(cls)
@@ -96,32 +100,48 @@ def end_guarded_call() -> None:
     _call.fields = None
 
 
-def _iter_paths(schema: Any, path: _Path) -> Iterator[_Path]:
-    """Yield the path of every field in a schema."""
-    if isinstance(schema, dict) and "fields" in schema:
-        for name, (inner, _) in schema["fields"].items():
-            yield (*path, name)
-            yield from _iter_paths(inner, (*path, name))
-    elif isinstance(schema, dict | list):
-        for inner in schema.values() if isinstance(schema, dict) else schema:
-            yield from _iter_paths(inner, path)
+def _records_in(schemas: list[Schema]) -> list[dict[str, Any]]:
+    """Return the fields of the outermost records in schemas, through any containers and unions."""
+    pending, records = [each for n, each in enumerate(schemas) if each not in schemas[:n]], []
+    for each in map(unfold, pending):  # it grows
+        if schema_kind(each) in RECORD_KINDS:
+            records.append(schema_content(each))
+        else:
+            pending += [child for child in children(each) if child not in pending]
+    return records
 
 
 def _find_new_fields(
-    annotation: Any, path: _Path, paths_in_force: dict[_Path, None]
+    annotation: Any, in_force: list[Schema], holder: tuple[type, str], visited: list[Any]
 ) -> Iterator[tuple[type, str]]:
-    """Yield the class and attribute of each field in an annotation that has no path in force."""
+    """Yield the class and attribute of each field in an annotation that is not in force.
+
+    Args:
+        annotation: The annotation.
+        in_force: The schemas that the version in force has at its place.
+        holder: The field that has the annotation. A dictionary cannot notice that a key is read, so
+            this field is guarded in place of a new key of a ``TypedDict``.
+        visited: The arguments of earlier calls, because a type may be recursive.
+    """
     annotation = unwrap_annotation(annotation)
+    if (annotation, in_force, holder) in visited:
+        return
+    visited.append((annotation, in_force, holder))
     cls = get_origin(annotation) or annotation
-    if isinstance(cls, type) and is_record(cls) and not issubclass(cls, Enum):
+    if is_typed_dict(cls) or (
+        isinstance(cls, type) and is_record(cls) and not issubclass(cls, Enum)
+    ):
+        records = _records_in(in_force)
         for field in declared_fields(annotation):
-            if (inner_path := (*path, field.wire_name)) in paths_in_force:
-                yield from _find_new_fields(field.annotation, inner_path, paths_in_force)
+            owner = holder if is_typed_dict(cls) else (cls, field.name)
+            inner = [each[field.wire_name][0] for each in records if field.wire_name in each]
+            if inner:
+                yield from _find_new_fields(field.annotation, inner, owner, visited)
             else:
-                yield cls, field.name
-    elif get_origin(annotation) is not Literal:
-        for inner in get_args(annotation):
-            yield from _find_new_fields(inner, path, paths_in_force)
+                yield owner
+    elif cls is not Literal:
+        for each in get_args(annotation):
+            yield from _find_new_fields(each, in_force, holder, visited)
 
 
 # --- interception ---------------------------------------------------------------------------------

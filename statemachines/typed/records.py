@@ -33,6 +33,8 @@ class Decoding(Flag):
     """A value is refused unless it would come back with the same class and attributes."""
     ORDERED_SETS = auto()
     """From feature level 10 on, a set iterates in one order; see ``ordered_sets``."""
+    DECLARED_ORDER = auto()
+    """A union of JSON types tries them in the order of the source, as stored tasks need."""
     STATE = STORED | FIELDS_SET | STRICT | ORDERED_SETS
 
 

@@ -26,6 +26,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.annotations import generic_bases, resolve
 from statemachines.typed.defaults import (
     DEFAULT_VALUE_MARKER,
     make_default_adder,
@@ -40,6 +41,7 @@ from statemachines.typed.names import (
     validate_name,
     wire_name,
 )
+from statemachines.typed.nesting import is_request_too_deep
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import classes_in, form_of, record_serializer
 from statemachines.typed.serializers import Convert, Serializer
@@ -239,6 +241,8 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
         raise CommandFailed(NOT_KNOWN) from None
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
+    if is_request_too_deep(data, plain) and level_in_force() >= FEATURE_TYPED_RULES:
+        raise CommandFailed(f"{NOT_KNOWN}: it is nested too deeply")
     name, fields = plain
     if type(fields) is not dict or DEFAULT_VALUE_MARKER not in fields:
         return name, fields, False
@@ -318,7 +322,8 @@ def type_arguments(request: type) -> tuple[Any, ...]:
     for each in request.__mro__:
         for base in vars(each).get("__orig_bases__", ()):
             if get_origin(base) in REQUEST_BASE_CLASSES:
-                return get_args(base)
+                variables = next(v for cls, v in generic_bases(request) if cls is each)
+                return get_args(resolve(base, each.__module__, variables))
     raise TypeError(
         f"{request.__qualname__} must derive from Command[state, result], or Query or Watch"
     )

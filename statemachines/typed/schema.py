@@ -8,6 +8,12 @@ a scalar type, or an object with one of these members:
 - ``enum``, ``flags``: the sorted member names. ``literal``: the sorted encoded values, in hex.
 - ``tagged``: a class's wire name and its schema, for a union arm that is stored with that name.
 - ``fields``: for each wire name, the field's schema and its encoded default in hex (or null).
+- ``json``: null, for ``Any``. ``object``: the schema of the values of a JSON ``dict[str, X]``.
+- ``typed_dict``: like ``fields``, but sorted, and with ``""`` as the default of an optional key.
+- ``text``: the name of a type that is stored as a string. ``secret``: ``"str"`` or ``"bytes"``.
+- ``recursive``: an index and a list of definitions, which are schemas. The type is the definition
+  at that index. Within them, ``{"ref": index}`` stands for a definition. The order of the
+  definitions has no meaning, and ``arms.unfold`` hides the references from a reader.
 - ``state_dict``, ``state_sorted``, ``state_list``: like ``map`` and ``items``, for a top-level
   ``dict``, ``SortedMap`` and ``list`` of the state.
 

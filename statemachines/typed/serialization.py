@@ -23,11 +23,23 @@ from typing import (
     get_origin,
 )
 
+from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed import serializers
 from statemachines.typed.annotations import NESTING_MAX, alternatives, unwrap_annotation
-from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
+from statemachines.typed.arms import ANY_SCHEMA, NONE_SCHEMA, Schema, schema_content, schema_kind
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
+from statemachines.typed.json_values import (
+    ANY_SERIALIZER,
+    Alternative,
+    is_json,
+    json_union_serializer,
+    object_serializer,
+    sort_alternatives,
+    typed_dict_schema,
+    typed_dict_serializer,
+)
+from statemachines.typed.level import level_in_force
 from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
@@ -35,11 +47,16 @@ from statemachines.typed.names import (
     is_frozen,
     is_pydantic_model,
     is_record,
+    is_typed_dict,
+    required_keys,
+    wire_name,
 )
 from statemachines.typed.record_serializers import RecordField, build_record_serializer
 from statemachines.typed.records import Decoding
+from statemachines.typed.recursive_types import Within, build_recursively
 from statemachines.typed.serializers import Serializer
 from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.text_values import text_codec, value_class
 from statemachines.typed.zones import without_zones
 
 __all__ = [
@@ -62,44 +79,65 @@ __all__ = [
 ]
 
 _SUPPORTED_TYPES_TEXT = (
-    "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
-    " Literal, dataclasses, pydantic models, named tuples, unions, tuple[X, ...], tuple[X, Y],"
-    " list[X], deque[X], dict[K, V], defaultdict[K, V], OrderedDict[K, V], Counter[K],"
-    " typed.SortedMap[K, V], set[X] and frozenset[X]"
+    "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, Path, IP"
+    " addresses, pydantic's URLs and secrets, enums, Literal, dataclasses, pydantic models, named"
+    " tuples, TypedDict, Any (a JSON value), unions, tuple[X, ...], tuple[X, Y], list[X], deque[X],"
+    " dict[K, V], defaultdict[K, V], OrderedDict[K, V], Counter[K], typed.SortedMap[K, V], set[X]"
+    " and frozenset[X]"
 )
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 _MAPPING_TYPES = (dict, defaultdict, OrderedDict, Counter, SortedMap)
 
-Within = tuple[Any, ...]
-
 
 def form_of(
-    annotation: Any, within: Within = (), decoding: Decoding = Decoding.STORED, default: Any = None
+    annotation: Any,
+    within: Within | tuple[()] = (),
+    decoding: Decoding = Decoding.STORED,
+    default: Any = None,
 ) -> Serializer:
     """Return the serializer for an annotation.
 
     Args:
         annotation: The evaluated annotation, not a string.
-        within: The enclosing annotations, which are used to detect recursive types.
+        within: Its place in an enclosing annotation, if this is called for a part of one.
         decoding: How records are treated.
         default: The default of the field, which gives a ``defaultdict`` its factory.
 
     Raises:
         TypeError: The annotation includes an unsupported type.
     """
-    annotation = unwrap_annotation(annotation)
-    kind, inner = get_origin(annotation), get_args(annotation)
-    if kind is None and isinstance(annotation, type):
-        return _class_serializer(annotation, within, decoding)
-    if len(within) > NESTING_MAX:
-        raise TypeError(f"{annotation} is recursive, which is not supported")
-    if isinstance(kind, type) and is_record(kind):
-        return build_record_serializer(kind, record_fields(annotation, within, decoding), decoding)
-    within = (*within, annotation)
-    build = partial(form_of, within=within, decoding=decoding)
-    is_strict = Decoding.STRICT in decoding
+    annotation, within = unwrap_annotation(annotation), within or Within([])
+    kind = get_origin(annotation) or annotation
     if kind in (Union, UnionType, Literal):
+        build = partial(form_of, within=within, decoding=decoding)
+        if is_json(annotation):
+            return _json_union_serializer(annotation, build, decoding)
         return _union_serializer(annotation, build)
+    if annotation is Any:
+        return ANY_SERIALIZER
+    if not isinstance(kind, type):
+        raise _unsupported_type_error(annotation)
+    if (serializer := _leaf_serializer(kind)) is not None:
+        return serializer
+    _check_nesting(annotation)
+    build_parts = partial(_compound_serializer, decoding=decoding, default=default)
+    return build_recursively(annotation, within, build_parts, _outline)
+
+
+def _compound_serializer(
+    annotation: Any, within: Within, decoding: Decoding, default: Any
+) -> Serializer:
+    kind, inner = get_origin(annotation) or annotation, get_args(annotation)
+    if is_typed_dict(kind):
+        items = {f.name: f.serializer for f in record_fields(annotation, within, decoding)}
+        return typed_dict_serializer(kind.__name__, items, required_keys(kind))
+    if is_record(kind):
+        fields = record_fields(annotation, within, decoding)
+        return _accept_generic_model(build_record_serializer(kind, fields, decoding), kind)
+    build = partial(form_of, within=within, decoding=decoding)
+    is_strict = Decoding.STRICT in decoding or is_json(annotation)
+    if _is_json_object(annotation):
+        return object_serializer(build(inner[1]))
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
             return serializers.variadic_tuple_serializer(build(inner[0]))
@@ -124,6 +162,32 @@ def form_of(
         )
         return serializers.dict_serializer(key, item, empty, is_strict=is_strict)
     raise _unsupported_type_error(annotation)
+
+
+def _is_json_object(annotation: Any) -> bool:
+    inner = get_args(annotation)
+    is_dict = get_origin(annotation) is dict and len(inner) == 2
+    return is_dict and unwrap_annotation(inner[0]) is str and is_json(annotation)
+
+
+def _outline(annotation: Any) -> Schema:
+    """Describe a record or collection without building its parts; see ``Reference.outline``."""
+    kind = get_origin(annotation) or annotation
+    if is_typed_dict(kind):
+        items = {f.name: _outline_of_key(f.annotation) for f in declared_fields(annotation)}
+        return typed_dict_schema(items, required_keys(kind))
+    if not is_record(kind):
+        return {"object" if _is_json_object(annotation) else "items": ANY_SCHEMA}
+    fields = {}
+    for each in declared_fields(annotation):
+        has_default = each.default is not dataclasses.MISSING or has_fixed_factory(kind, each)
+        fields[each.wire_name] = [ANY_SCHEMA, "" if has_default else None]
+    return {"fields": fields}
+
+
+def _outline_of_key(annotation: Any) -> Schema:
+    is_literal = all(get_origin(each) is Literal for each in alternatives(annotation))
+    return form_of(annotation).schema if is_literal else ANY_SCHEMA
 
 
 def _is_sortable(schema: Schema) -> bool:
@@ -151,15 +215,43 @@ def annotation_of_default(annotation: Any, default: object) -> Any:
 
 def classes_in(annotation: Any) -> Iterator[type]:
     """Yield the classes in an annotation that ``form_of`` accepts, and in its records."""
-    annotation = unwrap_annotation(annotation)
-    kind = get_origin(annotation) or annotation
-    if isinstance(kind, type):
-        yield kind
-    inner = [] if kind is Literal else get_args(annotation)
-    if isinstance(kind, type) and is_record(kind) and not issubclass(kind, Enum):
-        inner = [each.annotation for each in record_fields(annotation)]
-    for each in inner:
-        yield from classes_in(each)
+    pending, visited = [annotation], []
+    while pending:
+        annotation = unwrap_annotation(pending.pop())
+        if annotation in visited:
+            continue
+        visited.append(annotation)
+        _check_nesting(annotation)
+        kind = get_origin(annotation) or annotation
+        inner = [] if kind is Literal else list(get_args(annotation))
+        if kind is Any:
+            yield from (dict, list, *SCALARS)
+        elif isinstance(kind, type):
+            yield kind
+            if is_typed_dict(kind) or (is_record(kind) and not issubclass(kind, Enum)):
+                inner = [each.annotation for each in _fields_in(annotation)]
+        pending += reversed(inner)
+
+
+def _fields_in(record: Any) -> Iterator[DeclaredField]:
+    """Yield the fields of a record with the annotations that their defaults imply."""
+    cls = get_origin(record) or record
+    for each in declared_fields(record):
+        if get_origin(unwrap_annotation(each.annotation)) is dict and has_fixed_factory(cls, each):
+            implied = annotation_of_default(each.annotation, each.default_factory())
+            yield each._replace(annotation=implied)
+        else:
+            yield each
+
+
+def _check_nesting(annotation: Any, depth: int = 0) -> None:
+    if depth > NESTING_MAX:
+        raise TypeError(
+            "the type arguments are nested without end: a generic type can contain itself only with"
+            " the same type arguments"
+        )
+    for each in get_args(annotation):
+        _check_nesting(each, depth + 1)
 
 
 def _unsupported_type_error(annotation: Any) -> TypeError:
@@ -171,16 +263,15 @@ def _unsupported_type_error(annotation: Any) -> TypeError:
     return TypeError(f"{annotation} cannot be replicated; supported types: {_SUPPORTED_TYPES_TEXT}")
 
 
-def _class_serializer(cls: type, enclosing_types: Within, decoding: Decoding) -> Serializer:
+def _leaf_serializer(cls: type) -> Serializer | None:
     if cls in SCALARS:
         return serializers.scalar_serializer(cls)
     if issubclass(cls, Flag):
         return serializers.flags_serializer(cls)
     if issubclass(cls, Enum):
         return serializers.enum_serializer(cls, cls)
-    if is_record(cls):
-        return build_record_serializer(cls, record_fields(cls, enclosing_types, decoding), decoding)
-    raise _unsupported_type_error(cls)
+    codec = text_codec(cls)
+    return None if codec is None else Serializer(*codec)
 
 
 # --- unions ---------------------------------------------------------------------------------------
@@ -195,7 +286,7 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
     plain: list[Serializer] = []
     classes: dict[type, Serializer] = {}
     for each in (each for each in types if each is not NoneType):
-        serializer, kind = build(each), get_origin(each) or each
+        serializer, kind = build(each), value_class(get_origin(each) or each)
         if kind in SCALARS:
             plain.append(serializer)
         elif classes.setdefault(kind, serializer).schema != serializer.schema:
@@ -223,6 +314,25 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
     return serializers.optional_serializer(serializer) if is_optional else serializer
 
 
+def _json_union_serializer(
+    annotation: Any, build: Callable[[Any], Serializer], decoding: Decoding
+) -> Serializer:
+    members = list(alternatives(annotation))
+    arms = []
+    for each in (e for n, e in enumerate(members) if e is not NoneType and e not in members[:n]):
+        kind = value_class(get_origin(each) or each)
+        has_one_class = kind not in (Any, Literal, *SCALARS)
+        cls = dict if is_typed_dict(kind) else kind if has_one_class else None
+        name = wire_name(kind) if isinstance(kind, type) else "Literal"
+        arms.append(Alternative(name, cls, build(each), is_json(each)))
+    if Decoding.DECLARED_ORDER not in decoding:
+        arms = sort_alternatives(arms)
+    serializer = (
+        arms[0].serializer if len(arms) == 1 else json_union_serializer(arms, str(annotation))
+    )
+    return serializers.optional_serializer(serializer) if NoneType in members else serializer
+
+
 # --- records --------------------------------------------------------------------------------------
 
 
@@ -237,7 +347,7 @@ def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Se
 
 
 def record_fields(
-    cls: Any, enclosing_types: Within = (), decoding: Decoding = Decoding.STORED
+    cls: Any, enclosing_types: Within | tuple[()] = (), decoding: Decoding = Decoding.STORED
 ) -> list[RecordField]:
     """Return the fields of a record or ``TypedDict``, which may have type arguments.
 
@@ -247,19 +357,32 @@ def record_fields(
     record = unwrap_annotation(cls)
     cls = get_origin(record) or record
     name = cls.__qualname__
-    if record in enclosing_types:
-        raise TypeError(f"{name} is recursive, which is not supported")
     if is_pydantic_model(cls):
         _check_pydantic_model(cls)
-    fields, errors = [], []
+    fields, errors, within = [], [], enclosing_types or Within([])
     for declared_field in declared_fields(record):
         try:
-            fields.append(_build_field(cls, declared_field, (*enclosing_types, record), decoding))
+            fields.append(_build_field(cls, declared_field, within, decoding))
         except TypeError as error:
             errors.append(f"{name}.{declared_field.name}: {error}")
     if errors:
         raise TypeError("\n".join(errors))
     return fields
+
+
+def _accept_generic_model(base: Serializer, cls: Any) -> Serializer:
+    """Extend the serializer of pydantic's ``Page[X]`` to ``Page(...)``, which equals that."""
+    generic = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
+    if generic is None:
+        return base
+
+    def pack(value: Any) -> Any:
+        if type(value) is generic and level_in_force() >= FEATURE_TYPED_RULES:
+            state, value = value.__getstate__(), object.__new__(cls)
+            value.__setstate__(state)
+        return base.pack(value)
+
+    return Serializer(pack, base.unpack, base.schema, base.mutable)
 
 
 def _check_pydantic_model(cls: Any) -> None:
@@ -271,18 +394,18 @@ def _check_pydantic_model(cls: Any) -> None:
 
 
 def _build_field(
-    cls: type, declared_field: DeclaredField, enclosing_types: Within, decoding: Decoding
+    cls: type, declared_field: DeclaredField, within: Within, decoding: Decoding
 ) -> RecordField:
-    name, wire_name, annotation, default, factory, init = declared_field
+    name, stored_name, annotation, default, factory, init = declared_field
     if not init:
         raise TypeError("init=False is not supported: use a property")
     has_factory = has_fixed_factory(cls, declared_field)
     if has_factory:
         default = factory()
         annotation = annotation_of_default(annotation, default)
-    serializer = form_of(annotation, enclosing_types, decoding, default)
+    serializer = form_of(annotation, within, decoding, default)
     if default is dataclasses.MISSING:
-        return RecordField(name, wire_name, annotation, serializer)
+        return RecordField(name, stored_name, annotation, serializer)
     plain = serializer.pack(default)
     data = encode_default(plain)
     if (
@@ -296,7 +419,7 @@ def _build_field(
         )
     default = serializer.unpack(plain) if serializer.mutable else default
     has_sets = frozenset in classes_in(annotation)
-    return RecordField(name, wire_name, annotation, serializer, default, data, has_sets)
+    return RecordField(name, stored_name, annotation, serializer, default, data, has_sets)
 
 
 def has_fixed_factory(cls: type, field: DeclaredField) -> bool:

@@ -155,11 +155,12 @@ def _map_aware(convert: Callable[[datetime, timedelta], datetime], plain: Any) -
     kind = type(plain)
     if kind is datetime:
         return plain if (offset := plain.utcoffset()) is None else convert(plain, offset)
-    if kind is tuple or kind is list:
-        return kind([_map_aware(convert, each) for each in plain])
-    if kind is dict:
-        return {key: _map_aware(convert, each) for key, each in plain.items()}
-    return plain
+    if kind is not tuple and kind is not list and kind is not dict:
+        return plain
+    items = []
+    for each in plain.values() if kind is dict else plain:
+        items.append(_map_aware(convert, each))
+    return dict(zip(plain, items, strict=True)) if kind is dict else kind(items)
 
 
 def _with_offset(value: datetime, offset: timedelta) -> datetime:

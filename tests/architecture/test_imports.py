@@ -94,6 +94,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",
+            "paxos.core.serving.recursion",  # deep values convert alike at any stack depth
             "paxos.core.state_machine",
             "paxos.core.client.urgency",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected

@@ -43,6 +43,8 @@ def deliver(annotation: Any, value: Any) -> Any:
         (dict, {"a": []}),
         (list[Event] | None, [{"name": "a", "tags": ["b"]}, {"name": "", "tags": [], "extra": {}}]),
         (Cart, Cart(["a"])),
+        (dict[int, Any], {1: []}),
+        (Cart | dict[str, Any], Cart()),
     ],
 )
 def test_value_arrives_unchanged(annotation: Any, value: Any) -> None:
@@ -73,10 +75,31 @@ def test_nested_model_and_result_keep_their_set_fields() -> None:
         (dict[str, Any], {"a": {1: 2}}, "str keys"),
         (Event, {"name": "a"}, "Event"),
         (Event, {"name": 1, "tags": []}, "not str"),
-        (dict[int, Any], {}, "must be str"),
-        (Cart | dict[str, Any], {}, "use a dataclass"),
     ],
 )
 def test_value_that_would_change_is_refused(annotation: Any, value: Any, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         deliver(annotation, value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "stored"),
+    [
+        (Any, {"b": [1], "a": None}, b"\x82\xa1b\x91\x01\xa1a\xc0"),
+        (
+            dict[str, Event],
+            {"a": {"tags": [], "name": ""}},
+            b"\x81\xa1a\x82\xa4tags\x90\xa4name\xa0",
+        ),
+        (list[Any] | dict[str, str], [], b"\x90"),
+        (dict[str, str] | list[Any], {}, b"\x90"),
+    ],
+)
+def test_json_value_has_the_stored_form_of_release_0_8(
+    annotation: Any, value: Any, stored: bytes
+) -> None:
+    def function() -> None: ...
+
+    function.__annotations__["return"] = annotation
+    assert task(function)._encode_result(value)[0] == stored
+    assert repr(task(function)._decode_result(stored)) == repr(value)

@@ -51,6 +51,17 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
     return counter, delta
 
 
+def add_frames(count: int) -> ctypes.c_int:
+    """Give this thread more frames. To undo that, subtract ``count`` from the returned counter."""
+    try:
+        thread_state, offset = locate_recursion_counter()
+    except ConfigurationInvalid:  # a client can run where a node cannot
+        return ctypes.c_int()
+    counter = _int_from_address(thread_state() + offset)
+    counter.value += count
+    return counter
+
+
 @cache
 def locate_recursion_counter() -> tuple[Callable[[], int], int]:
     """Return ``PyThreadState_Get``, and the offset of the counter in the struct that it returns.

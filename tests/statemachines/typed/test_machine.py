@@ -218,11 +218,6 @@ def test_empty_snapshot_is_rejected() -> None:
 
 
 @dataclass(frozen=True)
-class Chain:
-    next: Chain | None
-
-
-@dataclass(frozen=True)
 class Drawn:
     tags: tuple[str, ...] = field(default_factory=lambda: (str(uuid4()),))
 
@@ -247,7 +242,6 @@ class Missing:
     [
         (complex, "complex'> cannot be replicated; supported types: "),
         (int | complex, "cannot be replicated"),
-        (Chain, "Chain.next: Chain is recursive"),
         (Drawn, "Drawn.tags: its default_factory would return a different value"),
     ],
 )
