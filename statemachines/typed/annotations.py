@@ -128,6 +128,15 @@ def alternatives(annotation: Any, depth: int = 0) -> Iterator[Any]:
             yield from alternatives(each, depth + 1)
 
 
+def is_cacheable(annotation: Any) -> bool:
+    """Whether an annotation is hashable, and has no quoted name that could be defined again."""
+    try:
+        dict.fromkeys([annotation])
+    except TypeError:  # the metadata of ``Annotated`` can be anything
+        return False
+    return not isinstance(annotation, _Reference) and all(map(is_cacheable, get_args(annotation)))
+
+
 def resolve(annotation: Any, module: str, variables: TypeVariables) -> Any:
     """Replace the type variables in an annotation, and tie its quoted names to their module."""
 
@@ -138,6 +147,8 @@ def resolve(annotation: Any, module: str, variables: TypeVariables) -> Any:
             return _Reference(text, home, tuple(e for e in variables.items() if e[0] != "Self"))
         if isinstance(leaf, TypeVar) or getattr(leaf, "_name", None) == "Self":
             return variables.get(leaf if isinstance(leaf, TypeVar) else "Self", leaf)
+        if _is_placeholder_for(leaf, variables.get("Self")):
+            return variables["Self"]
         # A generic pydantic model is a class, even with type variables as its arguments.
         parameters = getattr(leaf, "__pydantic_generic_metadata__", {}).get("parameters")
         if parameters and all(each in variables for each in parameters):
@@ -145,6 +156,14 @@ def resolve(annotation: Any, module: str, variables: TypeVariables) -> Any:
         return leaf
 
     return _map_leaves(annotation, convert)
+
+
+def _is_placeholder_for(leaf: Any, model: Any) -> bool:
+    """Whether this is what pydantic leaves in the fields of ``Tree[int]`` for that class itself."""
+    generic = getattr(model, "__pydantic_generic_metadata__", {}).get("origin")
+    if generic is None or type(leaf).__name__ != "PydanticRecursiveRef":
+        return False
+    return bool(leaf.type_ref.startswith(f"{generic.__module__}.{generic.__qualname__}:"))
 
 
 def _map_leaves(annotation: Any, convert: Callable[[Any], Any]) -> Any:

@@ -143,12 +143,19 @@ def _resolve_field(record: Any, name: str, annotation: Any) -> Any:
     """Resolve an annotation with the module and type arguments of the class that declares it."""
     cls = get_origin(record) or record
     bases = list(generic_bases(cls, get_args(record)))
-    owners = [each for each in bases if name in inspect.get_annotations(each[0])] or bases
+    owners = [each for each in bases if _declares(each[0], name)] or bases
     if is_typed_dict(cls):  # it copies the annotations of its bases
         owner, variables = owners[-1]
     else:
         owner, variables = min(owners, key=lambda each: (*cls.__mro__, each[0]).index(each[0]))
     return resolve(annotation, owner.__module__, {**variables, "Self": record})
+
+
+def _declares(cls: type, name: str) -> bool:
+    try:
+        return name in inspect.get_annotations(cls)
+    except NameError:  # from Python 3.14 on, this evaluates them, and pydantic sees more names
+        return False
 
 
 def required_keys(cls: Any) -> list[str]:

@@ -11,7 +11,7 @@ import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from enum import Enum, Flag
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from types import NoneType, UnionType
 from typing import (
     Any,
@@ -25,7 +25,12 @@ from typing import (
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed import serializers
-from statemachines.typed.annotations import NESTING_MAX, alternatives, unwrap_annotation
+from statemachines.typed.annotations import (
+    NESTING_MAX,
+    alternatives,
+    is_cacheable,
+    unwrap_annotation,
+)
 from statemachines.typed.arms import ANY_SCHEMA, NONE_SCHEMA, Schema, schema_content, schema_kind
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
@@ -106,7 +111,11 @@ def form_of(
     Raises:
         TypeError: The annotation includes an unsupported type.
     """
-    annotation, within = unwrap_annotation(annotation), within or Within([])
+    if not within:
+        if isinstance(default, defaultdict) or not is_cacheable(annotation):
+            return form_of(annotation, Within([]), decoding, default)
+        return _cached_form(annotation, decoding, repr(annotation), level_in_force())
+    annotation = unwrap_annotation(annotation)
     kind = get_origin(annotation) or annotation
     if kind in (Union, UnionType, Literal):
         build = partial(form_of, within=within, decoding=decoding)
@@ -122,6 +131,12 @@ def form_of(
     _check_nesting(annotation)
     build_parts = partial(_compound_serializer, decoding=decoding, default=default)
     return build_recursively(annotation, within, build_parts, _outline)
+
+
+@lru_cache(1024)  # a test creates one machine thousands of times
+def _cached_form(annotation: Any, decoding: Decoding, _text: str, _level: int) -> Serializer:
+    """Equal unions can differ in their order, and defaults are decoded by the level's rules."""
+    return form_of(annotation, Within([]), decoding)
 
 
 def _compound_serializer(

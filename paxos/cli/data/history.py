@@ -38,6 +38,7 @@ from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
 from paxos.input.quantities import timestamp_text
 from paxos.operations.bootstrap import require_empty_directory, skip_numbers
+from statemachines.typed.nesting import call_with_stack
 
 _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
     HistoryCorrupt: Exit.CORRUPT,
@@ -112,11 +113,11 @@ def print_history(
             value = history.state(state, until)
             if isinstance(value, StateMachine):
                 raise click.UsageError(f"{state} has no JSON form; use paxos.open_history")
-            print_json(_to_json(value))
+            call_with_stack(lambda: print_json(_to_json(value)))
         elif since is not None or until is not None:
             for command in history.commands(since, until):
                 if as_json:
-                    print_json(_command_fields(command))
+                    call_with_stack(_print_command, command)
                 else:
                     print_line(str(command))
         elif as_json:
@@ -137,9 +138,9 @@ def _load(name: str, classes: Mapping[str, str]) -> StateMachine:
     return load_machines({name: classes[name]})[name]
 
 
-def _command_fields(logged: LoggedCommand) -> dict[str, Any]:
+def _print_command(logged: LoggedCommand) -> None:
     name = None if isinstance(logged.command, bytes) else type(logged.command).__name__
-    return {**_to_json(logged), "name": name}
+    print_json({**_to_json(logged), "name": name})
 
 
 def _to_json(value: Any) -> Any:

@@ -131,6 +131,11 @@ class Envelope(BaseModel, Generic[T]):
     body: T
 
 
+class Outline(BaseModel, Generic[T]):
+    title: T
+    parts: list[Outline[T]] = []
+
+
 @dataclass
 class Mailbox(Generic[U]):
     last: Envelope[U]
@@ -222,6 +227,7 @@ VALUES: list[tuple[Any, Any]] = [
     (Tree[datetime], Tree(NOON, (Tree(NOON),))),
     (Pair[Decimal], Pair(Decimal("1.0"), Decimal(2))),
     (Envelope[list[int]], Envelope[list[int]](body=[1])),
+    (Outline[int], Outline[int](title=1, parts=[Outline[int](title=2)])),
     (Mailbox[int], Mailbox(Envelope[int](body=1))),
     (Box[Link], {"item": Link(1)}),
     (LabeledBox, {"item": Decimal(1), "color": Color.RED}),
