@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -18,6 +18,7 @@ from paxos.archive.replay import Replay
 from paxos.archive.sources import open_source
 from paxos.archive.timeline import Point, Timeline
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
+from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
 from paxos.connect import Target, is_cluster
 from paxos.core.acl import plain
@@ -273,7 +274,7 @@ def open_history(
         machines: State machine factories, such as classes, by name. The others are created from the
             ``module:Class`` entries of the cluster's settings.
         cluster: For a running cluster, its expected ID.
-        timeout: For a running cluster, the timeout of its snapshot and of each chunk, in seconds.
+        timeout: For a running cluster, how long a node may make no progress, in seconds.
         tls: For a running cluster, the certificate or token; see ``TlsOptions``.
 
     Raises:
@@ -288,6 +289,8 @@ def open_history(
                 f"state machine {name!r} is an instance, but each replay needs a new one: pass the"
                 " class or function that creates it"
             )
+    if not isinstance(source, str | os.PathLike | Sequence | ClusterFile | None):
+        raise TypeError(f"the source must be a path, URLs or a cluster file, not {source!r}")
     if isinstance(source, str | os.PathLike) and not is_cluster(source):
         return History(Timeline(open_source(source)), machines or {})
     return History(Timeline(open_cluster(source, cluster, timeout, tls)), machines or {})

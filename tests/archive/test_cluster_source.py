@@ -45,6 +45,8 @@ async def test_copy_has_every_acknowledged_write_and_stays_at_its_slot(tmp_path,
             await users.submit(Delete(number))
             assert history.state("users").emails == {number: "a"}
             assert history.state("config") == {"a": 1}
+        with pytest.raises(TypeError, match="URLs"):
+            paxos.open_history(client)
         assert list(temporary.iterdir()) == []
         with pytest.raises(paxos.HistoryUnavailable, match="only its current state"):
             list(history.commands())

@@ -14,12 +14,15 @@ import trio
 import paxos
 from paxos import typed
 from paxos.archive.files import ClusterArchive
+from paxos.core.consensus.records import AcceptedRecord
 from paxos.core.consensus.replicated_clock import Moment
+from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
 from paxos.runtime.purge import remove_old_logs
 from paxos.storage import segments
 from paxos.storage.base import Identity
 from paxos.testing.replay import check_replay
+from paxos.testing.storage_cases import write
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
 from tests.archive.users import (
@@ -93,13 +96,13 @@ async def retry_in_new_session(nodes):
         await typed.Client(client, "users").submit(Register(0, EMAIL), key="first")
 
 
-@pytest.mark.parametrize("witness", [0, 3])
-async def test_purge_under_load_loses_no_write_and_ends_no_watch(tmp_path, witness):
-    async with open_cluster(tmp_path, witness=witness) as (nodes, client):
+@pytest.mark.parametrize("role", ["voter", "witness", "learner"])
+async def test_purge_under_load_loses_no_write_and_ends_no_watch(tmp_path, role):
+    async with open_cluster(tmp_path, third_role=role) as (nodes, client):
         users, written, watched = await register_and_delete(nodes, client), [], []
         is_done = trio.Event()
 
-        async def write():
+        async def keep_writing():
             while not is_done.is_set():
                 await users.submit(Register(10 + len(written), "other@example.org"))
                 written.append(await client.config.put("count", len(written)))
@@ -111,7 +114,7 @@ async def test_purge_under_load_loses_no_write_and_ends_no_watch(tmp_path, witne
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, (await client.config.put("start", 1)).revision)
             async with trio.open_nursery() as writers:
-                writers.start_soon(write)
+                writers.start_soon(keep_writing)
                 await until(lambda: watched)
                 report = await client.purge()
                 is_done.set()
@@ -135,6 +138,27 @@ async def test_node_that_stops_during_a_purge_finishes_it_and_does_not_repeat_it
             before = nodes.running[1].status()["purge"]["purged_through"]
             await purged(nodes.running[1])
         assert before
+        assert files_with_email(tmp_path) == []
+
+
+async def test_former_leader_erases_its_votes_for_slots_after_the_purge(tmp_path):
+    async with open_cluster(tmp_path) as (nodes, client):
+        users = await register_and_delete(nodes, client)
+        leader = await nodes.running[1].wait_leader()
+        others = sorted({1, 2, 3} - {leader})
+        await nodes.stop(*others)
+        # A vote as a deposed leader may hold it: no quorum has it, and its slot is far ahead.
+        slot = nodes.running[leader].applied_through + 20
+        ballot = nodes.running[leader].replica.acceptor.promised
+        await nodes.stop(leader)
+        storage = segments.open_segments(tmp_path / f"node-{leader}")
+        storage.load()
+        write(storage, [[AcceptedRecord(ballot, slot, Value(1, EMAIL.encode()))]])
+        storage.close()
+        await nodes.start(*others)
+        await users.submit(Register(5, "later@example.org"))
+        await nodes.start(leader)
+        assert (await client.purge()).slot < slot
         assert files_with_email(tmp_path) == []
 
 

@@ -91,7 +91,9 @@ class Nodes:
 
 
 @asynccontextmanager
-async def open_cluster(directory, replicas=3, *, archive="", witness=0, feature=0, **options):
+async def open_cluster(
+    directory, replicas=3, *, archive="", third_role="voter", feature=0, **options
+):
     """Yield the nodes of a new cluster, and a client."""
     classes = {
         "users": "tests.archive.users:machine",
@@ -109,7 +111,7 @@ async def open_cluster(directory, replicas=3, *, archive="", witness=0, feature=
         file,
         feature=feature or file.feature,
         timing=replace(file.timing, election_timeout_s=0.3, heartbeat_interval_s=0.03),
-        nodes=tuple(replace(n, part="witness") if n.id == witness else n for n in file.nodes),
+        nodes=tuple(replace(n, part=third_role) if n.id == 3 else n for n in file.nodes),
     )
     file.path.write_text(cluster.dump(file))
     async with trio.open_nursery() as nursery:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -25,6 +26,7 @@ from paxos.core.messages import (
     SnapshotRequest,
     Status,
     StatusAnswer,
+    StatusRequest,
 )
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
@@ -220,6 +222,25 @@ def serve(data: bytes = DATA, breaks_every: int = 0) -> Answer:
 async def test_take_snapshot_returns_the_snapshot_name() -> None:
     async with scripted() as nodes:
         assert await without_endpoints().take_snapshot(await nodes.node(1, serve())) == NAME
+
+
+@virtual_time
+@pytest.mark.parametrize("is_advancing", [True, False])
+async def test_take_snapshot_outlasts_its_timeout_only_while_it_advances(is_advancing) -> None:
+    finishes_at = trio.current_time() + 100
+
+    def answer(message):
+        if not isinstance(message, StatusRequest):
+            return []
+        if trio.current_time() > finishes_at:
+            return [SnapshotOffer(NAME, NAME.through)]
+        saving = {"through": 1, "bytes": is_advancing and trio.current_time()}
+        return [StatusAnswer(message.number, json.dumps({"saving": saving}).encode())]
+
+    async with scripted() as nodes:
+        url = await nodes.node(1, answer)
+        with nullcontext() if is_advancing else pytest.raises(paxos.NoReplicaReachable):
+            assert await LiveCluster([], CLUSTER, 10).take_snapshot(url) == NAME
 
 
 async def test_snapshot_download_resumes_after_disconnects() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 import pytest
 
@@ -124,3 +125,26 @@ def test_results_file_stores_the_last_slot_of_each_python_version(tmp_path, monk
         monkeypatch.setattr("paxos.replay.record.PYTHON_VERSION", python)
         write(writer_of(tmp_path, number), [number])
     assert read_record(tmp_path, "c").python_versions == {"3.11": 2, "3.12": 3}
+
+
+def test_purge_keeps_later_results_their_trust_and_what_is_written_meanwhile(tmp_path):
+    write(writer_of(tmp_path), [1, 2, 3, 4], trusted=(3, 0))
+    writer = writer_of(tmp_path, 2)
+    write(writer, [5], compacted_through=1)
+    with writer.purging(2) as filter_files:
+        write(writer, [6], compacted_through=6)  # a rotation would drop slot 3 early
+        filter_files()
+        write(writer, [7])
+    write(writer, [8])
+    assert slots(read_record(tmp_path, "c").trusted) == ([3, 5, 6, 7, 8], [5, 6, 7, 8])
+    assert not any(b"result 2" in path.read_bytes() for path in tmp_path.iterdir())
+
+
+def test_purge_that_is_interrupted_loses_no_result(tmp_path):
+    writer = writer_of(tmp_path)
+    write(writer, [1, 2])
+    with suppress(KeyboardInterrupt), writer.purging(1) as filter_files:
+        filter_files()
+        raise KeyboardInterrupt
+    write(writer, [3])
+    assert slots(read_record(tmp_path, "c").trusted)[0] == [1, 2, 3]

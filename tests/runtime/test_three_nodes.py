@@ -165,3 +165,14 @@ async def test_acknowledged_writes_survive_killing_all_nodes_at_once(
             # The session survived, too: the next command is applied once, after the others.
             assert (await client.submit(ledger_name, b"more")).data == b"51"
         await cluster.caught_up()
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_purge_of_a_cluster_in_memory_compacts_every_log(memory_cluster, ledger_name):
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        async with cluster.client(timeout=30) as client:
+            await client.submit(ledger_name, b"one")
+            report = await client.purge()
+        assert report.purged == (1, 2, 3)
+        assert all(n.status()["compacted_through"] >= report.slot for n in cluster.nodes.values())

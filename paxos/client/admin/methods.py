@@ -191,7 +191,7 @@ class AdminMixin(ABC):
 
         Args:
             url: The node's URL. None selects the first endpoint.
-            timeout: The timeout in seconds.
+            timeout: How long the snapshot may make no progress, in seconds.
 
         Returns:
             The snapshot's name, once the snapshot is durable.
@@ -249,7 +249,7 @@ class AdminMixin(ABC):
             sink: Called with each chunk, in order. It runs in a worker thread and may block. The
                 data is incomplete until this method returns.
             url: The node to back up. None selects the first endpoint.
-            timeout: Seconds to wait for a snapshot, or for progress while the node catches up or
+            timeout: Seconds to wait for progress while the node catches up, takes the snapshot or
                 sends chunks.
 
         Raises:

@@ -10,6 +10,7 @@ membership.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
@@ -27,6 +28,8 @@ from paxos.core.messages import (
     SnapshotOffer,
     SnapshotRequest,
     Status,
+    StatusAnswer,
+    StatusRequest,
     TakeSnapshot,
     TransferLeader,
 )
@@ -175,19 +178,28 @@ async def take_snapshot(
 
     Raises:
         AdminRefused: The node cannot take a snapshot. The message gives the reason.
-        NoReplicaReachable: The node did not respond in time.
+        NoReplicaReachable: The node made no progress for ``timeout`` seconds.
     """
+    progress = None
     try:
-        with trio.move_on_after(timeout):
+        with trio.move_on_after(timeout) as idle_scope:
             context = connect_to_node(url, transport_for, cluster=cluster)
             async with context as connection:
                 connection.send(TakeSnapshot(1))
                 while True:
-                    response = await connection.receive()
+                    response = None
+                    with trio.move_on_after(timeout / 3):
+                        response = await connection.receive()
                     if isinstance(response, SnapshotOffer):
                         return response.name
                     if isinstance(response, AdminAnswer):
                         raise AdminRefused(response.text)
+                    if response is None:  # a large state takes long, so ask whether it advances
+                        connection.send(StatusRequest(2))
+                    elif isinstance(response, StatusAnswer):
+                        saving = json.loads(response.document).get("saving")
+                        if saving != progress:
+                            progress, idle_scope.deadline = saving, trio.current_time() + timeout
     except NodeConnectionFailed as error:
         raise NoReplicaReachable(format_url_errors({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")

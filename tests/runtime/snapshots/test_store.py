@@ -30,6 +30,7 @@ from paxos.runtime.snapshots import store as snapshots
 from paxos.runtime.snapshots.store import SnapshotFetcher, SnapshotSaver, open_stored_snapshot
 from paxos.storage.base import Identity, StorageFailed
 from paxos.storage.memory import MemoryStorage
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -305,3 +306,14 @@ async def test_fetcher_applies_backpressure_until_its_backlog_is_written() -> No
         congested.append(fetcher.is_backlog_full)
         assert congested == [False] * snapshots.PENDING_CHUNKS_MAX + [True, False]
         assert heard.pending == 0
+
+
+async def test_purge_drops_a_partial_download_only_if_it_is_older() -> None:
+    name, data = encoded([b"state"])
+    async with fetching(loaded(MemoryStorage(IDENTITY))) as (fetcher, _):
+        fetcher.store(StoreChunk(name, 0, data[:10]))
+        assert not fetcher.drop_before(name.through + 1)  # the chunk is not written yet
+        await until(lambda: fetcher.drop_before(name.through))
+        assert fetcher.progress is not None
+        assert fetcher.drop_before(name.through + 1)
+        assert fetcher.progress is None

@@ -154,3 +154,17 @@ def test_reads_match_an_uncompacted_store_or_fail_as_compacted(seed, monkeypatch
                 assert answer == whole.machine.query(query)
                 served += at < store.oldest
     assert served > 100
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_purge_erases_deleted_keys_and_old_values_from_the_snapshot(is_empty):
+    node = KvNode() if is_empty else started()
+    if not is_empty:
+        write(node, Put(b"secret", b"secret"), DeleteRange(b"secret"), Put(b"idle/a", b"secret"))
+        burst(node)
+        write(node, Put(b"idle/a", b"new"))
+    node.machine._purge()
+    chunks = list(node.machine.snapshot())
+    assert b"secret" not in b"".join(chunks)
+    node.machine.restore(chunks)
+    assert list(node.machine.snapshot()) == chunks

@@ -135,3 +135,22 @@ def test_key_is_charged_about_the_memory_that_it_takes():
     finally:
         tracemalloc.stop()
     assert 0.8 < memory / table.usage(FEATURE).bytes < 1.1
+
+
+def test_purge_keeps_each_key_in_force_and_frees_its_result():
+    old, buy = release("Item", level=FEATURE_KEY_QUOTA - 1)
+    submit(old, buy(), "ann@example.org")
+    machine, buy = release("Item")
+    machine.restore(old.snapshot())
+    submit(machine, buy(), "new")
+    machine._purge()
+    usage, chunks = machine._key_usage(), list(machine.snapshot())
+    assert b"ann@example.org" not in b"".join(chunks)
+    machine.restore(chunks)
+    assert machine._key_usage() == usage
+    for key in ("ann@example.org", "new"):
+        with pytest.raises(paxos.CommandFailed, match="was applied"):
+            submit(machine, buy(), key)
+        with pytest.raises(paxos.CommandFailed, match=KEY_REUSED_PREFIX):
+            submit(machine, buy("desk"), key)
+    assert submit(machine, buy(), "new", time=2_000_000) == 3
