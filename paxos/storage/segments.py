@@ -16,7 +16,7 @@ Design:
 - Segments are deleted oldest first, and only after a durable batch in a later segment has recorded
   the compaction. Every batch header repeats the highest promise and the last issued round, so both
   survive the deletion. A segment that holds a peer's latest ``PeerLogRecord`` is kept until a newer
-  record for that peer is written.
+  record for that peer is written. A removed peer gets none, so compaction repeats its last.
 - On a copy-on-write file system, a write to preallocated space can fail because the disk is full.
   This is not fatal, and the write is not retried in place. Once space is available, the batch goes
   to a new segment. The new segment's header records that the old segment ends before the failed
@@ -364,11 +364,21 @@ class SegmentStorage(SnapshotFilesMixin):
         """
         self._require_usable()
         staged = self._staged_batches
-        if not staged and self._compaction_target > self._durable_compaction_slot:
-            staged.append(self._empty_batch())
+        if self._compaction_target > self._durable_compaction_slot:
+            self._repeat_stale_peer_records()
+            if not staged:
+                staged.append(self._empty_batch())
         self._write_staged()
         if self._should_seal:
             self._seal_log()
+
+    def _repeat_stale_peer_records(self) -> None:
+        """Stage the records that have kept a segment since the previous compaction."""
+        compacted = self._durable_compaction_slot
+        stale = {each.number for each in self._closed_segments if each.highest <= compacted}
+        peers = [peer for peer, number in self._peer_segments.items() if number in stale]
+        if compacted:
+            self.append([self._peer_records[p] for p in peers if p in self._peer_records])
 
     def _write_staged(self) -> None:
         staged = self._staged_batches

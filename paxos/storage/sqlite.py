@@ -403,6 +403,8 @@ class SqliteStorage(SnapshotFilesMixin):
             StorageFull: The disk is full. The records stay staged.
         """
         self._require_usable()
+        if self._compaction_target > self._durable_compaction_slot > 0:
+            self._repeat_stale_peer_records()
         last = self._last_deletable_row()
         needs_upgrade = self._required_format > self._format
         if (
@@ -418,6 +420,20 @@ class SqliteStorage(SnapshotFilesMixin):
             self._seal_log()
         elif 0 < self._last_sealed_batch <= self._last_deleted_row.sequence:
             self._vacuum()
+
+    def _repeat_stale_peer_records(self) -> None:
+        """Stage the records that have kept a row since the previous compaction.
+
+        A removed peer never gets a newer one.
+        """
+        rows, compacted = self._batch_rows, self._durable_compaction_slot
+        self.append(
+            [
+                self._peer_records[peer]
+                for peer, batch in self._latest_batch_by_peer.items()
+                if batch < self._sequence and rows[batch - rows[0].sequence].highest <= compacted
+            ]
+        )
 
     def seal(self) -> None:
         """See ``Purgeable``."""

@@ -185,3 +185,18 @@ def test_sqlite_crash_before_every_statement_loses_nothing_else(tmp_path):
     assert "VACUUM" in [statement for _, _, statement in images]
     for image, steps, _ in images:
         check_recovery(sqlite.open_sqlite(image), steps, lambda d=image: holds_secret(d))
+
+
+def test_record_of_a_removed_peer_does_not_keep_the_log_forever(open_storage, tmp_path):
+    storage = open_storage()
+    storage.load()
+    write(storage, [[PEER]])
+    for slot in range(1, 21):
+        write(storage, [accepted_batch(slot, bytes(100_000))])
+        save(storage, slot, 100)
+        compact(storage, slot)
+    storage.close()
+    assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 1_000_000
+    storage = open_storage()
+    assert replay(storage.load().records).peer_logs == {PEER.peer: PEER.end}
+    storage.close()
