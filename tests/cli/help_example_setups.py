@@ -213,7 +213,7 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"paxos restore|backup --verify": (ONE, write(FPS), "paxos backup monday.backup"),
     r"paxos recover": (THREE, write(FPS), Sandbox.stop_cluster, confirm_recovery),
     r"inspect .*--replay": (copy_of_a_node,),
-    r"paxos inspect": (ONE, write(FPS), Sandbox.stop_cluster),
+    r"paxos inspect [^-]": (ONE, write(FPS), Sandbox.stop_cluster),
     r"": (ONE, write(FPS)),
 }
 """The steps that precede an example. The first pattern that occurs in its line applies."""
