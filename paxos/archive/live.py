@@ -13,6 +13,7 @@ from paxos import connect
 from paxos.archive.errors import HistoryDiffers
 from paxos.archive.format import describe_snapshot
 from paxos.archive.sources import Source, default_cluster_file, no_log_file
+from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid
 from paxos.codec import snapshot as snapshot_format
@@ -69,6 +70,8 @@ async def download_source(cluster: LiveCluster, file: ClusterFile | None) -> Sou
             is_live=True,
         )
 
+    if any(each.get("is_edge") for each in (await cluster.survey()).documents.values()):
+        raise AdminRefused("an edge has only some keys: give the URLs of the cluster's replicas")
     return await download_state(cluster, download, None)
 
 

@@ -134,6 +134,17 @@ async def test_inspect_prints_the_state_of_a_cluster(tmp_path):
             assert run_command("inspect", *words).exit_code == 2
 
 
+async def test_edge_is_neither_copied_nor_purged(tmp_path):
+    async with open_cluster(tmp_path, 1) as (nodes, client):
+        node = nodes.running[1]
+        status = node.status
+        node.status = lambda: status() | {"is_edge": True}
+        with pytest.raises(paxos.AdminRefused, match="an edge"):
+            await in_thread(read, nodes.file)
+        with pytest.raises(paxos.AdminRefused, match="an edge"):
+            await client.purge()
+
+
 def test_unreachable_cluster_is_reported():
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     with pytest.raises(paxos.NoReplicaReachable):
