@@ -119,7 +119,7 @@ def print_history(
                 if as_json:
                     call_with_stack(_print_command, command)
                 else:
-                    print_line(str(command))
+                    print_line(call_with_stack(str, command))
         elif as_json:
             ranges = [
                 each._asdict()
