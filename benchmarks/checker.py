@@ -83,7 +83,7 @@ def random_register_history(
             history.append(Entry(client, "invoke", f, key, argument, time))
             begun += 1
         elif now[3] is None:
-            now[3] = _take_effect(registers, *now[:3])
+            now[3] = _paxos_take_effect(registers, *now[:3])
         else:
             f, key, _, (type_, value) = now
             history.append(Entry(client, type_, f, key, value, time))
@@ -101,7 +101,7 @@ def _random_operation(rng: Random) -> tuple[str, Any]:
     return "cas", [rng.randrange(VALUES), rng.randrange(VALUES)]
 
 
-def _take_effect(registers: dict[str, int], f: str, key: str, argument: Any) -> tuple[str, Any]:
+def _paxos_take_effect(registers: dict[str, int], f: str, key: str, argument: Any) -> tuple[str, Any]:
     if f == "read":
         return "ok", registers.get(key)
     if f == "write":

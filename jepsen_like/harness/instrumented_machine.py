@@ -121,7 +121,7 @@ class InstrumentedMachine:
         if due is not None and due <= at.time:
             self._run(Timers(at))
 
-    def _take_effect(self) -> int:
+    def _paxos_take_effect(self) -> int:
         """Return the checksum of the latest changes, for the replica's results digest."""
         effect, self._effect = self._effect, 0
         return effect

@@ -83,7 +83,7 @@ def snapshot_chunks(machine: StateMachine) -> list[bytes]:
 
 def take_effect(machine: StateMachine) -> int:
     """Return the checksum of what a typed state machine has changed since the last call, or 0."""
-    take = getattr(machine, "_take_effect", None)
+    take = getattr(machine, "_paxos_take_effect", None)
     return 0 if take is None else int(take())
 
 

@@ -77,7 +77,7 @@ class NodeSetup:
 
 VERSIONING_ATTRIBUTES = (
     *("machine_version", "oldest_version", "migrate"),
-    *("describe", "common_schema", "adopt", "disabled", "_take_effect"),
+    *("describe", "common_schema", "adopt", "disabled", "_paxos_take_effect"),
 )
 """The members of versioned and typed machines. A wrapper has those that its machine has."""
 

@@ -294,7 +294,7 @@ class EdgeConfig:
         self._store, self._leases, self._quota = other._store, other._leases, other._quota
         self._watches = WatchIndex()
 
-    def _purge(self) -> None:
+    def _paxos_purge(self) -> None:
         """Discard the history and the deleted keys; see ``paxos.core.serving.purge``.
 
         Active readers keep their place, because what they have pinned is only in memory.

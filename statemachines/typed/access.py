@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from statemachines.typed.state import StateError
+
+if TYPE_CHECKING:
+    from statemachines.typed.long_reads import LongRead
 
 
 class Access:
@@ -13,18 +16,26 @@ class Access:
 
     Attributes:
         is_writing: Whether it may change the state.
-        may_forget: Whether it cannot, and need not keep every value that it has read.
+        long_reads: The dictionaries of which it has read many values, by path. None unless it is a
+            query or a watch.
         failure: The error that fails it, whether or not it has caught that.
     """
 
-    __slots__ = ("failure", "is_writing", "may_forget")
+    __slots__ = ("failure", "is_writing", "long_reads")
 
     def __init__(self) -> None:
-        self.is_writing = self.may_forget = False
+        self.is_writing = False
+        self.long_reads: dict[str, LongRead] | None = None
         self.failure: StateError | None = None
 
 
 CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)
+
+
+def allow_long_reads() -> None:
+    """Let the running call drop values that it has read. Its result must not be replicated."""
+    if (access := CURRENT_CALL.get()) is not None and not access.is_writing:
+        access.long_reads = {}
 
 
 def fail_call(reason: str) -> NoReturn:

@@ -11,6 +11,7 @@ from functools import cache
 from typing import Any
 
 from paxos.core.state_machine import Stamp
+from statemachines.typed.access import allow_long_reads
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.outbox import Outbox
 from statemachines.typed.requests import Watch, get_codec
@@ -43,6 +44,7 @@ def run_query(
     state: Any, request: Any, convert: Convert | None, version: int | None
 ) -> bytes | None:
     """Return the encoded result of a query or watch, or None if a watch has no event."""
+    allow_long_reads()
     result = request.answer(state) if version is None else request.answer(state, version=version)
     if result is None and isinstance(request, Watch):
         return None

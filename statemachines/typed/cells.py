@@ -34,7 +34,7 @@ from statemachines.typed.serializers import Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, claim, identity
-from statemachines.typed.table import CHECKED_VALUES_MAX, Table, make_table
+from statemachines.typed.table import Table, make_table
 
 SLOW_LIST_ITEMS = 20_000
 """The length at which a list of immutable items costs each call about a millisecond."""
@@ -306,7 +306,7 @@ class DictCell(Cell):
 
     def is_checked_after_read(self) -> bool:
         """Whether a change in place fails the query that has ended. If not, it is discarded."""
-        is_long_read = self._access.may_forget and len(self.table._touched) > CHECKED_VALUES_MAX
+        is_long_read = self.field.path in (self._access.long_reads or ())
         return not (is_long_read or self._has_defaultdict)
 
     def close(self) -> None:

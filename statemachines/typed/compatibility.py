@@ -20,6 +20,7 @@ from statemachines.typed.arms import (
     close_references,
     is_scalar_or_literal,
     is_supertype,
+    kinds_in,
     literal_value,
     make_union,
     outline_of,
@@ -230,6 +231,9 @@ def _accepts_value(schema: Schema, encoded: str) -> bool:
 # --- conflicts ------------------------------------------------------------------------------------
 
 
+_JSON_KINDS = ("json", "object", "typed_dict", "recursive")
+
+
 def find_conflict(old: Schema, new: Schema, path: str, *, allow_removals: bool = False) -> str:
     """Return why ``new`` rejects or reinterprets a value that ``old`` accepts, or ``""``.
 
@@ -259,7 +263,17 @@ def _iter_conflicts(
         if len(matches) > 1 and any(
             not any(_arm_conflicts(arm, each, path, False, seen.copy())) for each in matches
         ):
-            continue  # one arm accepts all of its values, and the arms of a union are disjoint
+            # One arm accepts all of its values, and the arms of a union are disjoint. But among
+            # JSON types the first match decodes a value, so a new arm could take it.
+            has_json = any(kind in _JSON_KINDS for kind in kinds_in(new))
+            matches = [
+                each
+                for each in matches
+                if has_json
+                and all(any(_arm_conflicts(b, each, path, False, seen.copy())) for b in before)
+            ]
+            if not matches:
+                continue
         for each in matches:
             yield from _arm_conflicts(arm, each, path, allow_removals, seen)
         if matches:

@@ -145,7 +145,7 @@ _TIME_STRUCT = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fol
 _UTC_OFFSET_STRUCT = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
 _DURATION_STRUCT = struct.Struct(">iII")
 _UTC_DATETIME_STRUCT = struct.Struct(">HBBBBBI9x")  # the three above, with fold and offset 0
-_UTC_SUFFIX = bytes(9)
+_UTC_SUFFIX, _unpack_utc_datetime = bytes(9), _UTC_DATETIME_STRUCT.unpack
 _MICROSECOND = timedelta(microseconds=1)
 _AWARE_DATETIME_BYTES = _DATE_STRUCT.size + _TIME_STRUCT.size + _UTC_OFFSET_STRUCT.size
 _get_datetime_fields = attrgetter("year", "month", "day", "hour", "minute", "second", "microsecond")
@@ -203,9 +203,6 @@ def _pack_datetime(value: datetime) -> bytes:
 
 
 def _unpack_datetime(data: bytes) -> Any:
-    if data[11:] == _UTC_SUFFIX:
-        year, month, day, hour, minute, second, microsecond = _UTC_DATETIME_STRUCT.unpack(data)
-        return datetime(year, month, day, hour, minute, second, microsecond, UTC)
     if len(data) > _AWARE_DATETIME_BYTES and level_in_force() >= FEATURE_TYPED_RULES:
         label = data[_AWARE_DATETIME_BYTES:].decode(errors="surrogatepass")
         return attach_zone(_unpack_datetime(data[:_AWARE_DATETIME_BYTES]), label)
@@ -247,12 +244,13 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
 }
 """The extension code, encoder and decoder of each type. The codes are part of the wire format."""
 
+_DATETIME_CODE = _EXTENSION_CODECS[datetime][0]
 _DECODERS = {code: decode for code, _, decode in _EXTENSION_CODECS.values()}
 
 
 def may_have_aware_datetime(data: bytes) -> bool:
     """Return False only if encoded data has no ``datetime`` with just a UTC offset."""
-    return bytes([0xC7, _AWARE_DATETIME_BYTES, _EXTENSION_CODECS[datetime][0]]) in data
+    return bytes([0xC7, _AWARE_DATETIME_BYTES, _DATETIME_CODE]) in data
 
 
 def _pack_extension(value: Any) -> ExtType:
@@ -266,6 +264,9 @@ def _pack_extension(value: Any) -> ExtType:
 
 
 def _unpack_extension(code: int, data: bytes) -> Any:
+    if code == _DATETIME_CODE and data[11:] == _UTC_SUFFIX:  # a scan spends half of its time here
+        year, month, day, hour, minute, second, microsecond = _unpack_utc_datetime(data)
+        return datetime(year, month, day, hour, minute, second, microsecond, UTC)
     if code not in _DECODERS:
         raise ValueError("unknown extension type")
     return _DECODERS[code](data)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, overload
 from zlib import crc32
 
 from statemachines.common.key_index import KeyIndex
 from statemachines.typed.index_entries import IndexEntries, key_of, order_of
 from statemachines.typed.index_spec import Attribute, IndexSpec
+from statemachines.typed.names import is_record, wire_name
 from statemachines.typed.pending_fields import require_in_force
 from statemachines.typed.ranges import Parts, Ranges
 from statemachines.typed.sort_keys import (
@@ -17,6 +19,7 @@ from statemachines.typed.sort_keys import (
     NAIVE_DATETIME,
     NAIVE_TIME,
     TEXT_END,
+    comparable_keys,
     sort_key,
     successor,
 )
@@ -137,13 +140,28 @@ class BoundIndex(Ranges[Any, V]):
     __contains__ = __getitem__ = _refuse_mapping_operation
 
     def scan(
-        self, start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False
+        self,
+        *bounds: Any,
+        start: Any = None,
+        stop: Any = None,
+        prefix: Any = None,
+        reverse: bool = False,
     ) -> Iterator[tuple[Any, V]]:
         """Yield the keys and records of ``find``, and decode each only when it is reached.
+
+        Two positional arguments are ``start`` and ``stop``. A single one is refused, because it
+        looks like the value of ``find``, and would select all later records too.
 
         The order is that at the time of the call. The dictionary may change meanwhile: a record
         that was deleted is skipped, and one that was added is not yielded.
         """
+        if len(bounds) == 2 and start is stop is None:
+            start, stop = bounds
+        elif bounds:
+            raise StateError(
+                f"{self._spec.label}.scan takes a start and a stop. For the records with one value,"
+                " write scan(prefix=(value,)), and for all from it on, scan(start=value)"
+            )
         entries, first, end = self._select((), start, stop, prefix)
         items, keys = (
             self._items,
@@ -167,6 +185,24 @@ class BoundIndex(Ranges[Any, V]):
         ends = [sort_key(key) + i.to_bytes(4) + b"\0\0\0\4" for i, key in enumerate(keys)]
         self._decode_key = lambda entry: keys[int.from_bytes(entry[-8:-4])]
         return KeyIndex(sorted(spec.make_entries([items[key] for key in keys], ends, {})))
+
+    def _bounds(
+        self, entries: KeyIndex[Any], values: Parts, start: Any, stop: Any, prefix: Any
+    ) -> tuple[Any, Any]:
+        """Limit an open range to what Python could compare with its one end.
+
+        For example, ``stop=now`` must not find the records whose due date is None.
+        """
+        low, high = super()._bounds(entries, values, start, stop, prefix)
+        if (start is None) == (stop is None):
+            return low, high
+        value = stop if start is None else start
+        if type(value) is tuple and not self._holds_tuples(len(values)):
+            value = next(iter(value), None)
+        if value is not None:
+            leading, (first, end) = b"".join(map(sort_key, values)), comparable_keys(value)
+            low, high = max(low or b"", leading + first), min(high or b"\xff", leading + end)
+        return low, high
 
     def _key_of(self, entry: bytes) -> Any:
         return self._decode_key(entry)
@@ -235,8 +271,15 @@ class BoundIndex(Ranges[Any, V]):
         return entries.rank(cursor_data), len(entries) if after is None else entries.rank(after)
 
     def _cursor_seed(self) -> int:
-        field, *attributes = self._spec.signature
-        return crc32(repr([field, *(steps for steps, _ in attributes)]).encode())
+        # Not the whole signature, or a deployment that adds an enum's member would end all cursors.
+        field, *signatures = self._spec.signature
+        names = sorted(
+            wire_name(cls)
+            for each in self._attributes
+            for cls in each.classes
+            if issubclass(cls, Enum) or is_record(cls)
+        )
+        return crc32(repr([field, names, *(steps for steps, _ in signatures)]).encode())
 
 
 def _has_any(entries: KeyIndex[Any], start: bytes) -> bool:

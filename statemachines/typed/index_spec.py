@@ -7,11 +7,19 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from itertools import repeat
 from operator import attrgetter, methodcaller
-from types import NoneType, UnionType
-from typing import Any, Literal, NamedTuple, Union, get_args, get_origin
+from types import NoneType
+from typing import Any, Literal, NamedTuple, get_args, get_origin
 
-from statemachines.typed.names import declared_fields, is_named_tuple, is_record, is_typed_dict
-from statemachines.typed.serialization import form_of, record_fields, unwrap_annotation
+from statemachines.typed.annotations import alternatives
+from statemachines.typed.arms import kinds_in
+from statemachines.typed.names import (
+    declared_fields,
+    is_named_tuple,
+    is_record,
+    is_typed_dict,
+    wire_name,
+)
+from statemachines.typed.serialization import classes_in, form_of, record_fields, unwrap_annotation
 from statemachines.typed.sort_keys import first_bytes, sort_key
 
 _COLLECTION_TYPES = (list, set, frozenset, deque)
@@ -48,7 +56,7 @@ class Attribute:
     def __init__(self, annotation: Any, path: str, *, is_key: bool = False) -> None:
         self.path, self.fields = path, list[tuple[type, str]]()
         self._steps: list[_Step] = []
-        arms, may_be_none = _arms_of(annotation), False
+        arms, may_be_none = list(alternatives(annotation)), False
         for name in path.split(".") if path else ():
             arms = self._enter_collections(arms, methodcaller("values"))
             may_be_none |= NoneType in arms
@@ -63,10 +71,10 @@ class Attribute:
             self.is_many or may_be_none or any(is_typed_dict(c) for c, _ in self.fields)
         ):
             self.read = attrgetter(path)
-        members = [each for cls in self.classes if issubclass(cls, Enum) for each in cls]
+        subject = repr(path) if path else "the key" if is_key else "the value"
         self.signature = (
             tuple(step.wire_name for step in self._steps),
-            tuple(map(sort_key, members)),  # an IntEnum sorts by numbers, which are not stored
+            tuple(sorted(_describe_order(arm, subject) for arm in arms)),
         )
 
     def _enter_collections(self, arms: list[Any], mapping_items: Callable[[Any], Any]) -> list[Any]:
@@ -82,28 +90,33 @@ class Attribute:
                 _Step(mapping_items if is_mapping else _iterate, True, f"[{position}]")
             )
             inner = [get_args(arm)[position] for arm in arms if arm is not NoneType]
-            arms = [each for annotation in inner for each in _arms_of(annotation)]
+            arms = [each for annotation in inner for each in alternatives(annotation)]
             if len(self._steps) > 100:
                 raise TypeError(f"{self.path!r} is a recursive collection")
         return arms
 
     def _enter_field(self, arms: list[Any], name: str) -> list[Any]:
-        inner, wire_names = [], []
+        inner, wire_names = list[Any](), []
         records = [arm for arm in arms if arm is not NoneType]
         for arm in records:
             cls = get_origin(arm) or arm
             if not (isinstance(cls, type) and (is_record(cls) or is_typed_dict(cls))):
-                raise TypeError(f"{_name_of(arm)} is not a record, so it has no field {name!r}")
+                raise TypeError(
+                    f"{_name_of(arm)} is not a record, so it has no field {name!r}: copy the"
+                    " value that you look up into a field of its own"
+                )
             fields = {each.name: each for each in record_fields(arm)}
             if name not in fields:
                 hint = "An index takes fields, not properties. " if hasattr(cls, name) else ""
+                if name.startswith("-"):
+                    hint = "For a descending order, pass reverse=True to the lookup. "
                 raise TypeError(
                     f"{cls.__qualname__} has no field {name!r}. {hint}Its fields are:"
                     f" {', '.join(fields)}"
                 )
             self.fields.append((cls, name))
             wire_names.append(fields[name].wire_name)
-            inner += _arms_of(fields[name].annotation)
+            inner += alternatives(fields[name].annotation)
 
         def get(record: Any) -> Any:
             return record.get(name) if isinstance(record, dict) else getattr(record, name)
@@ -224,13 +237,6 @@ def _find_dictionary(state: type, name: str) -> Any:
     return fields[name]
 
 
-def _arms_of(annotation: Any) -> list[Any]:
-    annotation = unwrap_annotation(annotation)
-    if get_origin(annotation) in (Union, UnionType):
-        return [each for arm in get_args(annotation) for each in _arms_of(arm)]
-    return [annotation]
-
-
 def _collection_kind(annotation: Any) -> type | None:
     """Return ``Mapping`` or ``Sequence`` for a collection of any length, and otherwise None."""
     kind, inner = get_origin(annotation), get_args(annotation)
@@ -252,13 +258,31 @@ def _check_ordered(arms: list[Any], path: str) -> None:
             raise TypeError(
                 f"{subject} is a record of {cls.__name__}: name a field of it, such as {example!r}"
             )
-        if hasattr(cls, "get_secret_value"):
-            raise TypeError(f"{subject} is a secret, which a cursor would reveal")
         if _collection_kind(arm) or form_of(arm).mutable:
             raise TypeError(
                 f"{subject} can be {_name_of(arm)}, which has no order: copy the value that you"
                 " look up into a field with a simple type"
             )
+
+
+def _describe_order(arm: Any, subject: str) -> str:
+    """Return what the sort keys of stored values depend on, or raise TypeError if there are none.
+
+    Classes that read the same bytes may sort them differently: a named tuple can gain a field, and
+    an ``IntEnum`` sorts by numbers that are not stored.
+    """
+    schema, classes = form_of(arm).schema, list(classes_in(arm))
+    if any(hasattr(each, "get_secret_value") for each in classes):
+        raise TypeError(f"{subject} has a secret, which a cursor would reveal: use its hash")
+    if "recursive" in kinds_in(schema):
+        raise TypeError(f"{subject} has the recursive type {_name_of(arm)}: use an ID instead")
+    members = [(each.name, sort_key(each)) for each in _members_in(arm)]
+    return repr([schema, members, [wire_name(each) for each in classes if is_record(each)]])
+
+
+def _members_in(annotation: Any) -> list[Enum]:
+    classes = dict.fromkeys([*classes_in(annotation), *_classes_of(annotation)])
+    return [member for cls in classes if issubclass(cls, Enum) for member in cls]
 
 
 def _classes_of(arm: Any) -> Iterator[type]:

@@ -7,8 +7,9 @@ import json
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from enum import Enum
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from operator import methodcaller
 from typing import Any, Generic, TypeVar, cast
 from zlib import crc32
@@ -49,6 +50,7 @@ from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.key_table import KEY_QUOTA, KeyUsage
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.level import LoweredLevel
+from statemachines.typed.names import is_record
 from statemachines.typed.older_levels import LegacyCommand
 from statemachines.typed.outbox import OUTBOX_ASSIGNMENT, OUTBOX_REMOVAL, OUTBOX_WATCH
 from statemachines.typed.pending_fields import PendingFields, end_guarded_call
@@ -236,10 +238,10 @@ class Machine(Generic[S]):
 
     @property
     def _records_effects(self) -> bool:
-        """Whether ``_take_effect`` covers every change, so that the state needs no digest."""
+        """Whether ``_paxos_take_effect`` covers every change, so that the state needs no digest."""
         return type(self._store) is ObjectStore and self._level >= FEATURE_EFFECTS
 
-    def _take_effect(self) -> int:
+    def _paxos_take_effect(self) -> int:
         """Return a checksum of the changes and tasks since the previous call, or 0 for none."""
         store = self._store
         if type(store) is not ObjectStore:
@@ -250,10 +252,11 @@ class Machine(Generic[S]):
     def _replicated_code(self) -> Iterator[object]:
         """Yield the classes and functions that the results of commands depend on."""
         for generation in self._generations:
-            yield from generation._scanned_classes
+            commands = generation.requests.commands.values()
+            classes = chain(generation._scanned_classes, *map(classes_in, commands))
+            # Any other class is a library's, such as pydantic's ``HttpUrl``.
+            yield from (each for each in classes if is_record(each) or issubclass(each, Enum))
             yield dict(generation._migrations)
-            for command in generation.requests.commands.values():
-                yield from classes_in(command)
 
     def _digest_for_key(self, command: bytes) -> bytes:
         if self._schema_gate is None or self._level < FEATURE_KEY_QUOTA:
@@ -269,7 +272,7 @@ class Machine(Generic[S]):
             return False
         return self._tables.keys.has_key(_parse_keyed(parse(command)[1]).key, at)
 
-    def _purge(self) -> None:
+    def _paxos_purge(self) -> None:
         """See ``paxos.core.serving.purge``."""
         self._tables.keys.purge()
 

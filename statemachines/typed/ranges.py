@@ -15,6 +15,7 @@ from zlib import crc32
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed.sort_keys import sort_key
 from statemachines.typed.state import StateError
 
 K = TypeVar("K")
@@ -48,7 +49,8 @@ class Ranges(ABC, Generic[K, V]):
     The *attributes* are those of an ``Index``, or the parts of a ``SortedMap``'s keys. Positional
     arguments select the records whose first attributes have these values. Three options limit the
     attribute that follows them: ``start`` is included, ``stop`` is excluded, and ``prefix`` is the
-    beginning of a text. As a tuple, each of them covers several attributes.
+    beginning of a text. As a tuple, each of them covers several attributes. As in SQL, an open
+    range includes neither None nor NaN.
     """
 
     def find(
@@ -129,22 +131,23 @@ class Ranges(ABC, Generic[K, V]):
         entries, first, end = self._select(values, start, stop, prefix)
         total = end - first
         if after:
-            before, through = self._locate(entries, self._decode_cursor(after))
+            before, through = self._locate(entries, self._decode_cursor(after, values))
             first, end = (first, min(end, before)) if reverse else (max(first, through), end)
         low, high = _narrow(first, end, offset, limit, reverse)
         found = list(entries.between(low, high, reverse=reverse))
         has_more = bool(found) and (low > first if reverse else high < end)
-        cursor = self._encode_cursor(self._cursor_data(found[-1])) if has_more else None
+        cursor = self._encode_cursor(self._cursor_data(found[-1]), values) if has_more else None
         return Page([self._record_of(self._key_of(each)) for each in found], total, cursor)
 
-    def first(self) -> tuple[K, V] | None:
-        """Return the first key and its record, or None if there is none."""
-        return next(((key, self._record_of(key)) for key in self.find_keys(limit=1)), None)
+    def first(self, *values: Any) -> tuple[K, V] | None:
+        """Return the first selected key and its record, or None if there is none."""
+        keys = self.find_keys(*values, limit=1)
+        return (keys[0], self._record_of(keys[0])) if keys else None
 
-    def last(self) -> tuple[K, V] | None:
-        """Return the last key and its record, or None if there is none."""
-        keys = self.find_keys(reverse=True, limit=1)
-        return next(((key, self._record_of(key)) for key in keys), None)
+    def last(self, *values: Any) -> tuple[K, V] | None:
+        """Return the last selected key and its record, or None if there is none."""
+        keys = self.find_keys(*values, reverse=True, limit=1)
+        return (keys[0], self._record_of(keys[0])) if keys else None
 
     def _select(
         self, values: Parts, start: Any, stop: Any, prefix: Any
@@ -179,16 +182,16 @@ class Ranges(ABC, Generic[K, V]):
             high = bound if high is None or bound < high else high
         return low, high
 
-    def _encode_cursor(self, data: bytes) -> str:
-        checksum = crc32(data, self._cursor_seed()).to_bytes(_CHECKSUM_BYTES)
+    def _encode_cursor(self, data: bytes, values: Parts) -> str:
+        checksum = crc32(sort_key(values) + data, self._cursor_seed()).to_bytes(_CHECKSUM_BYTES)
         return urlsafe_b64encode(checksum + data).rstrip(b"=").decode()
 
-    def _decode_cursor(self, cursor: str) -> bytes:
+    def _decode_cursor(self, cursor: str, values: Parts) -> bytes:
         try:
             data = urlsafe_b64decode(cursor + "==")[_CHECKSUM_BYTES:]
         except ValueError:
             data = b""
-        if not data or self._encode_cursor(data) != cursor:
+        if not data or self._encode_cursor(data, values) != cursor:
             raise invalid_cursor_error()
         return data
 

@@ -26,7 +26,7 @@ from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.names import is_named_tuple
 from statemachines.typed.records import RecordFactory
-from statemachines.typed.serializers import Convert, Serializer, plain_types
+from statemachines.typed.serializers import Convert, Serializer, plain_item_types, plain_types
 
 _EXACT_TYPES = (NoneType, bool, int, str, bytes)
 """Two values of one of these types have the same encoding exactly if they are equal."""
@@ -46,11 +46,24 @@ class RecordField(NamedTuple):
     """Whether it has a default, and its type includes a ``frozenset``."""
 
 
-def _convert(code: FunctionSource, variable: str, convert: Convert) -> str:
-    """Return a statement that converts a variable in place."""
+def _convert(code: FunctionSource, variable: str, convert: Convert) -> list[str]:
+    """Return the lines that convert a variable in place."""
+
+    def has_other_type(name: str, types: tuple[type, ...]) -> str:
+        return " and ".join(f"type({name}) is not {code.refer_to(each)}" for each in types)
+
     call = f"{variable} = {code.refer_to(convert)}({variable})"
-    tests = [f"type({variable}) is not {code.refer_to(each)}" for each in plain_types(convert)]
-    return f"if {' and '.join(tests)}: {call}" if tests else call
+    if types := plain_types(convert):
+        return [f"if {has_other_type(variable, types)}: {call}"]
+    if types := plain_item_types(convert):
+        return [
+            f"if type({variable}) is not tuple: {call}",
+            "else:",
+            f"    for each in {variable}:",
+            f"        if {has_other_type('each', types)}: {call}; break",
+            f"    else: {variable} = [*{variable}]",
+        ]
+    return [call]
 
 
 def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
@@ -64,7 +77,7 @@ def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
         if not _is_plain_name(field.name):
             read = f"getattr(record, {code.refer_to(field.name)})"
         code.add(f"plain = item = {read}", "try:")
-        code.add(_convert(code, "plain", field.serializer.pack), depth=2)
+        code.add(*_convert(code, "plain", field.serializer.pack), depth=2)
         store = f"packed[{code.refer_to(field.wire_name)}] = plain"
         if field.default_bytes is not None:
             store = f"if {_differs_from_default(code, field)}: {store}"
@@ -124,7 +137,7 @@ def generate_unpack(
     if build is not None:
         code.add("explicit = {}")
     for i, field in enumerate(fields):
-        lines = [_convert(code, f"v{i}", field.serializer.unpack)]
+        lines = _convert(code, f"v{i}", field.serializer.unpack)
         if build is not None:
             lines.append(f"explicit[{code.refer_to(field.name)}] = v{i}")
         if field.default_bytes is None:

@@ -97,7 +97,7 @@ def _keep_fields_set(
 
 def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
     """Extend a record's serializer: an attribute that is not a field must not get lost."""
-    names = frozenset([*field_names(cls), "__orig_class__"])  # ``Page[int](...)`` sets that one
+    names = frozenset(field_names(cls))
     for name, member in (item for each in cls.__mro__ for item in vars(each).items()):
         if isinstance(member, cached_property) and base.mutable:
             raise TypeError(
@@ -110,6 +110,8 @@ def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
         if not names.issuperset(attributes):
             copy = base.unpack(plain)  # a frozen record's constructor may derive the attribute
             for name, item in [(n, v) for n, v in vars(value).items() if n not in names]:
+                if name == "__orig_class__" and level_in_force() >= FEATURE_TYPED_RULES:
+                    continue  # ``Page[int](...)`` sets it
                 is_data = isinstance(item, DATA_TYPES) or is_record(type(item))
                 if not hasattr(copy, name) or (
                     (is_data or not is_frozen(cls))

@@ -63,6 +63,11 @@ def plain_types(convert: Convert) -> tuple[type, ...]:
     return getattr(convert, "_plain_types", ())
 
 
+def plain_item_types(unpack: Convert) -> tuple[type, ...]:
+    """Return types for which an ``unpack`` only turns a tuple of such items into a list."""
+    return getattr(unpack, "_plain_item_types", ())
+
+
 def _with_plain_types(convert: Any, types: tuple[type, ...]) -> Convert:
     convert._plain_types = types
     return cast("Convert", convert)
@@ -159,7 +164,7 @@ def _convert_items(convert: Convert, build: Convert = tuple) -> Convert:
         for each in value:
             if type(each) not in types:
                 return build(map(convert, value))
-        return build(iter(value) if build is tuple else value)  # no two values share a tuple
+        return build([*value] if build is tuple else value)  # no two values share a tuple
 
     return convert_items
 
@@ -210,9 +215,11 @@ def list_serializer(item: Serializer, *, is_strict: bool = False) -> Serializer:
             check_class(value, list)
         return tuple(map(pack_item, value))
 
+    unpack: Any = _convert_items(item.unpack, list)
+    unpack._plain_item_types = plain_types(item.unpack)
     return Serializer(
         pack,
-        _convert_items(item.unpack, list),
+        unpack,
         {"items": item.schema},
         "a list is mutable: use tuple[X, ...]",
     )

@@ -20,7 +20,7 @@ from types import NoneType
 from typing import Any
 from uuid import UUID
 
-from statemachines.typed.names import declared_fields, is_record
+from statemachines.typed.names import declared_fields, is_record, wire_name
 
 # The first byte of a key. It orders values that Python cannot compare.
 _NONE, _NUMBER, TEXT, BYTES, _UUID, _DATE, _DURATION, _TUPLE, _NAME, _ADDRESS, _OTHER = (
@@ -45,6 +45,13 @@ _NAIVE_MIN, _AWARE_MIN = datetime(1, 1, 1), datetime(1, 1, 1, tzinfo=UTC)
 def sort_key(value: Any) -> bytes:
     """Return the key of a value."""
     return _encoder_of(type(value))(value)
+
+
+def comparable_keys(value: Any) -> tuple[bytes, bytes]:
+    """Return the range of the keys of the values that Python can order relative to this one."""
+    key = sort_key(value)
+    is_number = key.startswith(_NUMBER) and key != _NAN
+    return key[:1], _NAN if is_number else bytes([key[0] + 1])
 
 
 def first_bytes(cls: type) -> bytes:
@@ -118,14 +125,29 @@ def _encode_tuple(values: Any) -> bytes:
     return _TUPLE + b"".join(map(sort_key, values)) + b"\0"
 
 
+def _encode_member(value: Enum) -> bytes:
+    names = sorted(str(each.name) for each in value) if isinstance(value, Flag) else [value.name]
+    # The class comes last. It only keeps two enums with a common name apart, as in a union.
+    return _NAME + _encode_tuple(names) + _encode_text(wire_name(type(value)))
+
+
 def _encode_other(value: Any) -> bytes:
     """Encode a record, which can be a dictionary's key, or a value that stands for a text."""
     if not is_record(type(value)):
         return _OTHER + _encode_text(str(value))
-    # By wire name, because renaming or reordering the fields needs no new version.
-    names = sorted((each.wire_name, each.name) for each in declared_fields(type(value)))
-    return _OTHER + _encode_tuple([getattr(value, name) for _, name in names])
+    names, label = _describe_record(type(value))
+    return _OTHER + _encode_tuple([getattr(value, name) for name in names]) + label
 
+
+def _list_names(cls: type) -> tuple[list[str], bytes]:
+    """Return a record's attributes in order, and what tells it from records of other classes."""
+    # By wire name, because renaming or reordering the fields needs no new version.
+    fields = sorted((each.wire_name, each.name) for each in declared_fields(cls))
+    label = _encode_tuple([*(stored_name for stored_name, _ in fields), wire_name(cls)])
+    return [name for _, name in fields], label
+
+
+_describe_record: Callable[[type], tuple[list[str], bytes]] = cache(_list_names)
 
 _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
     (NoneType, _NONE, lambda _: _NONE),
@@ -140,8 +162,7 @@ _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
     (time, NAIVE_TIME + AWARE_TIME, _encode_time),
     (timedelta, _DURATION, lambda value: _DURATION + _encode_integer(value // _MICROSECOND)),
     (tuple, _TUPLE, _encode_tuple),
-    (Flag, _NAME, lambda value: _NAME + _encode_tuple(sorted(each.name for each in value))),
-    (Enum, _NAME, lambda value: _NAME + _encode_text(value.name)),
+    (Enum, _NAME, _encode_member),
     (frozenset, _OTHER, lambda value: _OTHER + b"".join(sorted(map(sort_key, value))) + b"\0"),
     (
         IPv4Address | IPv6Address,

@@ -86,7 +86,7 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
 
     def _keys(self, start: Any, stop: Any, prefix: Any, reverse: bool) -> Iterator[K]:
         if self._parts_of_any_key() and level_in_force() >= FEATURE_TYPED_RULES:
-            start, stop = (x if x is None or type(x) is tuple else (x,) for x in (start, stop))
+            start, stop = (x if x is None or isinstance(x, tuple) else (x,) for x in (start, stop))
         if prefix is not None and self:
             low, high = self._bounds(self._index, (), None, None, prefix)
             start = low if start is None or (low is not None and start < low) else start

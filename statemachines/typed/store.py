@@ -171,7 +171,7 @@ class ObjectStore:
         except Interrupted:
             # It may have been raised in the middle of the cleanup. A read commits nothing, so
             # closing every cell again leaves exactly the stored state.
-            self._access.may_forget, self._access.failure = False, None
+            self._access.long_reads = self._access.failure = None
             for cell in self._cells.values():
                 cell.close()
             self._reset_attributes()
@@ -191,12 +191,9 @@ class ObjectStore:
     def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
         access, layout, used, has_returned = self._access, self.layout, None, False
         setcontext(layout.decimal_context.copy())
-        if mode == "read":
-            access.may_forget, constants = level_in_force() >= FEATURE_TYPED_RULES, None
-        else:
-            access.is_writing, constants = True, layout.constants
-            if constants:
-                constants.begin()
+        access.is_writing = is_writing = mode != "read"
+        if constants := is_writing and layout.constants:
+            constants.begin()
         try:
             result = function(self._live_state, *arguments)
             if access.failure is not None:
@@ -214,7 +211,7 @@ class ObjectStore:
                 raise StateError(str(error)) from None
             raise
         finally:
-            access.is_writing, access.may_forget, access.failure = False, False, None
+            access.is_writing, access.long_reads, access.failure = False, None, None
             for table in self._indexed_tables:
                 table._end_log()
             if mode != "write" or not has_returned:

@@ -34,7 +34,7 @@ from statemachines.typed.serialization import classes_in, form_of
 from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.zones import ZoneError, pin_ambiguous
 
-_BATCH_VALUES_MAX = 64
+_BATCH_VALUES = 100
 
 Owners = dict[int, tuple[object, str]]
 """The mutable objects that a commit has stored so far, and their fields, by identity."""
@@ -92,11 +92,17 @@ class StoredForm:
         """Return the value of a stored form."""
         return stored if self.load is None else self.load(stored)
 
-    def load_all(self, stored: Iterable[Any]) -> Iterator[Any]:
-        """Yield the values of stored forms. This is faster than ``value_of`` for each."""
+    def load_many(self, stored: list[Any]) -> Iterator[Any]:
+        """Yield the values of a few stored forms. This is faster than ``value_of`` for each."""
         if not self.is_encoded:
             return iter(stored) if self.load is None else map(self.load, stored)
-        return map(self.serializer.unpack, chain.from_iterable(_decode_in_batches(iter(stored))))
+        return map(self.serializer.unpack, all_from_bytes(stored))
+
+    def load_all(self, stored: Iterable[Any]) -> Iterator[Any]:
+        """Like ``load_many``, for any number."""
+        rest = iter(stored)
+        batches = iter(lambda: list(islice(rest, _BATCH_VALUES)), [])
+        return chain.from_iterable(map(self.load_many, batches))
 
     def copy_key(self, key: Any) -> Any:
         """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
@@ -107,13 +113,6 @@ class StoredForm:
         if not self.is_encoded:
             return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
         return bool(old == new or self.encode(self.value_of(old)) == new)
-
-
-def _decode_in_batches(encoded: Iterator[bytes]) -> Iterator[tuple[Any, ...]]:
-    size = 1  # it grows, because the caller may want only the first value
-    while batch := list(islice(encoded, size)):
-        yield all_from_bytes(batch)
-        size = min(2 * size, _BATCH_VALUES_MAX)
 
 
 def _pack_key(pack: Convert, key: Any) -> Any:

@@ -2,8 +2,8 @@
 
 It is a real dictionary with all the keys, beside the stored items. It notes which keys a call
 touches, so that a commit and a rollback need to visit only those. A value that has to be decoded is
-a placeholder until the call reads it, and is then the same object for the rest of the call. Only a
-query that reads more than ``KEPT_VALUES_MAX`` of them gets values that the table forgets.
+a placeholder until the call reads it, and is then the same object for the rest of the call. A query
+that reads many gets them from a ``LongRead`` instead.
 
 Whatever would not behave as in a ``dict`` fails the call, even if the call catches the exception.
 """
@@ -20,6 +20,7 @@ from statemachines.typed.access import CURRENT_CALL, Access, fail_call, require_
 from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.level import level_in_force
+from statemachines.typed.long_reads import CHECKED_VALUES_MAX, LongRead
 from statemachines.typed.ordered_sets import make_ordered
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import read_only_error
@@ -28,16 +29,6 @@ from statemachines.typed.table_views import TableItems, TableKeys, TableValues
 if TYPE_CHECKING:
     from statemachines.typed.index_entries import IndexEntries
     from statemachines.typed.stored import StoredForm
-
-KEPT_VALUES_MAX = 256
-"""How many decoded values of one dictionary a query keeps, or a scan would hold the whole state."""
-
-CHECKED_VALUES_MAX = 16
-"""A query that has read no more values of a dictionary fails if it has changed one of them.
-
-The check encodes them again, which would take most of the time of a page or a scan. Beyond this
-number, a change is only discarded.
-"""
 
 _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
@@ -319,9 +310,22 @@ class Table(dict[Any, Any], metaclass=_TableType):
             self._restore_order()
         return self
 
-    def _can_stream(self) -> bool:
-        """Whether a scan can decode the stored values without keeping them."""
-        return self._access.may_forget and KEPT_VALUES_MAX < len(self) == len(self._stored)
+    def _long_read(self, count: int) -> LongRead | None:
+        """Return what keeps the values if a query reads ``count`` more. None if the table does."""
+        reads = self._access.long_reads
+        if reads is None:
+            return None
+        if self._path not in reads and len(self._touched) + count > CHECKED_VALUES_MAX:
+            values = {key: _get_item(self, key) for key in self._touched}
+            reads[self._path] = LongRead(self._stored, self._form, values)
+        return reads.get(self._path)
+
+    def _scan(self) -> Iterator[Any]:
+        """Yield the decoded values."""
+        read = self._long_read(len(self))
+        if read is None or isinstance(self, defaultdict):  # a query may add keys to that
+            return map(self.__getitem__, self)
+        return read.scan()
 
     def _guard(self, items: Iterator[Any]) -> Iterator[Any]:
         """Return an iterator that stops the loop once a key is added or deleted.
@@ -397,9 +401,9 @@ class _ConvertingTable(Table):
         if value is _PLACEHOLDER:
             require_call(self._path)
             assert self._load is not None
+            if self._access.long_reads is not None and (read := self._long_read(1)) is not None:
+                return read.get(key)
             value = self._load(self._stored[key])
-            if len(self._touched) >= KEPT_VALUES_MAX and self._can_stream():
-                self._roll_back()
             self._touched[key] = False
             if self._log is not None:
                 self._log.append(key)

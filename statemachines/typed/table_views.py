@@ -33,9 +33,7 @@ class TableValues(ValuesView[Any]):
         table = self._mapping
         if table._load is None:
             return table._guard(iter(dict.values(table)))
-        if table._can_stream():
-            return table._form.load_all(table._stored.values())
-        return map(table.__getitem__, table)
+        return table._scan()
 
     def __reversed__(self) -> Iterator[Any]:
         return map(self._mapping.__getitem__, reversed(self._mapping))
@@ -53,8 +51,8 @@ class TableItems(ItemsView[Any, Any]):
         table = self._mapping
         if table._load is None:
             return table._guard(iter(dict.items(table)))
-        if table._can_stream():
-            return zip(table._stored, table._form.load_all(table._stored.values()), strict=True)
+        if table._access.long_reads is not None:
+            return zip(table, table._scan(), strict=True)
         return ((key, table[key]) for key in table)
 
     def __reversed__(self) -> Iterator[tuple[Any, Any]]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import sqlite3
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -45,16 +47,24 @@ def fingerprint(directory: Path) -> dict[str, str]:
     }
 
 
-async def start_old_release(rolling: MixedCluster, node: int, opened: Sequence[str] = ()) -> str:
+def fingerprint_rows(directory: Path) -> dict[str, object]:
+    """Like ``fingerprint``, but with the rows of a database instead of its bytes."""
+    files, database = fingerprint(directory), directory / "log.sqlite3"
+    if not database.exists():
+        return files
+    with closing(sqlite3.connect(f"file:{database}?immutable=1", uri=True)) as connection:
+        return files | {database.name: list(connection.iterdump())}
+
+
+async def start_old_release(rolling: MixedCluster, node: int, describe=fingerprint) -> str:
     """Restart a node with the older release, and return its startup error."""
     assert await rolling.processes.stop(node) == 0
     directory = rolling.config.parent / f"node-{node}"
-    before = fingerprint(directory)
+    before = describe(directory)
     rolling.new.remove(node)
     with pytest.raises(ReplicaProcessFailed) as caught:
         await rolling.processes.start(node)
-    ignored = dict.fromkeys(opened)
-    assert fingerprint(directory) | ignored == before | ignored
+    assert describe(directory) == before
     rolling.new.add(node)
     await rolling.processes.start(node)
     return str(caught.value)
@@ -131,9 +141,9 @@ def test_release_0_8_can_rejoin_until_the_level_is_raised_and_then_refuses_the_d
             await rolling.wait_raised()
             if has_compacted:
                 await rolling.step(200)  # until the change is compacted
-            # That release opens its database, which marks it as in use, before it reads a snapshot.
-            opened = ["log.sqlite3"] if has_compacted else []
-            refusal = " ".join((await start_old_release(rolling, 2, opened)).split())
+            # The switch to level 10 causes a snapshot. That release opens its database before it
+            # reads one, which marks it as in use and then as closed.
+            refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
             assert "the version that wrote it" in refusal or "has format 3" in refusal
             await rolling.step()
             await rolling.end_load()

@@ -198,7 +198,7 @@ class Executor:
         self._effect_sources: dict[str, Callable[[], int]] = {
             name: take
             for name, machine in self._machines.items()
-            if (take := getattr(machine, "_take_effect", None)) is not None
+            if (take := getattr(machine, "_paxos_take_effect", None)) is not None
         }
         self._timers = TimerScheduler(self._machines, self._report_error)
         self._authorizer.set_machines(self._machines)

@@ -1,6 +1,6 @@
 """The purge command, which erases the copies of deleted data from the replicated state.
 
-Cached results, and whatever a state machine's ``_purge`` removes, go in the command's slot. The
+Cached results, and whatever a state machine's ``_paxos_purge`` removes, go in the command's slot. The
 session table records that slot, so a node that was down finds it in the log or in a snapshot.
 ``paxos.runtime.purge`` then removes everything before that slot from the node's disk.
 """
@@ -27,6 +27,6 @@ def apply_purge(
     if command == PURGE_COMMAND:
         sessions.purge(at.slot)
         for machine in machines:
-            if (purge := getattr(machine, "_purge", None)) is not None:
+            if (purge := getattr(machine, "_paxos_purge", None)) is not None:
                 purge()
     return b""

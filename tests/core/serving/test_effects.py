@@ -111,7 +111,7 @@ def test_effect_of_a_batched_call_is_not_left_for_a_later_slot():
     fleet.submit(1, 7, Submit(fleet.session, 2, 0, "m", (buy(2), buy(3))))
     fleet.settle()
     assert len(fleet.machine[1].state.paid) == 3
-    assert fleet.machine[1]._take_effect() == 0
+    assert fleet.machine[1]._paxos_take_effect() == 0
 
 
 def test_query_that_may_succeed_later_is_refused_so_that_clients_retry():

@@ -53,6 +53,9 @@ class PurgeableEcho(Echo):
     purges = 0
 
     def _purge(self):
+        raise AssertionError("a user's private method is not a hook")
+
+    def _paxos_purge(self):
         self.purges += 1
 
 

@@ -62,3 +62,11 @@ def test_interpreter_without_a_recursion_counter_is_rejected(
     monkeypatch.setattr(recursion, "_THREAD_STATE_INTS_TO_SCAN", 2)
     with pytest.raises(ConfigurationInvalid, match="recursion counter"):
         recursion.locate_recursion_counter.__wrapped__()
+
+
+def test_client_without_a_recursion_counter_keeps_its_limit(monkeypatch):
+    def fail():
+        raise ConfigurationInvalid("no recursion counter")
+
+    monkeypatch.setattr(recursion, "locate_recursion_counter", fail)
+    assert recursion.add_frames(100).value == 0

@@ -373,8 +373,8 @@ class MiscountsAfterRestore(typed.Machine):
         super().restore(chunks)
         self.is_restored = True
 
-    def _take_effect(self):
-        return super()._take_effect() + self.is_restored
+    def _paxos_take_effect(self):
+        return super()._paxos_take_effect() + self.is_restored
 
 
 OPEN_AND_RESTORE = Scenario(3, 1, (Snapshot(2), Ask(1, encode_request(Open(Ticket())))))

@@ -52,7 +52,7 @@ class Registers:
         while self._events:
             now, _, what, op = heapq.heappop(self._events)
             if what == "effect":
-                self._take_effect(op)
+                self._paxos_take_effect(op)
             elif what == "answer":
                 self._answer(now, op)
                 self._at(now + self.rng.uniform(0.6, 1.3) * pause, "ask", {"client": op["client"]})
@@ -88,7 +88,7 @@ class Registers:
         self._at(now + took * rng.uniform(0.2, 0.9), "effect", op)
         self._at(now + took, "answer", op)
 
-    def _take_effect(self, op: dict[str, Any]) -> None:
+    def _paxos_take_effect(self, op: dict[str, Any]) -> None:
         if op["type"] == "fail":
             return
         state, value = self._state[op["key"]], op["value"]

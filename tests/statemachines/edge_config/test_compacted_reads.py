@@ -163,7 +163,7 @@ def test_purge_erases_deleted_keys_and_old_values_from_the_snapshot(is_empty):
         write(node, Put(b"secret", b"secret"), DeleteRange(b"secret"), Put(b"idle/a", b"secret"))
         burst(node)
         write(node, Put(b"idle/a", b"new"))
-    node.machine._purge()
+    node.machine._paxos_purge()
     chunks = list(node.machine.snapshot())
     assert b"secret" not in b"".join(chunks)
     node.machine.restore(chunks)

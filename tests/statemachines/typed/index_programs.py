@@ -430,7 +430,7 @@ def check_state(seed, counts, digest):
                     migrate(model, at)
                 for each in replicas.values():
                     each.migrate(at.at_version(2))
-            effects = {name: each._take_effect() for name, each in replicas.items()}
+            effects = {name: each._paxos_take_effect() for name, each in replicas.items()}
             assert len(set(effects.values())) == 1, effects
             snapshot = list(running.snapshot())
             assert snapshot == list(restored.snapshot()) == list(unindexed.snapshot()), "snapshots"

@@ -28,7 +28,7 @@ import yaml
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
 from statemachines.common import key_index
-from statemachines.typed import table
+from statemachines.typed import long_reads, table
 
 PROGRAMS_PER_STATE = 25
 
@@ -377,7 +377,8 @@ def new_machine():
 
 def main(check_state, first_seed, programs):
     # With these limits, a few items take the paths of a large state.
-    table.KEPT_VALUES_MAX, table._UNORDERED_ITEMS_MIN, key_index._BLOCK_KEYS_MAX = 2, 2, 4
+    table.CHECKED_VALUES_MAX, long_reads._KEPT_VALUES_MIN = 2, 2
+    table._UNORDERED_ITEMS_MIN, key_index._BLOCK_KEYS_MAX = 2, 4
     counts, digest = Counter(), hashlib.sha256()
     for seed in range(first_seed, first_seed + programs // PROGRAMS_PER_STATE):
         check_state(seed, counts, digest)

@@ -36,6 +36,15 @@ def values_at(value, path):
     return values_at(getattr(value, path[0]), path[1:]) if path and value is not None else [value]
 
 
+def is_in_open_range(value, end):
+    """Whether a value that is on the right side of the range's only end belongs to it."""
+    if end is None:
+        return True
+    if isinstance(value, datetime):
+        return (value.tzinfo is None) == (end.tzinfo is None)
+    return value is not None and (value == value or end != end)
+
+
 class Entry(NamedTuple):
     order: tuple
     values: tuple
@@ -83,6 +92,9 @@ class ReferenceIndex:
             found = [each for each in found if following(each, start) >= ranks(start)]
         if stop is not None:
             found = [each for each in found if following(each, stop) < ranks(stop)]
+        if (start is None) != (stop is None):
+            end = parts(stop if start is None else start)[0]
+            found = [each for each in found if is_in_open_range(each.values[fixed], end)]
         if isinstance(prefix, tuple):
             found = [each for each in found if following(each, prefix) == ranks(prefix)]
         elif prefix is not None:

@@ -54,9 +54,9 @@ def run(*changes):
 
     machine = typed.Machine(Depot, Change, check_determinism=False)
     for position in range(len(changes)):
-        machine._take_effect()
+        machine._paxos_take_effect()
         machine.apply(typed.request_bytes(Change(position)), AT)
-    return machine._take_effect(), list(machine.snapshot())
+    return machine._paxos_take_effect(), list(machine.snapshot())
 
 
 def code(text):
@@ -157,7 +157,7 @@ def test_rejected_command_has_no_effect():
     machine = typed.Machine(Depot, Reject)
     with pytest.raises(CommandFailed):
         machine.apply(typed.request_bytes(Reject()), AT)
-    assert machine._take_effect() == 0
+    assert machine._paxos_take_effect() == 0
 
 
 def test_checksums_never_change():

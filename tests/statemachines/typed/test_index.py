@@ -4,9 +4,11 @@ import gc
 from collections import Counter
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
-from typing import Any
+from enum import Enum, IntEnum
+from typing import Any, NamedTuple
 
 import pytest
+from pydantic import SecretStr
 
 from benchmarks.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
@@ -73,6 +75,7 @@ def state_with(index, annotation=dict[int, Order], factory=dict, base=typed.Stat
         (("email",), "Store has no field 'email'. The first argument names the dictionary"),
         (("orders", "mail"), "Order has no field 'mail'. Its fields are: email, created"),
         (("orders", "domain"), "takes fields, not properties"),
+        (("orders", "-created"), "pass reverse=True"),
         (("orders", "email.length"), "str is not a record"),
         (("orders", "address"), "name a field of it, such as 'address.city'"),
         (("orders",), "each value is a record of Order: name a field"),
@@ -91,6 +94,35 @@ def test_index_needs_a_dictionary_of_a_transactional_state():
         typed.Machine(state_with(typed.Index("orders"), dict[int, str], base=object))
     with pytest.raises(TypeError, match="To sort by a computed value, store it in a field"):
         typed.Index("orders", lambda order: order.email)
+
+
+class Category(NamedTuple):
+    parent: "Category | None"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "message"),
+    [
+        (dict[SecretStr, str], "the key has a secret"),
+        (dict[int, tuple[str, SecretStr]], "the value has a secret"),
+        (dict[int, Category], "the value has the recursive type Category"),
+    ],
+)
+def test_index_of_values_without_a_safe_order_is_refused(annotation, message):
+    with pytest.raises(TypeError, match=message):
+        typed.Machine(state_with(typed.Index("orders"), annotation))
+
+
+def test_cursor_visits_keys_of_different_classes_that_have_equal_fields():
+    user, group = (make_dataclass(name, [("id", int)], frozen=True) for name in ("User", "Group"))
+    red, also_red = (Enum(name, "RED").RED for name in ("Color", "Wine"))
+    annotation = dict[user | group | type(red) | type(also_red), str]
+    replica = Replica(state_with(typed.Index("orders"), annotation))
+    replica.write(lambda s: s.orders.update(dict.fromkeys([user(1), group(1), red, also_red], "a")))
+    pages = [replica.machine.state.index.page(limit=1)]
+    while pages[-1].next:
+        pages.append(replica.machine.state.index.page(limit=1, after=pages[-1].next))
+    assert len(pages) == 4
 
 
 def test_annotated_index_is_refused():
@@ -112,6 +144,11 @@ def test_annotated_index_is_refused():
         (lambda s: s.by_date.count(stop=datetime(2027, 1, 1)), "created has a time zone"),
         (lambda s: s.by_date.find(prefix=2026), "prefix must be a string"),
         (lambda s: s.by_date.find(START, 1, 2), "too many values .* which has: created"),
+        (lambda s: s.by_email.scan("a"), r"write scan\(prefix=\(value,\)\)"),
+        (
+            lambda s: s.by_tag.page("tag0", limit=1, after=s.by_tag.page("all", limit=1).next),
+            "cursor is invalid",
+        ),
         (lambda s: "a" in s.by_email, r"not a dictionary: use find\(value\)"),
         (lambda s: s.by_email["a"], "not a dictionary"),
         (lambda s: list(s.by_email), "not a dictionary"),
@@ -128,6 +165,16 @@ def test_lookup_that_would_find_the_wrong_records_is_rejected(call, message, is_
     run = (lambda each: each(Shop(make_orders(3)))) if is_plain else shop_with(3).write
     with pytest.raises(CommandFailed, match=message):
         run(call)
+
+
+def test_none_and_nan_are_in_no_range():
+    state = state_with(typed.Index("orders"), dict[str, float | None])(
+        {"unset": None, "low": 1, "high": 2.5, "nan": float("nan")}
+    )
+    assert state.index.find_keys(stop=2) == ["low"]
+    assert [key for key, _ in state.index.scan(2, None)] == ["high"]
+    assert state.index.find_keys() == ["unset", "low", "high", "nan"]
+    assert (state.index.first(None), state.index.last(1)) == (("unset", None), ("low", 1))
 
 
 def test_cursor_survives_a_restore_and_the_deletion_of_its_record():
@@ -173,7 +220,7 @@ def shops():
         lambda s: s.by_tag.page("tag1", limit=5, reverse=True).total,
         lambda s: s.by_email.count(prefix="user"),
         lambda s: s.by_tag.counts(),
-        lambda s: next(s.by_email.scan("user5")),
+        lambda s: next(s.by_email.scan(start="user5")),
         lambda s: (s.orders[7].tags.append("new"), s.by_tag.count("new")),
         lambda s: s.views.update([3, 4]),
     ],
@@ -212,6 +259,19 @@ def test_query_keeps_only_the_last_records_of_a_scan(shops, scan):
         return sum(type(each) is Order for each in gc.get_objects()) - before
 
     assert int(shops[0].read(count_kept)) <= 256
+
+
+def test_long_query_gets_one_object_for_each_record_that_it_could_compare(shops):
+    def compare(shop):
+        looked_up = shop.orders[700]
+        scanned = max(shop.orders.values(), key=lambda order: order.created.second)
+        counts = [
+            sum(each is not kept for each in shop.orders.values()) for kept in (looked_up, scanned)
+        ]
+        counts.append(sum(order is shop.orders[key] for key, order in shop.orders.items()))
+        return counts, shop.by_date.find(scanned.created)[0] is scanned
+
+    assert shops[0].read(compare) == repr(([999, 999, 1000], True))
 
 
 def test_change_by_a_query_fails_a_lookup_and_is_discarded_in_a_scan(shops):
@@ -285,6 +345,32 @@ def test_index_of_the_next_version_is_built_at_the_start_and_not_at_the_switch(b
     new._store.write(lambda state: state.orders[3].tags.append("late"))
     switch(new)
     assert (new.state.by_tag.find_keys("late"), built) == ([3], [])
+
+
+class Release(NamedTuple):
+    major: int
+    minor: int = 0
+
+
+@pytest.mark.parametrize(
+    ("old_class", "new_class", "create"),
+    [
+        (NamedTuple("Release", [("major", int)]), Release, lambda cls, name: cls(len(name))),
+        (IntEnum("Level", "LOW HIGH"), IntEnum("Level", "HIGH LOW"), lambda cls, name: cls[name]),
+    ],
+)
+def test_version_that_sorts_the_same_bytes_differently_gets_its_own_entries(
+    old_class, new_class, create
+):
+    old_shop, new_shop = (
+        state_with(typed.Index("orders"), dict[int, each]) for each in (old_class, new_class)
+    )
+    old = typed.Machine(old_shop)
+    old.state = old_shop({1: create(old_class, "LOW"), 2: create(old_class, "HIGH")})
+    new = typed.Machine(new_shop, version=2, previous=old)
+    serve_version_1(new, old)
+    switch(new)
+    assert new.state.index.find_keys(create(new_class, "HIGH")) == [2]
 
 
 @pytest.mark.parametrize("changes_orders", [False, True])

@@ -143,7 +143,7 @@ def test_purge_keeps_each_key_in_force_and_frees_its_result():
     machine, buy = release("Item")
     machine.restore(old.snapshot())
     submit(machine, buy(), "new")
-    machine._purge()
+    machine._paxos_purge()
     usage, chunks = machine._key_usage(), list(machine.snapshot())
     assert b"ann@example.org" not in b"".join(chunks)
     machine.restore(chunks)

@@ -1,6 +1,7 @@
 """``typed.SortedMap``, alone and as a field of a state."""
 
 import random
+from collections import namedtuple
 from dataclasses import dataclass, field
 
 import pytest
@@ -83,3 +84,8 @@ def test_field_matches_a_dictionary_through_commits_rollbacks_and_restores(monke
             store = ObjectStore.restore(store.layout, store.snapshot())
         assert store.read(lambda state: list(state.entries.scan())) == sorted(model.items())
         assert store.read(lambda state: len(state.entries)) == len(model)
+
+
+def test_scan_of_tuple_keys_takes_a_named_tuple_or_only_the_first_item():
+    sales, key = typed.SortedMap({("a", 1): 1, ("b", 2): 2}), namedtuple("Key", "store day")
+    assert list(sales.scan(key("b", 0))) == list(sales.scan("b")) == [(("b", 2), 2)]

@@ -6,6 +6,8 @@ import logging
 import sys
 from collections import OrderedDict
 from dataclasses import dataclass, field, make_dataclass
+from enum import Enum
+from pathlib import Path
 from typing import Any, Generic, NotRequired, TypedDict, TypeVar
 
 import pytest
@@ -359,6 +361,27 @@ def test_change_of_a_type_is_found(old, new, conflict, difference):
     for find, expected in ((find_conflict, conflict), (find_difference, difference)):
         found = find(schema_of(old), schema_of(new), "x")
         assert expected in found if expected else not found
+
+
+@pytest.mark.parametrize(
+    ("old", "added"),
+    [
+        (Enum("Color", "RED") | dict[str, Any], str),
+        (Path | list[Any], str),
+        (dict[int, int], list[Any]),
+        (frozenset[int], list[Any]),
+    ],
+)
+def test_alternative_that_would_decode_the_values_of_another_needs_a_migration(old, added):
+    assert find_conflict(schema_of(old), schema_of(old | added), "x")
+    assert not find_conflict(schema_of(old), schema_of(old | float), "x")
+
+
+def test_fingerprint_of_the_code_leaves_out_the_classes_of_libraries():
+    classes = list(command_machine(HttpUrl | SecretStr | Flat)[0]._replicated_code())
+    assert Flat in classes
+    assert HttpUrl not in classes
+    assert SecretStr not in classes
 
 
 def command_machine(annotation, version=1):
