@@ -44,6 +44,7 @@ from statemachines.typed.calls import (
 )
 from statemachines.typed.effects import EFFECT_MODULUS, checksum_of
 from statemachines.typed.encoding import Mismatch, to_bytes
+from statemachines.typed.full_collections import postpone_full_collections
 from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store, convert_store
 from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
@@ -601,7 +602,7 @@ class Machine(Generic[S]):
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
         generation, old = self._find_generation(at.version), self._store
-        with self._level_scope:
+        with self._level_scope, postpone_full_collections():
             self._store = new = generation.migrate_store(old, at, self._has_objects)
         self._switch_version(at.version)
         if isinstance(new, ObjectStore) and at.version in generation._migrations:

@@ -1,11 +1,13 @@
 """Routine work on a typed state machine does not copy its state."""
 
+import contextlib
+import gc
 import tracemalloc
 from dataclasses import dataclass, field
 
 import pytest
 
-from paxos import typed
+from paxos import Stamp, typed
 from paxos.core.serving.hooks import read_snapshot
 
 ENTRIES = 50_000
@@ -49,3 +51,21 @@ def test_digest_uses_the_snapshot_of_a_subclass():
             return [b"custom"]
 
     assert list(read_snapshot(Custom(Plain))) == [b"custom"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_migration_postpones_full_collections_and_restores_the_threshold(fails):
+    def migrate(state, at):
+        seen.append(gc.get_threshold())
+        assert not fails
+
+    machine, seen, before = (
+        typed.Machine(Transactional, version=2, migrate=migrate),
+        [],
+        gc.get_threshold(),
+    )
+    with pytest.raises(AssertionError) if fails else contextlib.nullcontext():
+        machine.migrate(Stamp(1, 0, 0).at_version(2))
+    assert seen[0][:2] == before[:2]
+    assert seen[0][2] > 10**6 or not before[2]  # an incremental collector has no such threshold
+    assert gc.get_threshold() == before
