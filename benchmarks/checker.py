@@ -101,7 +101,9 @@ def _random_operation(rng: Random) -> tuple[str, Any]:
     return "cas", [rng.randrange(VALUES), rng.randrange(VALUES)]
 
 
-def _paxos_take_effect(registers: dict[str, int], f: str, key: str, argument: Any) -> tuple[str, Any]:
+def _paxos_take_effect(
+    registers: dict[str, int], f: str, key: str, argument: Any
+) -> tuple[str, Any]:
     if f == "read":
         return "ok", registers.get(key)
     if f == "write":

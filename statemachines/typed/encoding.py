@@ -58,6 +58,14 @@ class Secret:
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
 # this list, so threads never share one.
 _idle_packers: list[Callable[[Any], bytes]] = []
+_DECODING_ERRORS = (
+    UnpackException,
+    ValueError,
+    TypeError,
+    ArithmeticError,
+    RecursionError,
+    struct.error,
+)
 _ARRAY_32_HEADER = b"\xdd"  # msgpack's header of an array with a length of four bytes
 _PACKER_REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
 
@@ -115,18 +123,25 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
             ext_hook=_unpack_extension,
             unicode_errors="surrogatepass",
         )
-    except (UnpackException, ValueError, TypeError, ArithmeticError, RecursionError, struct.error):
+    except _DECODING_ERRORS:
         raise Mismatch("the bytes are not a valid encoding") from None
 
 
-def all_from_bytes(values: Sequence[bytes]) -> tuple[Any, ...]:
-    """Decode several outputs of ``to_bytes``, which is faster than one at a time."""
-    return concatenation_from_bytes(b"".join(values), len(values))
+def from_stored(values: Sequence[bytes]) -> tuple[Any, ...]:
+    """Like ``from_bytes`` for each value, but faster. Use it only for what a state has stored."""
+    data = b"".join([_ARRAY_32_HEADER, len(values).to_bytes(4), *values])
+    try:
+        decoded: tuple[Any, ...] = unpackb(
+            data, use_list=False, ext_hook=_unpack_stored_extension, unicode_errors="surrogatepass"
+        )
+    except _DECODING_ERRORS:
+        raise Mismatch("the bytes are not a valid encoding") from None
+    return decoded
 
 
 def concatenation_from_bytes(data: bytes, count: int) -> tuple[Any, ...]:
     """Decode ``count`` concatenated outputs of ``to_bytes``."""
-    values: tuple[Any, ...] = from_bytes(_ARRAY_32_HEADER + count.to_bytes(4, "big") + data)
+    values: tuple[Any, ...] = from_bytes(_ARRAY_32_HEADER + count.to_bytes(4) + data)
     return values
 
 
@@ -145,7 +160,7 @@ _TIME_STRUCT = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fol
 _UTC_OFFSET_STRUCT = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
 _DURATION_STRUCT = struct.Struct(">iII")
 _UTC_DATETIME_STRUCT = struct.Struct(">HBBBBBI9x")  # the three above, with fold and offset 0
-_UTC_SUFFIX, _unpack_utc_datetime = bytes(9), _UTC_DATETIME_STRUCT.unpack
+_UTC_SUFFIX = bytes(9)
 _MICROSECOND = timedelta(microseconds=1)
 _AWARE_DATETIME_BYTES = _DATE_STRUCT.size + _TIME_STRUCT.size + _UTC_OFFSET_STRUCT.size
 _get_datetime_fields = attrgetter("year", "month", "day", "hour", "minute", "second", "microsecond")
@@ -264,9 +279,14 @@ def _pack_extension(value: Any) -> ExtType:
 
 
 def _unpack_extension(code: int, data: bytes) -> Any:
-    if code == _DATETIME_CODE and data[11:] == _UTC_SUFFIX:  # a scan spends half of its time here
-        year, month, day, hour, minute, second, microsecond = _unpack_utc_datetime(data)
-        return datetime(year, month, day, hour, minute, second, microsecond, UTC)
     if code not in _DECODERS:
         raise ValueError("unknown extension type")
     return _DECODERS[code](data)
+
+
+def _unpack_stored_extension(code: int, data: bytes) -> Any:
+    if code == _DATETIME_CODE and data[11:] == _UTC_SUFFIX:
+        # Times take half of a scan. This is the form of ``datetime.__reduce__``, which every Python
+        # must accept. It does not check the fields, so it is not for requests.
+        return datetime(data[:7] + data[8:11], UTC)  # type: ignore[call-arg, arg-type]
+    return _unpack_extension(code, data)

@@ -22,7 +22,7 @@ _original_threshold = 0
 @contextmanager
 def postpone_full_collections() -> Iterator[None]:
     """Raise the process's threshold for a full collection, and restore it at the end."""
-    global _running_count, _original_threshold  # noqa: PLW0603 - the collector is global too
+    global _running_count, _original_threshold
     with _lock:
         young, middle, threshold = gc.get_threshold()
         if not _running_count:

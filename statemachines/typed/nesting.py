@@ -47,7 +47,8 @@ def pack_within_limit(pack: Callable[[Any], Any], value: Any) -> Any:
             raise
     raise Mismatch(
         f"this {value.__class__.__name__} contains itself, or is nested more than {DEPTH_MAX}"
-        " levels deep: keep the parts in a dictionary, and refer to them by key"
+        " levels deep, counting each record and each list: keep the parts in a dictionary, and"
+        " refer to them by key"
     )
 
 

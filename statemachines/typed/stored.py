@@ -21,8 +21,7 @@ from statemachines.typed.arms import Schema, is_plain, schema_content, schema_ki
 from statemachines.typed.encoding import (
     SCALARS,
     Mismatch,
-    all_from_bytes,
-    from_bytes,
+    from_stored,
     round_trip,
     to_bytes,
 )
@@ -78,7 +77,7 @@ class StoredForm:
         self.load: Convert | None = unpack if serializer.mutable else None
         self.encode: Convert = _make_copier(serializer.schema, serializer)
         if self.is_encoded:
-            self.load = lambda data: unpack(from_bytes(data))
+            self.load = lambda data: unpack(from_stored((data,))[0])
             self.encode = lambda value: to_bytes(serializer.pack(value))
 
     def store(self, value: Any, path: str, owners: Owners) -> Any:
@@ -96,7 +95,7 @@ class StoredForm:
         """Yield the values of a few stored forms. This is faster than ``value_of`` for each."""
         if not self.is_encoded:
             return iter(stored) if self.load is None else map(self.load, stored)
-        return map(self.serializer.unpack, all_from_bytes(stored))
+        return map(self.serializer.unpack, from_stored(stored))
 
     def load_all(self, stored: Iterable[Any]) -> Iterator[Any]:
         """Like ``load_many``, for any number."""

@@ -14,11 +14,14 @@ from typing import Annotated, Any, Literal, NamedTuple, NewType
 from uuid import UUID, uuid4
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from msgpack import ExtType
 
 import paxos
 from paxos import typed
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.encoding import from_stored
 from statemachines.typed.level import LoweredLevel
 from statemachines.typed.schema import find_difference, schema_of
 from statemachines.typed.serialization import Mismatch, form_of, from_bytes, to_bytes
@@ -313,3 +316,9 @@ def test_mutable_value_that_violates_its_annotation_fails_the_snapshot() -> None
     machine.state.names.append(["nested"])
     with pytest.raises(Mismatch, match=r"Names\.names: \['nested'\] is not str"):
         list(machine.snapshot())
+
+
+@given(st.datetimes(timezones=st.sampled_from([None, UTC, timezone(timedelta(hours=2))])))
+def test_stored_time_comes_back_exactly(value):
+    (stored,) = from_stored([data := typed.to_bytes(value)])
+    assert repr(stored) == repr(typed.from_bytes(data)) == repr(value)
