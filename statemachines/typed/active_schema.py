@@ -8,8 +8,8 @@ from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models kee
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 ``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
 it has those of the timers. It is absent if there are none. From level 10, ``task_modules`` has the
-module of each such task that is identified by its module and name, and under the empty name that of
-the state class.
+module of each such task that is identified by its module and name, and ``state_module`` that of the
+state class.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
@@ -122,7 +122,7 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         return f"{reason}. {hint.format(next_version)}"
     if reason := _find_renamed_task("pass_time", active, local, next_version):
         return reason
-    if reason := _find_moved_task(active.get("task_modules", {}), local.get("task_modules", {})):
+    if reason := _find_moved_task(active, local):
         return reason
     for name, command in active["commands"].items():
         if name in local["commands"]:
@@ -151,15 +151,17 @@ def _explain_needed_level(description: SchemaDescription) -> str:
     return _NEEDS_LEVEL_10_REASON.format("a set in the state") + ". Or use dict[X, None]"
 
 
-def _find_moved_task(old: dict[str, str], new: dict[str, str]) -> str:
+def _find_moved_task(active: SchemaDescription, local: SchemaDescription) -> str:
     """Return why an enqueued kind would run another module's function, or an empty string.
 
     A task may move together with the state class. For example, an upgrade test imports the deployed
     code under another name.
     """
-    for kind in sorted(old.keys() & new.keys() - {""}):
+    old, new = active.get("task_modules", {}), local.get("task_modules", {})
+    for kind in sorted(old.keys() & new.keys()):
         was, now = old[kind], new[kind]
-        if not _is_same_module(was, now) and _relative(was, old[""]) != _relative(now, new[""]):
+        paths = _relative(was, active["state_module"]), _relative(now, local["state_module"])
+        if not _is_same_module(was, now) and paths[0] != paths[1]:
             return (
                 f"the enqueued task {kind} is now {now}.{kind}, which would run the waiting calls"
                 f" of {was}.{kind}. If it has moved, declare it with @task(kind={kind!r}). If it is"
@@ -287,7 +289,7 @@ def _common_schema(
         "state": base["state"],
         "timers": base["timers"],
         **({"tasks": base["tasks"]} if "tasks" in base else {}),
-        **({"task_modules": modules} if modules else {}),
+        **modules,
         **({"transactional": True} if "transactional" in base else {}),
         **({"objects": True} if level >= FEATURE_OBJECT_STATE else {}),
         **({"level": level} if level > FEATURE_OBJECT_STATE else {}),
@@ -298,15 +300,18 @@ def _common_schema(
 
 def _common_task_modules(
     active: SchemaDescription, members: list[SchemaDescription]
-) -> dict[str, str]:
-    """Return the modules in force, and those of further kinds on which the members agree."""
+) -> SchemaDescription:
+    """Describe the modules in force, and those of further kinds on which the members agree."""
     first, *others = (each.get("task_modules", {}) for each in members)
     agreed = {
         kind: module
         for kind, module in first.items()
-        if not kind or all(_is_same_module(each.get(kind, ""), module) for each in others)
+        if all(_is_same_module(each.get(kind, ""), module) for each in others)
     }
-    return dict(sorted({**agreed, **active.get("task_modules", {})}.items()))
+    if not (modules := agreed | active.get("task_modules", {})):
+        return {}
+    state_module = active.get("state_module") or members[0]["state_module"]
+    return {"task_modules": dict(sorted(modules.items())), "state_module": state_module}
 
 
 def _common_commands(

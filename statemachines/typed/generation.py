@@ -147,7 +147,8 @@ class Generation:
             **({"needs_objects": True} if self.layout.needs_object_store else {}),
             "timers": self.hooks.has_timers,
             **_describe_tasks(self._timer_tasks),
-            **({"task_modules": {"": self.layout.cls.__module__, **modules}} if modules else {}),
+            **({"task_modules": modules} if modules else {}),
+            **({"state_module": self.layout.cls.__module__} if modules else {}),
             "commands": {
                 name: {
                     "fields": self.commands[name],

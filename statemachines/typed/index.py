@@ -163,10 +163,8 @@ class BoundIndex(Ranges[Any, V]):
                 " write scan(prefix=(value,)), and for all from it on, scan(start=value)"
             )
         entries, first, end = self._select((), start, stop, prefix)
-        items, keys = (
-            self._items,
-            map(self._decode_key, entries.between(first, end, reverse=reverse)),
-        )
+        items = self._items
+        keys = map(self._decode_key, entries.between(first, end, reverse=reverse))
         return ((key, items[key]) for key in keys if key in items)
 
     def _entries(self) -> KeyIndex[Any]:
