@@ -1,8 +1,8 @@
 """Command results: their grouping by session, their error texts, and what replicas compare.
 
 Replicas compare what a command returned, and also its *effect*: a checksum of what it changed and
-of the tasks that it enqueued. A typed state machine reports that through ``_paxos_take_effect``, from
-feature level 10 on. The comparison therefore covers the whole state without ever reading it.
+of the tasks that it enqueued. A typed state machine reports that through ``_paxos_take_effect``,
+from feature level 10 on. The comparison therefore covers the whole state without ever reading it.
 """
 
 from __future__ import annotations
