@@ -212,7 +212,7 @@ COMMAND_GROUPS = {
         ),
         "inspect": (
             "paxos.cli.data.inspection:inspect",
-            "Look inside a data directory, an archive or a backup file.",
+            "Look inside stored data, an archive or a running cluster.",
         ),
         "scrub": ("paxos.cli.data.scrub:scrub", "Check a node's log and snapshots for corruption."),
     },

@@ -85,7 +85,7 @@ def inspect(
     cluster_file: Path | None,
     machines: dict[str, str],
 ) -> None:
-    """Look inside a data directory, an archive, a backup file or a running cluster.
+    """Look inside stored data, an archive or a running cluster.
 
     Without SOURCE, --state prints the current state of the running cluster, with every write that
     was acknowledged before the command started. Like a backup, it needs an administrator.
