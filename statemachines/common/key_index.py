@@ -60,12 +60,14 @@ class KeyIndex(Generic[Key]):
         """Add a key that is not in the set."""
         if not self._blocks or key > self._last_keys[-1]:
             self._append(key)
-            self._count_key(len(self._blocks) - 1, 1)
+            self._count += 1
             return
         index = bisect_left(self._last_keys, key)
         block = self._writable_block(index)
         block.insert(bisect_left(block, key), key)
-        self._count_key(index, 1)  # only now, because a comparison may raise
+        self._count += 1  # only now, because a comparison may raise
+        if self._sums is not None:
+            _add_to_sums(self._sums, index, 1)
         if len(block) > self._block_keys_max:
             self._sums = None
             middle = len(block) // 2
@@ -80,25 +82,20 @@ class KeyIndex(Generic[Key]):
         if self._blocks and len(self._blocks[-1]) < self._block_keys_max:
             self._writable_block(-1).append(key)
             self._last_keys[-1] = key
+            if self._sums is not None:
+                self._sums[-1] += 1  # no other item covers the last block
             return
         self._blocks.append([key])
         self._last_keys.append(key)
         self._is_block_shared.append(False)
         self._sums = None
 
-    def _count_key(self, index: int, change: int) -> None:
-        """Record that a block has gained or lost a key."""
-        self._count += change
-        if (sums := self._sums) is not None:
-            index += 1
-            while index < len(sums):
-                sums[index] += change
-                index += index & -index
-
     def remove(self, key: Key) -> None:
         """Remove a key that is in the set."""
         index = bisect_left(self._last_keys, key)
-        self._count_key(index, -1)
+        self._count -= 1
+        if self._sums is not None:
+            _add_to_sums(self._sums, index, -1)
         block = self._writable_block(index)
         del block[bisect_left(block, key)]
         if block:
@@ -117,7 +114,7 @@ class KeyIndex(Generic[Key]):
                 # The last of them is left to ``remove``, which maintains the block's bounds.
                 removed = set(keys[first : end - 1])
                 self._blocks[index] = [key for key in self._blocks[index] if key not in removed]
-                self._count_key(index, -len(removed))
+                self._count, self._sums = self._count - len(removed), None
                 first = end - 1
             for key in keys[first:end]:
                 self.remove(key)
@@ -224,6 +221,14 @@ class KeyIndex(Generic[Key]):
             if end < len(block) or len(keys) == count:
                 break
         return keys
+
+
+def _add_to_sums(sums: list[int], index: int, change: int) -> None:
+    """Record in a Fenwick tree that a block has gained or lost keys."""
+    index += 1
+    while index < len(sums):
+        sums[index] += change
+        index += index & -index
 
 
 class LargeKeyIndex(KeyIndex[Key]):
