@@ -70,3 +70,12 @@ def test_client_without_a_recursion_counter_keeps_its_limit(monkeypatch):
 
     monkeypatch.setattr(recursion, "locate_recursion_counter", fail)
     assert recursion.add_frames(100).value == 0
+
+
+def test_added_frames_can_be_taken_back():
+    counter = recursion.add_frames(0)
+    before = counter.value
+    recursion.add_frames(100)
+    added = counter.value - before
+    counter.value -= 100
+    assert added == 100
