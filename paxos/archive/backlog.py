@@ -54,7 +54,6 @@ class Backlog:
         self.missed_since: float | None = None
         self.unseen_through: Slot = 0
         self.urgent_through: Slot = 0
-        self._purge_slot: Slot = 0
 
     @property
     def after(self) -> Slot:
@@ -76,10 +75,17 @@ class Backlog:
                 self.unseen_through = slot
                 self.mark_missed(now)
                 continue
-            digest = executor.results_digest_at(slot) or b""
-            self._queue.append((Entry(slot, held.value, digest), now))
-            self._size += len(held.value.commands) + ENTRY_OVERHEAD_BYTES
-        self._captured_through, self._purge_slot = through, executor.purge_slot
+            self.append(Entry(slot, held.value, executor.results_digest_at(slot) or b""), now)
+        self._captured_through = through
+
+    def append(self, entry: Entry, now: float) -> None:
+        """Add a slot that was applied at ``now``."""
+        if entry.slot > self._captured_through + 1:
+            self.unseen_through = entry.slot - 1
+            self.mark_missed(now)
+        self._captured_through = entry.slot
+        self._queue.append((entry, now))
+        self._size += len(entry.value.commands) + ENTRY_OVERHEAD_BYTES
         while self._size > BACKLOG_BYTES_MAX:
             self.mark_missed(self._queue[0][1])
             self._remove_first()
@@ -119,10 +125,17 @@ class Backlog:
                 if entry.slot == file.last and value_checksum(entry.value) != file.tag:
                     raise HistoryConflict(f"it has another value in slot {entry.slot}")
 
-    def next_file(self, files: Iterable[FileInfo]) -> tuple[list[Entry], int]:
+    def remove_range(self, first: Slot, last: Slot) -> bool:
+        """Remove the leading entries that a peer has archived. Return whether there were any."""
+        count = len(self._queue)
+        while self._queue and first <= self._queue[0][0].slot <= last:
+            self._remove_first()
+        return len(self._queue) < count
+
+    def next_file(self, files: Iterable[FileInfo], purge_slot: Slot) -> tuple[list[Entry], int]:
         """Return the leading entries up to a gap or one of ``files``, and ``Header.previous``."""
         # A file expires with its last slot, so none may continue past a purge.
-        after, starts = self.after, {self._purge_slot + 1, *(file.first for file in files)}
+        after, starts = self.after, {purge_slot + 1, *(file.first for file in files)}
         entries: list[Entry] = []
         size = 0
         for slot, (entry, _) in enumerate(self._queue, after + 1):

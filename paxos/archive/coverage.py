@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from operator import attrgetter
 from typing import NamedTuple
 
 from paxos.archive.format import FileInfo
+from paxos.archive.owner import Gap
+from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.ids import Slot
 from paxos.input.quantities import timestamp_text
 
@@ -56,3 +59,32 @@ def log_chain(files: Iterable[FileInfo], after: Slot, through: Slot) -> Iterator
             return
         yield best
         after = best.last
+
+
+def find_gaps(
+    ranges: Sequence[RestorableRange], first: Slot, since: int, through: Slot
+) -> list[Gap]:
+    """Return the gaps between ``ranges``, and before them if they begin after the slot ``first``.
+
+    Args:
+        ranges: What can be restored.
+        first: The first slot that should be restorable, or 0 if that is unknown.
+        since: Its time.
+        through: Later slots may still be uploaded, so they are no gap.
+    """
+    start = [RestorableRange(first, first - 1, since, since)] if first else []
+    return [
+        (before.until or before.since, after.since)
+        for before, after in pairwise([*start, *ranges])
+        if before.last + 1 < after.first <= through + 1
+    ]
+
+
+def expiry_base(snapshots: Iterable[FileInfo], cutoff: Moment) -> FileInfo | None:
+    """Return the newest snapshot before ``cutoff``. Nothing before it has to be kept.
+
+    It must be that old by both replicated time and the calendar, so neither a monotonic clock nor
+    the wall clocks can expire files by jumping.
+    """
+    old = (s for s in snapshots if 0 < s.tag <= cutoff.time and s.latest <= cutoff.calendar)
+    return max(old, default=None)

@@ -11,6 +11,10 @@ class HistoryCorrupt(HistoryUnavailable):
     """A file that is needed is corrupt, truncated or missing."""
 
 
+class FileDeleted(HistoryCorrupt):
+    """A file that was listed is gone. It may have been merged, or have expired."""
+
+
 class HistoryDiffers(HistoryUnavailable):
     """The code cannot run the history, or does not reproduce its results."""
 

@@ -84,12 +84,20 @@ class Header(NamedTuple):
         cluster_file: The settings of the node that wrote it, as the text of a ``cluster.toml``.
         previous: The checksum of the value before the first one, or -1 if it is unknown.
         state_digest: The digest of the state after the last slot in hex, or "" if it is unknown.
+        earlier_digests: In a merged file, the slot and state digest at the end of its other parts.
     """
 
     name: str
     cluster_file: str
     previous: int = -1
     state_digest: str = ""
+    earlier_digests: tuple[tuple[Slot, str], ...] = ()
+
+    def state_digests(self, last: Slot) -> dict[Slot, str]:
+        """Return the known state digests by slot, for a file that ends at ``last``."""
+        return {
+            slot: each for slot, each in (*self.earlier_digests, (last, self.state_digest)) if each
+        }
 
 
 def log_key_prefix(last: Slot) -> str:
@@ -120,7 +128,8 @@ def describe_snapshot(head: SnapshotHead) -> FileInfo:
 def encode_file(header: Header, body: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the contents of a file."""
     checksum = blake2b(digest_size=CHECKSUM_BYTES)
-    for chunk in chain([MAGIC + json.dumps(header._asdict()).encode() + b"\n"], body):
+    fields = {name: value for name, value in header._asdict().items() if value != ()}
+    for chunk in chain([MAGIC + json.dumps(fields).encode() + b"\n"], body):
         checksum.update(chunk)
         yield chunk
     yield checksum.digest()
@@ -142,9 +151,11 @@ def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[by
     line, _, rest = start[len(MAGIC) :].partition(b"\n")
     try:
         header = Header(**json.loads(line))
-    except (TypeError, ValueError, RecursionError) as error:
+        digests = tuple((int(slot), str(digest)) for slot, digest in header.earlier_digests)
+        header = header._replace(earlier_digests=digests)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise HistoryCorrupt("its header is corrupt or truncated") from error
-    if header.name != name or tuple(map(type, header)) != (str, str, int, str):
+    if header.name != name or tuple(map(type, header)) != (str, str, int, str, tuple):
         raise HistoryCorrupt("its header is corrupt, or belongs to another file or cluster")
 
     def body() -> Iterator[bytes]:

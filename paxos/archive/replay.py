@@ -112,8 +112,9 @@ class Replay:
                         " copies of the cluster have written to the archive\nThe last time that"
                         f" can be restored is {self.position}."
                     )
+                digests = header.state_digests(entries[-1].slot)
                 for entry in entries[done : through + 1 - entries[0].slot]:
-                    self._apply(entry, header.state_digest if entry is entries[-1] else "")
+                    self._apply(entry, digests.get(entry.slot, ""))
                     yield entry
 
     def _apply(self, entry: Entry, state_digest: str) -> None:

@@ -2,76 +2,196 @@
 
 obstore reads its endpoint and credentials from the ``AWS_`` variables, follows the pages of a
 listing, makes a write atomic, and releases the GIL while it waits. It retries 5xx responses and
-lost connections, but not a write that times out; the uploader repeats those.
+lost connections for a second or so. Longer retries are made here, where Ctrl-C can end them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
-from functools import cached_property
+from functools import partial
 from itertools import chain
+from random import random
+from typing import Any, TypeVar
 
 from obstore import store as obstore
+from obstore.exceptions import AlreadyExistsError, PermissionDeniedError, PreconditionError
 
+from paxos.archive.aws_settings import read_client_options, read_profile
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.store import CHUNK_BYTES
+from paxos.logging.setup import logger
 
-RETRIES_MAX, RETRY_TIMEOUT = 4, timedelta(seconds=10)
-"""obstore's defaults would hide an outage for 3 minutes, and back off for up to 15 s."""
+T = TypeVar("T")
 
-PARTS_IN_FLIGHT_MAX = 4
-"""Limits the memory of a multipart upload."""
+RETRIES_MAX, RETRY_TIMEOUT_S = 4, 10
+"""obstore's defaults would hide an outage from the status for 3 minutes."""
+
+PART_RETRIES_MAX, PART_RETRY_TIMEOUT_S = 16, 240
+"""A part that fails wastes the whole upload. A request's signature may expire after 5 minutes."""
+
+PATIENCE_S, BACKOFF_S_MAX = 300.0, 10.0
+"""How long a patient reader repeats one request, and its longest pause."""
+
+STALL_S, DOWNLOAD_S_MAX = 20, 3600
+"""A download fails after this long without a byte. A slow one may take much longer."""
+
+UPLOAD_BASE_S = 30
+UPLOAD_BYTES_PER_S, UPLOAD_BYTES_PER_S_MIN = 125_000, 2000
+"""An upload gets the base time, plus the time for its bytes at the rate that the link should have.
+
+obstore cannot tell a stalled upload from a slow one. The rate therefore begins at 1 Mbit/s, falls
+to a quarter with each timeout, and rises again with uploads that are fast.
+"""
+
+PARTS_IN_FLIGHT_MAX = 2
+"""Limits the memory of a multipart upload, and leaves log files their share of the link."""
+
+DELETES_PER_REQUEST_MAX = 1000
+
+_STATUS_PATTERN = re.compile(r"status code: (\d{3})")
+_CONNECTED_PATTERN = re.compile(r"kind: (Timeout|Interrupted|Request),\s+source: reqwest")
+_NETWORK_PATTERN = re.compile(r"HTTP error: (?!builder)")
+
+_responding_buckets: set[str] = set()
+"""A failed connection is an outage for these. For others, it is more likely a wrong endpoint."""
 
 
 class S3Store:
-    """A ``Store`` below an ``s3://bucket/prefix`` URL."""
+    """A ``Store`` below an ``s3://bucket/prefix`` URL; see ``open_store``."""
 
-    def __init__(self, url: str) -> None:
-        self._url = url
+    def __init__(self, url: str, *, is_patient: bool) -> None:
+        self._url, self._bucket, self._is_patient = url, url.split("/")[2], is_patient
+        self._clients: dict[tuple[object, ...], obstore.S3Store] = {}
+        self._upload_rate = UPLOAD_BYTES_PER_S
+        self._has_bulk_delete = True
 
-    @cached_property
-    def _client(self) -> obstore.S3Store:
-        return obstore.S3Store.from_url(
-            self._url, retry_config={"max_retries": RETRIES_MAX, "retry_timeout": RETRY_TIMEOUT}
-        )
+    def _client(
+        self, *, is_multipart: bool = False, has_bulk_delete: bool = True, **timeouts: str
+    ) -> obstore.S3Store:
+        name = (is_multipart, has_bulk_delete, *timeouts.items())
+        if name not in self._clients:
+            options: Any = timeouts | read_client_options()
+            settings: Any = read_profile() | (
+                {} if has_bulk_delete else {"disable_bulk_delete": True}
+            )
+            seconds = PART_RETRY_TIMEOUT_S if is_multipart else RETRY_TIMEOUT_S
+            self._clients[name] = obstore.S3Store.from_url(
+                self._url,
+                retry_config={
+                    "max_retries": PART_RETRIES_MAX if is_multipart else RETRIES_MAX,
+                    "retry_timeout": timedelta(seconds=seconds),
+                },
+                client_options=options,
+                **settings,
+            )
+        return self._clients[name]
+
+    @property
+    def _reader(self) -> obstore.S3Store:
+        return self._client(timeout=f"{DOWNLOAD_S_MAX}s", read_timeout=f"{STALL_S}s")
 
     @contextmanager
     def _translate_errors(self, *, is_read: bool = False) -> Iterator[None]:
         try:
             yield
-        except (KeyboardInterrupt, SystemExit, GeneratorExit):
+        except (KeyboardInterrupt, SystemExit, GeneratorExit, ArchiveUnreachable):
             raise
         except BaseException as error:  # a Rust panic, as for a malformed endpoint, is no Exception
-            if is_read and isinstance(error, FileNotFoundError):
+            if (
+                is_read
+                and isinstance(error, FileNotFoundError)
+                and "NoSuchBucket" not in str(error)
+            ):
                 raise
-            reason = " ".join(str(error).partition("Debug source:")[0].split())
             raise ArchiveUnreachable(
-                f"{self._url}: {reason:.500}. Check that the bucket exists, and the variables"
+                f"{self._url}: {_summarize(error)}. Check that the bucket exists, and the variables"
                 " AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and"
                 " AWS_ALLOW_HTTP"
             ) from error
 
+    def _is_transient(self, error: Exception) -> bool:
+        text = str(error)
+        if status := _STATUS_PATTERN.search(text):
+            return int(status[1]) in (408, 429, 500, 502, 503, 504)
+        if self._bucket in _responding_buckets:
+            return bool(_NETWORK_PATTERN.search(text))
+        return bool(_CONNECTED_PATTERN.search(text)) and "ConnectError" not in text
+
+    def _retry(self, request: Callable[[], T]) -> T:
+        """Make a request that changes nothing. If the store is patient, outlast an outage."""
+        deadline, pause_s = time.monotonic() + PATIENCE_S, 0.0
+        while True:
+            try:
+                result = request()
+            except Exception as error:
+                is_over = not self._is_patient or time.monotonic() >= deadline
+                if is_over or not self._is_transient(error):
+                    raise
+                if not pause_s:
+                    logger().warning("retrying the archive", why=_summarize(error))
+                pause_s = min(BACKOFF_S_MAX, 2 * pause_s or 0.5)
+                time.sleep(pause_s * (1 + random()) / 2)
+            else:
+                _responding_buckets.add(self._bucket)
+                return result
+
+    def _require_bucket(self) -> None:
+        """Check an empty listing. obstore takes any page with status 200 for one."""
+        try:
+            self._retry(partial(self._reader.get, f"absent-{secrets.token_hex(8)}"))
+        except FileNotFoundError:
+            return
+        except Exception as error:
+            # Without the permission to list the whole bucket, S3 answers 403 for an absent key.
+            if isinstance(error, PermissionDeniedError):
+                return
+            if self._is_transient(error) or _NETWORK_PATTERN.search(str(error)):
+                raise
+        raise ArchiveUnreachable(
+            f"{self._url}: the endpoint answers with a web page, so it is not S3. Check"
+            " AWS_ENDPOINT_URL, and any proxy on the way"
+        )
+
     def directories(self) -> list[str]:
         """See ``Store``."""
         with self._translate_errors():
-            return list(self._client.list_with_delimiter()["common_prefixes"])
+            names = list(self._retry(self._reader.list_with_delimiter)["common_prefixes"])
+            if not names:
+                self._require_bucket()
+            return names
 
     def keys(self, prefix: str, after: str = "") -> Iterator[tuple[str, int]]:
         """See ``Store``."""
+
+        def list_all() -> list[tuple[str, int]]:
+            pages = self._reader.list(prefix or None, offset=after or None)
+            return [(each["path"], each["size"]) for page in pages for each in page]
+
         with self._translate_errors():
-            for page in self._client.list(prefix, offset=after or None):
-                yield from ((each["path"], each["size"]) for each in page)
+            found = self._retry(list_all)
+            if not found:
+                self._require_bucket()
+        return iter(found)
 
     def read(self, key: str) -> Iterator[bytes]:
-        """See ``Store``. Each chunk is a request, because the 30 s timeout includes the body."""
+        """See ``Store``. Each chunk is a request, so that a retry repeats little."""
+
+        def read_chunk(offset: int) -> tuple[bytes, int]:
+            result = self._reader.get(key, options={"range": (offset, offset + CHUNK_BYTES)})
+            size = result.meta["size"]
+            return bytes(result.bytes()), size
+
         offset, size = 0, 1
         with self._translate_errors(is_read=True):
             while offset < size:
-                result = self._client.get(key, options={"range": (offset, offset + CHUNK_BYTES)})
-                offset, size = offset + CHUNK_BYTES, result.meta["size"]
-                yield bytes(result.bytes())
+                chunk, size = self._retry(partial(read_chunk, offset))
+                offset += CHUNK_BYTES
+                yield chunk
 
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """See ``Store``."""
@@ -81,10 +201,70 @@ class S3Store:
         # An iterator always becomes a multipart upload, which takes three requests.
         is_small = len(start) < CHUNK_BYTES
         body: bytes | Iterator[bytes] = bytes(start) if is_small else chain([bytes(start)], rest)
+        size = len(start) if is_small else PARTS_IN_FLIGHT_MAX * CHUNK_BYTES
+        # Each timeout needs its own client, so they are rounded up to few values.
+        timeout_s = (
+            UPLOAD_BASE_S << int(size / self._upload_rate / UPLOAD_BASE_S + 0.9).bit_length()
+        )
+        started_at = time.monotonic()
         with self._translate_errors():
-            self._client.put(key, body, chunk_size=CHUNK_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+            client = self._client(is_multipart=not is_small, timeout=f"{timeout_s}s")
+            try:
+                client.put(key, body, chunk_size=CHUNK_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+            except Exception:
+                if time.monotonic() - started_at >= timeout_s:
+                    self._upload_rate = max(UPLOAD_BYTES_PER_S_MIN, self._upload_rate // 4)
+                raise
+        if size >= max(CHUNK_BYTES // 8, 4 * self._upload_rate * (time.monotonic() - started_at)):
+            self._upload_rate = min(UPLOAD_BYTES_PER_S, 2 * self._upload_rate)
 
-    def delete(self, key: str) -> None:
+    def delete(self, keys: Sequence[str]) -> None:
         """See ``Store``."""
         with self._translate_errors():
-            self._client.delete(key)
+            for start in range(0, len(keys), DELETES_PER_REQUEST_MAX):
+                self._delete(keys[start : start + DELETES_PER_REQUEST_MAX])
+
+    def _delete(self, keys: Sequence[str]) -> None:
+        if self._has_bulk_delete:
+            try:
+                return self._client().delete(keys)
+            except Exception as error:  # some services lack DeleteObjects, each with its own reply
+                if self._is_transient(error):
+                    raise
+        for key in keys:
+            with suppress(FileNotFoundError):
+                self._client(has_bulk_delete=False).delete(key)
+        self._has_bulk_delete = False
+        return None
+
+    def read_record(self, key: str) -> tuple[bytes, str] | None:
+        """See ``Store``."""
+
+        def read() -> tuple[bytes, str]:
+            result = self._reader.get(key)
+            version = result.meta["e_tag"] or ""
+            return bytes(result.bytes()), version
+
+        try:
+            with self._translate_errors(is_read=True):
+                return self._retry(read)
+        except FileNotFoundError:
+            return None
+
+    def swap_record(self, key: str, data: bytes, version: str | None) -> bool:
+        """See ``Store``."""
+        with self._translate_errors():
+            client = self._client()
+            try:
+                client.put(key, data, mode="create" if version is None else {"e_tag": version})
+            except (AlreadyExistsError, PreconditionError):
+                return False
+            except Exception as error:
+                if not re.search("not ?(yet )?implemented", str(error), re.IGNORECASE):
+                    raise
+                client.put(key, data)
+        return True
+
+
+def _summarize(error: BaseException) -> str:
+    return " ".join(str(error).partition("Debug source:")[0].split())[:500]

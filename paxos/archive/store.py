@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import secrets
 import shutil
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from hashlib import blake2b
 from pathlib import Path
 from typing import Protocol
 
@@ -28,7 +30,10 @@ class Store(Protocol):
         """Return the names of the top-level directories."""
 
     def keys(self, prefix: str, after: str = "") -> Iterator[tuple[str, int]]:
-        """Yield the key and size of the files in a directory whose keys sort after ``after``."""
+        """Yield the key and size of the files whose keys sort after ``after``, in any order.
+
+        ``prefix`` is a directory, or "" for all.
+        """
 
     def read(self, key: str) -> Iterator[bytes]:
         """Yield a file in chunks of ``CHUNK_BYTES``. Raise ``FileNotFoundError`` if absent."""
@@ -36,17 +41,32 @@ class Store(Protocol):
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """Create or replace a file, atomically and durably."""
 
-    def delete(self, key: str) -> None:
-        """Delete a file, if it exists."""
+    def delete(self, keys: Sequence[str]) -> None:
+        """Delete files, if they exist."""
+
+    def read_record(self, key: str) -> tuple[bytes, str] | None:
+        """Return a small file and its version, or None if it is absent."""
+
+    def swap_record(self, key: str, data: bytes, version: str | None) -> bool:
+        """Write a small file if it has ``version``, or for None, is absent. Return whether it did.
+
+        A store without conditional puts always writes it.
+        """
 
 
-def open_store(location: str) -> Store:
-    """Return the store at an ``s3://`` URL or a path. This performs no I/O."""
+def open_store(location: str, *, is_patient: bool = True) -> Store:
+    """Return the store at an ``s3://`` URL or a path. This performs no I/O.
+
+    Args:
+        location: The URL or path.
+        is_patient: Whether reads outlast an outage of minutes. A caller that reports failures and
+            retries by itself passes False.
+    """
     if not location.startswith(S3_PREFIX):
         return DirectoryStore(Path(location))
     from paxos.archive.s3 import S3Store  # lazy: obstore is optional
 
-    return S3Store(location)
+    return S3Store(location, is_patient=is_patient)
 
 
 class DirectoryStore:
@@ -54,6 +74,7 @@ class DirectoryStore:
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        self._has_seen_root = False
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -78,7 +99,7 @@ class DirectoryStore:
     def keys(self, prefix: str, after: str = "") -> Iterator[tuple[str, int]]:
         """See ``Store``."""
         for entry in self._entries(prefix):
-            key = f"{prefix}/{entry.name}"
+            key = f"{prefix}/{entry.name}".removeprefix("/")
             if entry.is_dir(follow_symlinks=False):
                 if key >= after[: len(key)]:
                     yield from self.keys(key, after)
@@ -96,29 +117,63 @@ class DirectoryStore:
 
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """See ``Store``."""
-        path = self._root / key
-        temp_path = path.with_name(f"{path.name}.{secrets.token_hex(4)}.tmp")
-        with self._translate_errors():
-            for directory in [each for each in reversed(path.parents) if not each.exists()]:
-                directory.mkdir(exist_ok=True)
-                fsync_directory(directory.parent)
-            try:
-                with create_private_file(temp_path) as file:
-                    for chunk in chunks:
-                        if shutil.disk_usage(path.parent).free < FREE_BYTES_MIN:
-                            raise OSError("its disk has less than 1 GiB free")
-                        file.write(chunk)
-                    flush_and_fsync(file)
-                rename_durably(temp_path, path)
-            finally:
-                temp_path.unlink(missing_ok=True)
 
-    def delete(self, key: str) -> None:
+        def while_space_is_free() -> Iterator[bytes]:
+            for chunk in chunks:
+                if shutil.disk_usage(self._root).free < FREE_BYTES_MIN:
+                    raise OSError("its disk has less than 1 GiB free")
+                yield chunk
+
+        with self._translate_errors():
+            self._make_parents(self._root / key)
+            write_atomically(self._root / key, while_space_is_free())
+
+    def _make_parents(self, path: Path) -> None:
+        for directory in [each for each in reversed(path.parents) if not each.exists()]:
+            if self._has_seen_root and self._root.is_relative_to(directory):
+                # It would be created on the disk below the mount point.
+                raise OSError("it has disappeared; is its volume mounted?")
+            directory.mkdir(exist_ok=True)
+            fsync_directory(directory.parent)
+
+    def delete(self, keys: Sequence[str]) -> None:
         """See ``Store``."""
         with self._translate_errors():
-            (self._root / key).unlink(missing_ok=True)
-        for directory in Path(key).parents[:-2]:
-            try:
+            for key in keys:
+                (self._root / key).unlink(missing_ok=True)
+        for directory in sorted({d for key in keys for d in Path(key).parents[:-2]}, reverse=True):
+            with suppress(OSError):  # it still has files
                 (self._root / directory).rmdir()
-            except OSError:
-                return  # it still has files
+
+    def read_record(self, key: str) -> tuple[bytes, str] | None:
+        """See ``Store``."""
+        try:
+            data = b"".join(self.read(key))
+        except FileNotFoundError:
+            return None
+        self._has_seen_root = True
+        return data, blake2b(data, digest_size=16).hexdigest()
+
+    def swap_record(self, key: str, data: bytes, version: str | None) -> bool:
+        """See ``Store``. It ignores ``FREE_BYTES_MIN``, because expiry needs it to free space."""
+        path = self._root / key
+        with self._translate_errors():
+            self._make_parents(path)
+            with path.with_name(f"{path.name}.lock").open("ab") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                if (self.read_record(key) or (b"", None))[1] != version:
+                    return False
+                write_atomically(path, [data])
+        return True
+
+
+def write_atomically(path: Path, chunks: Iterable[bytes]) -> None:
+    """Create or replace a private file, durably."""
+    temp_path = path.with_name(f"{path.name}.{secrets.token_hex(4)}.tmp")
+    try:
+        with create_private_file(temp_path) as file:
+            file.writelines(chunks)
+            flush_and_fsync(file)
+        rename_durably(temp_path, path)
+    finally:
+        temp_path.unlink(missing_ok=True)

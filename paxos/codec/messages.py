@@ -58,6 +58,7 @@ from paxos.core.messages import (
     Accept,
     Accepted,
     AdminAnswer,
+    Archived,
     BarrierAnswer,
     BarrierRequest,
     Busy,
@@ -243,6 +244,7 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x35: (SubscribeVotes, ()),
     0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes, check_bool)),
     0x38: (Purged, (check_integer,)),
+    0x39: (Archived, (check_integer,) * 5),
     **_SNAPSHOT_MESSAGE_SPECS,
 }
 

@@ -113,6 +113,8 @@ FEATURE_KEY_QUOTA = 10
 permission."""
 FEATURE_PURGE = 10
 """The feature level that adds the purge command, and the message ``Purged``."""
+FEATURE_ARCHIVE_WRITER = 10
+"""The feature level that adds the message ``Archived``, and merged files in the archive."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

@@ -10,7 +10,7 @@ Between replicas:
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
 - Supports -> Supports, if it wants an answer
-- Busy, TakeOver, GaveResults, Rehearsed, SubscribeVotes and Purged, which have no response
+- Busy, TakeOver, GaveResults, Rehearsed, SubscribeVotes, Purged and Archived: no response
 
 Between a client and a replica:
 
@@ -139,6 +139,28 @@ class Purged:
 
     def __str__(self) -> str:
         return f"Purged({self.slot})"
+
+
+@dataclass(slots=True)
+class Archived:
+    """What a member knows of the archive. Its receiver is the node's archiver, not the replica.
+
+    Attributes:
+        archive: A checksum of the archive's location.
+        first: The first slot of the latest run of slots that the archive has, or 0.
+        last: The last slot of that run.
+        key: The key in the archive's owner record, or 0.
+        next_key: The key that the sender may put there next, or 0.
+    """
+
+    archive: int
+    first: Slot
+    last: Slot
+    key: int
+    next_key: int
+
+    def __str__(self) -> str:
+        return f"Archived({self.first}..{self.last})"
 
 
 @dataclass(slots=True)
@@ -525,6 +547,7 @@ PeerMessage = (
     | Rehearsed
     | SubscribeVotes
     | Purged
+    | Archived
     | Busy
 )
 

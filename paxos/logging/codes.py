@@ -43,6 +43,8 @@ CODES: Final = {
     "fetched snapshot is gone": "fetched_snapshot_missing",
     "the fetched snapshot could not be restored": "snapshot_restore_failed",
     "the archive has a gap": "archive_gap",
+    "retrying the archive": "archive_retry",
+    "an archived file is corrupt": "archive_corrupt",
     # State machines
     "timer fails": "timer_failed",
     "a state machine is not deterministic": "nondeterminism",

@@ -55,6 +55,7 @@ from paxos.core.ids import ClientId, Instant, NodeId, RequestName, Slot, Voter, 
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
     STILL_WORKING,
+    Archived,
     CancelWatch,
     ClientAnswer,
     FindRequest,
@@ -563,6 +564,13 @@ class Node(StepOrder):
         """The node's replica, for its archiver. Use it only between event loop iterations."""
         return self._replica
 
+    def send_to_peers(self, message: Archived) -> None:
+        """Send a message of the archiver. Call it only between event loop iterations."""
+        for node in self._peers:
+            self._buffer_message(Send(node, message))
+        if self._peer_outbox:
+            self._poller.wake()
+
     def set_staleness_tracker(self, staleness: StalenessTracker) -> None:
         """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
         self._replica.staleness = staleness
@@ -1013,7 +1021,12 @@ class Node(StepOrder):
             except codec.ProtocolError as error:
                 self._connections.reject(channel, str(error), frame)
                 return
-            if type(message) is not SnapshotChunk or not self._snapshots.defer_chunk(peer, message):
+            if type(message) is Archived:
+                if self.archiver is not None:
+                    self.archiver.receive(message)
+            elif type(message) is not SnapshotChunk or not self._snapshots.defer_chunk(
+                peer, message
+            ):
                 self._handle(Received(peer, message))
 
     def _handle_clients(self, received: Iterable[ReceivedFrames]) -> None:

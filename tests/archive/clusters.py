@@ -63,7 +63,7 @@ def status(node) -> dict:
 async def archived(node) -> None:
     """Wait until the node has seen all its commands in the archive."""
     # The status rounds the lag, so a command that was just applied would not count.
-    backlog = node.archiver._backlog
+    backlog = node.archiver.writer.backlog
     await until(lambda: not backlog.lag(trio.current_time() + 1) and not status(node)["error"])
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.archive import uploader
+from paxos.archive import intervals
 from tests.archive.s3_server import s3_server
 from tests.runtime.conftest import pytest_pyfunc_call  # noqa: F401 - runs coroutine tests
 
@@ -18,9 +18,11 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
         "POLL_INTERVAL_S": 0.01,
         "RETRY_INTERVAL_S": 0.02,
         "CHECK_INTERVAL_S": 0.1,
+        "AUDIT_INTERVAL_S": 0.5,
+        "OWNERSHIP_VALID_S": 0.1,
         "STOP_TIMEOUT_S": 30.0,
     }.items():
-        monkeypatch.setattr(uploader, name, seconds)
+        monkeypatch.setattr(intervals, name, seconds)
     monkeypatch.delenv("PAXOS_ARCHIVE", raising=False)
 
 

@@ -12,7 +12,7 @@ import trio
 
 import paxos
 import transports
-from paxos.archive import uploader
+from paxos.archive import intervals, snapshot_uploads
 from paxos.core.serving.executor import Executor
 from paxos.logging import setup as log_setup
 from tests.archive import bank
@@ -37,7 +37,9 @@ async def main(digests, proxies: dict[str, str]) -> None:
         return applied
 
     Executor.apply = apply_and_note
-    uploader.REPLAY_BYTES_MIN, uploader.CHECK_INTERVAL_S = 512 * 1024, 3.0  # many snapshots
+    # Many snapshots and merges.
+    snapshot_uploads.REPLAY_BYTES_MIN, intervals.CHECK_INTERVAL_S = 512 * 1024, 3.0
+    intervals.AUDIT_INTERVAL_S, intervals.MERGE_GRACE_S = 3.0, 2.0
     async with paxos.open_node(
         machines={"bank": bank.machine()}, transport_for=lambda url: Detour(url, proxies)
     ):

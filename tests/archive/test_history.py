@@ -12,7 +12,7 @@ import trio
 
 import paxos
 from paxos import cluster, typed
-from paxos.archive import uploader
+from paxos.archive import intervals, snapshot_uploads, uploader
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.format import describe_entries, encode_entries
 from paxos.input.quantities import timestamp_text
@@ -46,8 +46,8 @@ def recorded(tmp_path_factory):
         async with running(made, archive) as (node,):
             slots = await add_files(node, [1, 2, 3])
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
-                node.archiver._next_check_at = 0
+                patch.setattr(snapshot_uploads, "REPLAY_BYTES_MIN", 1)
+                node.archiver.writer.checks.request_check()
                 await until(files_of(made, archive).list_snapshots)
             await node.client.submit_many("bank", [typed.request_bytes(each) for each in BATCH])
             await typed.Client(node.client, "bank").submit(Add("cy", 1), key="once")
@@ -58,7 +58,7 @@ def recorded(tmp_path_factory):
             return slots
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(uploader, "LEADER_DELAY_S", 0.05)
+        patch.setattr(intervals, "LEADER_DELAY_S", 0.05)
         patch.setattr(uploader, "DIGEST_TIME_FRACTION", 1)
         slots = trio.run(record)
     times = {each.slot: each.time for each in paxos.open_history(archive).commands()}

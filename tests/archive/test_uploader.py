@@ -7,16 +7,19 @@ import socket
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 import paxos
 from paxos import cluster
-from paxos.archive import backlog, settings, store, uploader
+from paxos.archive import admin, backlog, intervals, settings, snapshot_uploads, steps, store
+from paxos.archive.files import ClusterArchive
 from paxos.archive.local_snapshot import read_local_snapshot
 from paxos.archive.store import DirectoryStore
+from paxos.archive.upkeep import Upkeep
+from paxos.archive.writer import ArchiveWriter
 from paxos.cluster.storage import open_storage
 from paxos.monitoring.metrics import PrometheusCollector
 from paxos.operations.diagnostics import diagnose
@@ -47,6 +50,22 @@ def findings(*nodes):
     return diagnose(cluster_document(None, responses), responses)
 
 
+def count_checks(monkeypatch):
+    """Return a list that grows with each listing of a check or an audit."""
+    checks, list_files = [], ClusterArchive.list_files
+    monkeypatch.setattr(ClusterArchive, "list_files", lambda *a: checks.append(0) or list_files(*a))
+    return checks
+
+
+def archived_paths(archive):
+    return {path for path in archive.rglob("*") if not path.name.startswith("owner")}
+
+
+async def take_over(node, made, archive):
+    await until(lambda: "paxos archive take-over" in status(node)["error"])
+    admin.take_over(files_of(made, archive), int(status(node)["next_key"]))
+
+
 async def take_snapshot(node):
     coordinator, slot = node.replica.snapshots, node.replica.executor.applied_through
     coordinator.request_snapshot()
@@ -75,7 +94,9 @@ async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeyp
     async with running(made, archive) as nodes:
         await add(nodes[0], "ann", 1)
         leader = await nodes[0].wait_leader()
-        monkeypatch.setattr(nodes[leader - 1].archiver, "_conflict", "stopped")  # ends its tasks
+        monkeypatch.setattr(
+            nodes[leader - 1].archiver.writer, "conflict", "stopped"
+        )  # ends its tasks
         follower = nodes[leader % 3]
         await add_files(follower, [2, 3])
         assert money(archive) == {"ann": 6}
@@ -83,10 +104,11 @@ async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeyp
 
 @pytest.mark.slow
 async def test_two_uploaders_at_once_leave_every_slot_restorable(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "LEADER_DELAY_S", 0)
-    monkeypatch.setattr(uploader, "FOLLOWER_DELAY_S", 0)
-    monkeypatch.setattr(uploader.ClusterArchive, "list_log", lambda *_: [])  # all nodes upload
-    monkeypatch.setattr(uploader.Uploader, "maintain", staticmethod(trio.sleep_forever))
+    monkeypatch.setattr(intervals, "LEADER_DELAY_S", 0)
+    monkeypatch.setattr(intervals, "FOLLOWER_DELAY_S", 0)
+    monkeypatch.setattr(ClusterArchive, "list_log", lambda *_: [])  # all nodes upload
+    monkeypatch.setattr(ArchiveWriter, "receive", lambda *_: None)
+    monkeypatch.setattr(snapshot_uploads.SnapshotUploads, "check", lambda _: iter(()))
     made, archive = create(tmp_path / "c", 3), tmp_path / "a"
     async with running(made, archive) as nodes:
         slots = [await add(nodes[0], "ann", 1) for _ in range(40)]
@@ -107,14 +129,12 @@ async def test_existing_cluster_starts_its_archive_with_a_snapshot(tmp_path):
 
 
 async def test_idle_cluster_uploads_nothing_more(tmp_path, monkeypatch):
-    checks = []
-    expire = uploader.ClusterArchive.expire
-    monkeypatch.setattr(uploader.ClusterArchive, "expire", lambda *a: checks.append(expire(*a)))
+    checks = count_checks(monkeypatch)
     async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
         await add_files(node, [1])
-        before, count = set((tmp_path / "a").rglob("*")), len(checks)
+        before, count = archived_paths(tmp_path / "a"), len(checks)
         await until(lambda: len(checks) > count + 5)
-        assert set((tmp_path / "a").rglob("*")) == before
+        assert archived_paths(tmp_path / "a") == before
 
 
 @pytest.mark.parametrize("has_room", [True, False])
@@ -131,9 +151,10 @@ async def test_outage_leaves_a_gap_only_if_the_backlog_overflows(tmp_path, monke
             assert any("less than 1 GiB free" in each.text for each in findings(node))
         await archived(node)
         await add_files(node, [1])
+        await until(lambda: has_room or status(node)["gaps"])
         gaps, texts = status(node)["gaps"], [each.text for each in findings(node)]
     assert (money(archive, before), money(archive)) == ({"ann": 1}, {"ann": 22})
-    assert not list(archive.rglob("*.tmp"))
+    assert not [path for path in archived_paths(archive) if path.suffix == ".tmp"]
     if has_room:
         assert (gaps, money(archive, during[3])) == ([], {"ann": 5})
         return
@@ -147,24 +168,53 @@ async def test_archive_that_was_emptied_gets_a_new_snapshot(tmp_path):
     made, archive = create(tmp_path / "c"), tmp_path / "a"
     async with running(made, archive) as (node,):
         await add_files(node, [1, 2])
-        archive.rename(tmp_path / "gone")
-        await until(files_of(made, archive).list_snapshots)
+        files = files_of(made, archive)
+        await until(lambda: files.read_owner()[0].first_slot)
+        files.delete(files.list_files())
+        await until(lambda: files.list_snapshots() and status(node)["gaps"])
     assert money(archive) == {"ann": 3}
 
 
-async def test_emptied_archive_is_noticed_at_the_next_upload_and_reported(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "CHECK_INTERVAL_S", 1000)
-    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+async def test_unmounted_archive_is_noticed_at_the_next_upload_and_not_recreated(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(intervals, "CHECK_INTERVAL_S", 1000)
+    monkeypatch.setattr(intervals, "OWNERSHIP_VALID_S", 1000)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
         await add_files(node, [1, 2])
-        await until(lambda: node.archiver._next_check_at > trio.current_time())
-        (tmp_path / "a").rename(tmp_path / "gone")
+        await until(lambda: files_of(made, archive).read_owner()[0].first_slot)
+        archive.rename(tmp_path / "volume")
         await add(node, "ann", 4)
-        await until(lambda: status(node)["gaps"])
-    assert money(tmp_path / "a") == {"ann": 7}
+        await until(lambda: "mount" in status(node)["error"].lower())
+    async with running(made, archive) as (node,):
+        await until(lambda: "Mount its volume" in status(node)["error"])
+        assert not archive.exists()
+        (tmp_path / "volume").rename(archive)
+        await archived(node)
+    assert money(archive) == {"ann": 7}
+
+
+@pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.slow)])
+async def test_copy_at_the_same_urls_writes_nothing_while_the_original_is_stopped(
+    tmp_path, replicas
+):
+    made, archive = create(tmp_path / "c", replicas), tmp_path / "a"
+    async with running(made, archive) as (node, *_):
+        await add_files(node, [1])
+    shutil.copytree(tmp_path / "c", tmp_path / "copy")
+    before = {path: path.is_file() and path.read_bytes() for path in archive.rglob("*")}
+    async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as nodes:
+        await add(nodes[0], "ann", 100)
+        await until(lambda: all("another deployment" in status(n)["error"] for n in nodes))
+    assert {path: path.is_file() and path.read_bytes() for path in archive.rglob("*")} == before
+    async with running(made, archive) as (node, *_):
+        await add_files(node, [2])
+    assert money(archive) == {"ann": 3}
 
 
 async def test_hung_directory_delays_neither_writes_nor_the_stop(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "STOP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(intervals, "STOP_TIMEOUT_S", 0.1)
     entered, release = threading.Event(), threading.Event()
     monkeypatch.setattr(DirectoryStore, "write", lambda *_: (entered.set(), release.wait()))
     try:
@@ -179,7 +229,7 @@ async def test_hung_directory_delays_neither_writes_nor_the_stop(tmp_path, monke
 
 
 async def test_s3_server_that_never_responds_does_not_block_the_node(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "STOP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(intervals, "STOP_TIMEOUT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as server:
         point_at(monkeypatch, server.getsockname()[1])
         async with running(create(tmp_path / "c"), "s3://bucket/shop") as (node,):
@@ -208,15 +258,16 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(
     async with running(made, archive) as (node,):
         await until(files_of(made, archive).list_snapshots)
         await add_files(node, [2, 2, 2])
-    before = set(archive.rglob("*"))
+    before = archived_paths(archive)
     if has_earlier_error:  # it must not hide the conflict
-        monkeypatch.setattr(uploader.Uploader, "expire", AsyncMock(side_effect=TimeoutError))
+        monkeypatch.setattr(Upkeep, "expire", Mock(side_effect=TimeoutError))
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
         for _ in range(writes):
             await add(node, "ann", 100)
+        await take_over(node, made, archive)  # an operator's mistake
         cause = "another history" if writes else "slots that this leader lacks"
         await until(lambda: cause in status(node)["error"] and status(node)["lag_s"])
-    assert set(archive.rglob("*")) == before
+    assert archived_paths(archive) == before
     assert money(archive) == {"ann": 7}
 
 
@@ -303,7 +354,7 @@ async def test_snapshot_upload_survives_the_deletion_of_the_snapshot(tmp_path, m
 
 
 async def test_storage_without_files_has_its_snapshots_archived(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    monkeypatch.setattr(snapshot_uploads, "REPLAY_BYTES_MIN", 1)
     made, archive = create(tmp_path / "c"), tmp_path / "a"
     storage = open_storage(replace(made, storage="memory"), 1)
     async with running(made, archive, storage=storage) as (node,):
@@ -314,19 +365,20 @@ async def test_storage_without_files_has_its_snapshots_archived(tmp_path, monkey
 async def test_gap_behind_pending_slots_still_counts_as_lag(tmp_path, monkeypatch):
     async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
         await add_files(node, [1])
-        monkeypatch.setattr(uploader, "LEADER_DELAY_S", 1000)
+        monkeypatch.setattr(intervals, "LEADER_DELAY_S", 1000)
         await add(node, "ann", 1)
         archiver, node.archiver = node.archiver, None
         slot = await add(node, "ann", 1)
         installed = SimpleNamespace(compacted_through=slot)  # as by a snapshot from a peer
         replica = SimpleNamespace(executor=node.replica.executor, acceptor=installed)
-        archiver._backlog.capture(replica, trio.current_time() - 100)
-        await archiver.maintain()
+        archiver.writer.backlog.capture(replica, trio.current_time() - 100)
+        archiver.writer.checks.request_check()
+        steps.run(archiver.writer.attempt("snapshots"))
         assert archiver.status(trio.current_time())["lag_s"] >= 100
 
 
 async def test_stop_uploads_the_rest_although_the_last_attempt_failed(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "RETRY_INTERVAL_S", 1000)
+    monkeypatch.setattr(intervals, "RETRY_INTERVAL_S", 1000)
     async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
         with monkeypatch.context() as outage:
             outage.setattr(store, "FREE_BYTES_MIN", 2**80)
@@ -336,26 +388,28 @@ async def test_stop_uploads_the_rest_although_the_last_attempt_failed(tmp_path, 
 
 
 async def test_full_archive_still_expires_files_and_forgets_expired_gaps(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    monkeypatch.setattr(snapshot_uploads, "REPLAY_BYTES_MIN", 1)
     made, archive = create(tmp_path / "c"), tmp_path / "a"
     async with running(made, archive) as (node,):
         await snapshot_archived(made, archive, *await add_files(node, [1]))
-        node.archiver._gaps.append((1, node.replica.executor.moment.calendar))
+        await snapshot_archived(made, archive, *await add_files(node, [1]))
+        await snapshot_archived(made, archive, *await add_files(node, [1]))
+        files = files_of(made, archive)
+        await until(lambda: files.read_owner()[0].first_slot)
+        files.delete([*files.list_snapshots()[:-1], *files.list_log()[:-1]])
+        await until(lambda: status(node)["gaps"])
         monkeypatch.setattr(store, "FREE_BYTES_MIN", 2**80)
         await add(node, "ann", 1)
-        assert status(node)["gaps"]
-        node.archiver._settings = node.archiver._settings._replace(retention_us=1)
-        await until(lambda: not files_of(made, archive).list_log())
+        node.archiver.writer._upkeep._retention_us = 1
+        await until(lambda: not files.list_log())
         assert not status(node)["gaps"]
-    assert money(archive) == {"ann": 1}
+    assert money(archive) == {"ann": 3}
 
 
 async def test_retention_ignores_a_wall_clock_that_jumps_ahead(tmp_path, monkeypatch):
-    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    monkeypatch.setattr(snapshot_uploads, "REPLAY_BYTES_MIN", 1)
     made, archive, now = create(tmp_path / "c"), tmp_path / "a", SimpleNamespace(us=2 * 10**15)
-    checks = []
-    expire = uploader.ClusterArchive.expire
-    monkeypatch.setattr(uploader.ClusterArchive, "expire", lambda *a: checks.append(expire(*a)))
+    checks = count_checks(monkeypatch)
     async with running(made, archive, wall_clock_us=lambda: now.us) as (node,):
         (first,) = await add_files(node, [1])
         for _ in range(3):
@@ -390,7 +444,7 @@ async def test_status_and_metrics_show_the_lag_and_unequal_settings(tmp_path):
         assert "node 3 has no archive setting" in [each.text for each in findings(one, two, three)]
         assert b"paxos_archive_lag_seconds" in PrometheusCollector(None).text(one.metrics())
         assert b"paxos_archive_lag_seconds" not in PrometheusCollector(None).text(three.metrics())
-        one.archiver._backlog.missed_since = trio.current_time() - 100
+        one.archiver.writer.backlog.missed_since = trio.current_time() - 100
         assert any(each.is_urgent and "archive lacks" in each.text for each in findings(one))
 
 

@@ -28,6 +28,7 @@ from paxos.core.messages import (
     Accept,
     Accepted,
     AdminAnswer,
+    Archived,
     BarrierAnswer,
     BarrierRequest,
     Busy,
@@ -208,7 +209,12 @@ MESSAGES_9: tuple[Message, ...] = (
 )
 """The messages and fields of feature level 9."""
 
-MESSAGES_10: tuple[Message, ...] = (Busy(), Busy(_BALLOT, 41, "shop", b"Report"), Purged(41))
+MESSAGES_10: tuple[Message, ...] = (
+    Busy(),
+    Busy(_BALLOT, 41, "shop", b"Report"),
+    Purged(41),
+    Archived(7, 1, 41, 5, 6),
+)
 """The messages of feature level 10."""
 
 LEVEL_10 = Configuration(5, Quorums.majority([Voter(1, 101)]), feature=10)
@@ -398,6 +404,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(SubscribeVotes),
     st.builds(Busy, ballots, numbers),
     st.builds(Purged, numbers),
+    st.builds(Archived, numbers, numbers, numbers, numbers, numbers),
     st.builds(Reconfigure, numbers, configurations()),
     st.builds(TransferLeader, numbers, numbers),
     st.builds(TakeSnapshot, numbers),

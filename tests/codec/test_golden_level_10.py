@@ -8,7 +8,7 @@ from paxos import codec
 from paxos.codec import snapshot
 from paxos.core.config import Governing
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.messages import Busy, HeartbeatAnswer, Purged, StateDigest
+from paxos.core.messages import Archived, Busy, HeartbeatAnswer, Purged, StateDigest
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from tests.codec.examples import LEVEL_10, RECORDS_10
 
@@ -20,6 +20,7 @@ from tests.codec.examples import LEVEL_10, RECORDS_10
         (Busy(Ballot(3, 1), 41, "m", b"Q"), "36 95 920301 29 a16d c40151 c2"),
         (Busy(Ballot(3, 1), is_candidate=True), "36 95 920301 00 a0 c400 c3"),
         (Purged(41), "38 91 29"),
+        (Archived(7, 1, 41, 5, 6), "39 95 07 01 29 05 06"),
     ],
 )
 def test_message_bytes_are_unchanged(message, frame):

@@ -119,6 +119,7 @@ SNAPSHOT = Snapshot(SnapshotHead(50, 0, 0, b"", (Governing(1, SECOND),)), tuple)
         (e.Stalled(1.5), "stalled for 1.500 s"),
         (e.Receiving(Voter(2, 7)), f"receiving from {Voter(2, 7)}"),
         (e.JobFinished(None), "job finished"),
+        (m.Archived(7, 1, 41, 5, 6), "Archived(1..41)"),
         (m.Busy(B, 4), "Busy(3.1 decided=4)"),
         (e.DiskFull(True), "disk full"),
         (e.DiskFull(False), "disk has room"),

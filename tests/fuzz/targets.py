@@ -23,6 +23,7 @@ from jepsen_like.history import HistoryError
 from paxos import codec
 from paxos.archive import format as archive_format
 from paxos.archive.errors import HistoryCorrupt
+from paxos.archive.owner import KeyRing, OwnerRecord, decode_owner, encode_owner
 from paxos.archive.settings import parse_archive
 from paxos.cli.config.import_formats import FORMATS, read_entries
 from paxos.cli.config.transaction_document import parse_transaction
@@ -285,7 +286,9 @@ def _archive_file(data: bytes) -> None:
 
 def _one_archive_file() -> bytes:
     body = [archive_format.encode_entries(_ARCHIVE_ENTRIES)]
-    chunks = archive_format.encode_file(archive_format.Header("name", "", 5, "ab"), body)
+    chunks = archive_format.encode_file(
+        archive_format.Header("name", "", 5, "ab", ((7, "cd"),)), body
+    )
     return b"".join(chunks)[: -archive_format.CHECKSUM_BYTES]
 
 
@@ -394,6 +397,14 @@ TARGETS: dict[str, Target] = {
     "snapshot records": Target(_snapshot, (snapshot_format.SnapshotInvalid,), [_some_records()]),
     "backups": Target(_in_a_file(verify_backup, "backup"), (BackupInvalid,), [_one_backup()]),
     "archive files": Target(_archive_file, (HistoryCorrupt,), [_one_archive_file()]),
+    "archive owner records": Target(
+        decode_owner,
+        (HistoryCorrupt,),
+        [encode_owner(OwnerRecord(7, True, 1, 2, ("k",), ((3, 4),)))],
+    ),
+    "archive key rings": _text_target(
+        lambda text: KeyRing(text, "a", "p").text, (), '[["a", "p", true, [7]]]'
+    ),
     "archive keys": _text_target(archive_format.parse_key, (), _ARCHIVE_FILE.key),
     "archive settings": _text_target(
         parse_archive, (ConfigurationInvalid,), "s3://bucket/shop?retention=30d", "/mnt/archive"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from paxos.archive import uploader
+from paxos.archive import snapshot_uploads, uploader
 from tests.archive.clusters import add_files, create, files_of, running
 from tests.waiting import until
 
@@ -23,10 +23,10 @@ async def write(directory: Path, archive: Path) -> None:
     async with running(made, archive) as (node,):
         await node.client.config.put("site/fps", 25)
         await add_files(node, [1, 2])
-        default, uploader.REPLAY_BYTES_MIN = uploader.REPLAY_BYTES_MIN, 1
-        node.archiver._next_check_at = 0
+        default, snapshot_uploads.REPLAY_BYTES_MIN = snapshot_uploads.REPLAY_BYTES_MIN, 1
+        node.archiver.writer.checks.request_check()
         await until(files_of(made, archive).list_snapshots)
-        uploader.REPLAY_BYTES_MIN = default
+        snapshot_uploads.REPLAY_BYTES_MIN = default
         await add_files(node, [4])
 
 

@@ -27,7 +27,7 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.archive import uploader
+from paxos.archive import snapshot_uploads
 from paxos.archive.files import ClusterArchive
 from paxos.tasks import TaskFunction, relay
 from paxos.testing.processes import free_base_port
@@ -71,7 +71,7 @@ async def write_node(node: paxos.Node, files: ClusterArchive) -> dict[str, Any]:
         return list(await hotel.count_enqueued(client)) == ["confirm"]
 
     async def has_archived_snapshot() -> bool:
-        node.archiver._next_check_at = 0
+        node.archiver.writer.checks.request_check()
         return any(each.last >= through for each in files.list_snapshots())
 
     async def has_failed_to_remove() -> bool:
@@ -84,7 +84,7 @@ async def write_node(node: paxos.Node, files: ClusterArchive) -> dict[str, Any]:
     # A log that begins at slot 1 needs no snapshot, so the archive must be told that one is due.
     through = node.applied_through
     await client.take_snapshot(client.endpoints[0])
-    with mock.patch.object(uploader, "REPLAY_BYTES_MIN", 1):
+    with mock.patch.object(snapshot_uploads, "REPLAY_BYTES_MIN", 1):
         await until(has_archived_snapshot)
 
     await hotel.submit(client, hotel.booking(9), key="expired", key_ttl=0.001)

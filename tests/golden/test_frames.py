@@ -21,6 +21,7 @@ from paxos.core.consensus.value import NOOP, Value
 from paxos.core.messages import (
     NO_LOG_END,
     Accept,
+    Archived,
     BarrierAnswer,
     BarrierRequest,
     Busy,
@@ -71,6 +72,7 @@ LATER = (
     Rehearsed,
     SubscribeResults,
     SubscribeVotes,
+    Archived,
     Busy,
     Purged,
 )

@@ -1,0 +1,171 @@
+"""The fence that keeps a copy of a cluster out of the original's archive.
+
+A node writes only while it holds the key in the archive's owner record, which changes only by
+conditional puts. A copy has the cluster's ID and data, but no valid key:
+
+- A node stores its keys together with its place: its address and the inode of its identity file.
+  They are void elsewhere, so a copy is refused even while the original is stopped.
+- The leader rotates the key once a minute, and a cluster of one also at each start. That refuses a
+  clone of a whole disk, which may have the same place.
+
+Members tell each other their keys. So a failover needs no handover, and a node that joins or moves
+gets the key from its peers. A new key is stored and announced before the record names it, so no
+crash locks the cluster out. Only a cluster that moves as a whole needs an operator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NoReturn
+
+from paxos.archive import intervals
+from paxos.archive.errors import ArchiveUnreachable, HistoryCorrupt
+from paxos.archive.files import ClusterArchive
+from paxos.archive.host import Host
+from paxos.archive.owner import KeyRing, OwnerRecord
+from paxos.archive.steps import Steps, call
+from paxos.core.errors import PaxosError
+
+UPDATE_ATTEMPTS_MAX = 5
+"""A conditional put fails if another task or member has updated the record meanwhile."""
+
+_TAKE_OVER = "`paxos archive take-over`"
+_FOREIGN_TEXT = (
+    "belongs to another deployment of this cluster, so this one writes nothing there. If this is a"
+    " copy, stop it, or give it its own archive with `paxos policy --archive`. If the cluster has"
+    f" moved, or its disks were restored, stop any other deployment and run {_TAKE_OVER}"
+)
+_MISSING_TEXT = (
+    "has disappeared. Mount its volume on every node, or correct the endpoint. If it is lost for"
+    f" good, start it again with {_TAKE_OVER}"
+)
+
+
+class NotOwner(PaxosError):
+    """The node may not write the archive."""
+
+
+class Fence:
+    """One node's right to write a cluster's archive.
+
+    Attributes:
+        record: The owner record when this node last held its key. The key is 0 before that.
+        next_key: The key that this node proposes for the record, or 0.
+        responded_at: When the archive last responded.
+        has_conditional_puts: Whether the store enforces them, or None until that has been tested.
+    """
+
+    def __init__(
+        self, archive: ClusterArchive, host: Host, keys: KeyRing, announce: Callable[[], None]
+    ) -> None:
+        self._archive, self._host, self._keys, self._announce = archive, host, keys, announce
+        self._saved = keys.text
+        self.record, self.next_key = OwnerRecord(0), 0
+        self.responded_at = now = host.view().now
+        self.has_conditional_puts: bool | None = None
+        self._valid_until = self._next_rotation_at = now
+        # A follower first gives the leader time to create the record and announce its key.
+        self._next_read_at = now + intervals.FOLLOWER_DELAY_S
+
+    def learn(self, key: int, next_key: int) -> None:
+        """Take the keys that a member has announced."""
+        self._keys.is_holder |= bool(key)
+        self._keys.add(key)
+        self._keys.add(next_key)
+
+    def save(self) -> Steps[None]:
+        """Store the keys, if they have changed."""
+        if (text := self._keys.text) != self._saved:
+            yield from call(self._host.save_keys, self._keys)
+            self._saved = text
+
+    def confirm(self) -> Steps[None]:
+        """Check that this node may write now.
+
+        Raises:
+            NotOwner: It may not.
+        """
+        if self._host.view().now >= self._valid_until:
+            yield from self._read()
+
+    def update(self, change: Callable[[OwnerRecord], OwnerRecord]) -> Steps[None]:
+        """Change the owner record, if this node holds its key."""
+        for _ in range(UPDATE_ATTEMPTS_MAX):
+            record, version = yield from self._read()
+            changed = change(record)
+            if changed == record or (yield from call(self._archive.swap_owner, changed, version)):
+                self.record = changed
+                return
+        raise ArchiveUnreachable(f"{self._archive.location} keeps rejecting conditional puts")
+
+    def maintain(self) -> Steps[None]:
+        """Rotate the key on the leader. On the others, check that they could take its place."""
+        view = self._host.view()
+        is_due = view.now >= self._next_rotation_at or self.record.is_fenced != self._can_fence
+        if view.is_leader and is_due:
+            yield from self._rotate()
+            self._next_rotation_at = view.now + intervals.CHECK_INTERVAL_S
+        elif view.now >= self._next_read_at:
+            yield from self._read()
+        else:
+            return
+        self._next_read_at = self._host.view().now + intervals.CHECK_INTERVAL_S
+
+    @property
+    def _can_fence(self) -> bool:
+        view = self._host.view()
+        return view.has_single_writer and view.has_directory
+
+    def _rotate(self) -> Steps[None]:
+        yield from self.confirm()
+        is_alone, is_fenced = self._host.view().is_alone, self._can_fence
+        if is_alone:  # no peer has to learn it first, and a clone must not hold it
+            yield from self._propose()
+        key = self.next_key if is_fenced else 0
+        yield from self.update(lambda r: r._replace(key=key or r.key, is_fenced=is_fenced))
+        if is_fenced and not is_alone:
+            yield from self._propose()
+        if self.has_conditional_puts is None:
+            is_stored = yield from call(self._archive.swap_owner, self.record, '"outdated"')
+            self.has_conditional_puts = not is_stored
+
+    def _propose(self) -> Steps[None]:
+        self._keys.add(key := self._host.random_key())
+        yield from self.save()
+        self.next_key = key
+        self._announce()
+
+    def _read(self) -> Steps[tuple[OwnerRecord, str]]:
+        started_at, self._valid_until = self._host.view().now, 0.0
+        must_exist = self._keys.is_established  # another task may create it during the request
+        try:
+            found = yield from call(self._archive.read_owner)
+            if found is None:
+                yield from self._create(must_exist)
+                found = yield from call(self._archive.read_owner)
+        except HistoryCorrupt:
+            yield from self._refuse(f"has a corrupt owner record. Replace it with {_TAKE_OVER}")
+        self.responded_at = self._host.view().now
+        if found is None:
+            raise ArchiveUnreachable(f"{self._archive.location} has lost a write")
+        record = found[0]
+        if record.is_fenced and record.key not in self._keys:
+            yield from self._refuse(_FOREIGN_TEXT)
+        self.learn(record.key, 0)
+        self.record, self._valid_until = record, started_at + intervals.OWNERSHIP_VALID_S
+        return found
+
+    def _create(self, has_existed: bool) -> Steps[None]:
+        if has_existed:
+            if not (yield from call(self._archive.has_files)):
+                yield from self._refuse(_MISSING_TEXT)
+            if not self._keys.is_holder:
+                yield from self._refuse(_FOREIGN_TEXT)
+        yield from self._propose()
+        record = self.record._replace(key=self.next_key, is_fenced=self._can_fence)
+        yield from call(self._archive.swap_owner, record, None)
+
+    def _refuse(self, reason: str) -> Steps[NoReturn]:
+        if not self.next_key:  # for the operator's command
+            yield from self._propose()
+        raise NotOwner(f"{self._archive.location} {reason}")

@@ -1,0 +1,146 @@
+"""The merging of small log files, which keeps listings and restores short.
+
+A merged file is written beside its parts. They are deleted only after it has been read back, and a
+grace period later. So a crash at any point loses nothing, and a reader that has listed a part finds
+the merged file instead. A file is deleted only for a longer one, so two nodes may merge at once.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from paxos.archive import intervals
+from paxos.archive.backlog import FILE_BYTES_MAX
+from paxos.archive.errors import FileDeleted, HistoryCorrupt
+from paxos.archive.fence import Fence
+from paxos.archive.files import ClusterArchive
+from paxos.archive.format import Entry, FileInfo, Header, describe_entries, encode_entries
+from paxos.archive.host import Host
+from paxos.archive.steps import Steps, call
+from paxos.archive.verification import mark_corrupt, mark_intact, verify
+from paxos.core.ids import Slot
+from paxos.replay.record import value_checksum
+
+FULL_BYTES = FILE_BYTES_MAX // 2
+"""A file of this size is not merged."""
+
+PARTS_MIN = 32
+"""A run of files that may still grow is merged once it has this many. Each merge costs a put."""
+
+
+def find_redundant(files: Iterable[FileInfo]) -> dict[FileInfo, list[FileInfo]]:
+    """Return the log files that no longer one contains, in order, each with those it contains."""
+    contents: dict[FileInfo, list[FileInfo]] = {}
+    longest = FileInfo(0, 0, 0, 0, 0)
+    for file in sorted((f for f in files if f.first), key=lambda f: (f.first, -f.last)):
+        if file.last > longest.last:
+            contents[longest := file] = []
+        elif file[:2] != longest[:2]:  # otherwise it is from another history
+            contents[longest].append(file)
+    return contents
+
+
+def plan_merges(
+    log: Sequence[FileInfo], snapshot_slots: Sequence[Slot], ends: Collection[Slot] = ()
+) -> Iterator[list[FileInfo]]:
+    """Yield the runs of consecutive files that are worth merging.
+
+    A run has only files that expire with the same snapshot. Merging thus never keeps data for
+    longer, which a purge relies on.
+
+    Args:
+        log: Log files in order, none of which contains another.
+        snapshot_slots: The slots of the snapshots, in order.
+        ends: Slots at which a run must end.
+    """
+    run: list[FileInfo] = []
+    size = 0
+    for file, following in zip(log, [*log[1:], None], strict=False):
+        run.append(file)
+        size += file.size
+        if following is None or (
+            following.first > file.last + 1
+            or file.last in ends
+            or max(file.size, following.size) >= FULL_BYTES
+            or size + following.size > FILE_BYTES_MAX
+            or bisect_left(snapshot_slots, file.last) != bisect_left(snapshot_slots, following.last)
+        ):
+            # A file is rewritten only to double its size, which bounds the bytes that are copied.
+            while following is None and run and 2 * run[0].size > size:
+                size -= run.pop(0).size
+            if len(run) >= (PARTS_MIN if following is None else 2):
+                yield run
+            run, size = [], 0
+
+
+class Merger:
+    """One node's merges."""
+
+    def __init__(self, archive: ClusterArchive, fence: Fence, host: Host) -> None:
+        self._archive, self._fence, self._host = archive, fence, host
+        self._ends: set[Slot] = set()  # where the settings or the history have turned out to change
+        self._seen_at: dict[str, float] = {}  # for each file that contains others
+
+    def merge(self, files: Sequence[FileInfo]) -> Steps[None]:
+        """Delete the redundant ones among the archive's intact ``files``, and merge small ones."""
+        contents = yield from call(find_redundant, files)
+        now = self._host.view().now
+        self._seen_at = {f.key: self._seen_at.get(f.key, now) for f in contents if contents[f]}
+        for file, parts in contents.items():
+            is_due = parts and now >= self._seen_at[file.key] + intervals.MERGE_GRACE_S
+            if is_due and (yield from verify(self._archive, self._fence, self._host, file)):
+                yield from self._fence.confirm()
+                yield from call(self._archive.delete, parts)
+        slots, view = [each.last for each in files if each.is_snapshot], self._host.view()
+        # Until a snapshot follows the latest purge, it is unknown which files expire together.
+        if view.purge_slot <= max(slots, default=0):
+            log = [each for each in contents if each.last <= view.applied_through]
+            runs = plan_merges(log, slots, set(self._ends))
+            for run in (yield from call(lambda: list(runs))):
+                yield from self._merge_run(run)
+
+    def _merge_run(self, run: Sequence[FileInfo]) -> Steps[None]:
+        parts: list[tuple[Header, list[Entry]]] = []
+        for file in run:
+            try:
+                header, entries = yield from call(self._archive.read_exact_log, file)
+            except FileDeleted:
+                break
+            except HistoryCorrupt as error:
+                yield from mark_corrupt(self._fence, self._host, file, error)
+                break
+            if parts and not _continues(parts[-1], header, entries):
+                self._ends.add(parts[-1][1][-1].slot)
+                yield from self._write(parts)
+                parts = []
+            parts.append((header, entries))
+        yield from self._write(parts)
+
+    def _write(self, parts: Sequence[tuple[Header, list[Entry]]]) -> Steps[None]:
+        if len(parts) > 1:
+            yield from self._fence.confirm()
+            file = yield from call(_write_merged, self._archive, parts)
+            self._seen_at[file.key] = self._host.view().now
+            yield from mark_intact(self._fence, file)
+
+
+def _continues(before: tuple[Header, list[Entry]], header: Header, entries: list[Entry]) -> bool:
+    """Whether a file has the settings of the one before, which a restore reads, and its history."""
+    last = before[1][-1]
+    overlap = last.slot + 1 - entries[0].slot
+    previous = value_checksum(entries[overlap - 1].value) if overlap else header.previous
+    is_same_history = previous in (-1, value_checksum(last.value))
+    return is_same_history and header.cluster_file == before[0].cluster_file
+
+
+def _write_merged(archive: ClusterArchive, parts: Sequence[tuple[Header, list[Entry]]]) -> FileInfo:
+    merged: list[Entry] = []
+    digests: dict[Slot, str] = {}
+    for header, entries in parts:
+        merged += entries[merged[-1].slot + 1 - entries[0].slot :] if merged else entries
+        digests |= header.state_digests(entries[-1].slot)
+    file, first = describe_entries(merged), parts[0][0]
+    digest, body = digests.pop(file.last, ""), [encode_entries(merged)]
+    archive.write(file, body, first.cluster_file, first.previous, digest, tuple(digests.items()))
+    return file

@@ -1,0 +1,144 @@
+"""All of one node's decisions about its cluster's archive, without I/O, clocks or threads.
+
+The caller repeats each of ``tasks`` through ``attempt``, concurrently or in turn, and runs the
+blocking calls that they yield; see ``paxos.archive.steps``. No error leaves a task: it is logged,
+shown in the status, and retried.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+from paxos.archive import intervals
+from paxos.archive.backlog import HistoryConflict
+from paxos.archive.fence import Fence
+from paxos.archive.files import ClusterArchive
+from paxos.archive.host import Host
+from paxos.archive.log_uploads import LogUploads
+from paxos.archive.owner import KeyRing
+from paxos.archive.snapshot_uploads import CONFLICT_HINT, SnapshotUploads
+from paxos.archive.steps import Steps
+from paxos.archive.upkeep import Upkeep
+from paxos.core.config import FEATURE_ARCHIVE_WRITER
+from paxos.core.errors import PaxosError
+from paxos.core.ids import Slot
+from paxos.core.messages import Archived
+from paxos.input.quantities import timestamp_text
+
+GAPS_REPORTED_MAX = 8
+"""The status has only the latest gaps. ``paxos inspect`` shows all."""
+
+_CLEANUP_TASKS = ("retention", "merging")
+"""If only these fail, the archive grows, but it can still be restored."""
+
+
+class ArchiveWriter:
+    """One node's part in archiving.
+
+    Args:
+        archive: The cluster's directory in the archive.
+        retention_us: The retention period.
+        cluster_file: The node's settings, for the header of each file.
+        host: The node.
+        keys: The keys that the node has stored.
+
+    Attributes:
+        backlog: The caller adds each applied slot to it.
+        tasks: The tasks, by name. Each returns at once if nothing is due.
+        errors: Why the last attempt of each task failed, or "".
+        conflict: Why all tasks have stopped for good, or "".
+    """
+
+    def __init__(
+        self,
+        archive: ClusterArchive,
+        retention_us: int,
+        cluster_file: str,
+        host: Host,
+        keys: KeyRing,
+    ) -> None:
+        self._location, self._retention_us = archive.location.rpartition("/")[0], retention_us
+        self._archive_id = zlib.crc32(archive.location.encode(errors="surrogateescape"))
+        self._host = host
+        self._fence = fence = Fence(archive, host, keys, self._announce)
+        self._uploads = uploads = LogUploads(archive, host, fence, cluster_file, self._announce)
+        self.checks = SnapshotUploads(archive, host, fence, uploads, cluster_file, retention_us)
+        self._upkeep = upkeep = Upkeep(archive, host, fence, uploads, self.checks, retention_us)
+        self.backlog = uploads.backlog
+        self.tasks: dict[str, Callable[[], Steps[None]]] = {
+            "owner": fence.maintain,
+            "keys": self._share_keys,
+            "log": uploads.upload,
+            "snapshots": self.checks.check,
+            "verification": upkeep.verify_latest,
+            "audit": upkeep.audit,
+            "retention": upkeep.expire,
+            "merging": upkeep.merge,
+        }
+        self.errors = dict.fromkeys(self.tasks, "")
+        self.conflict = ""
+
+    def attempt(self, task: str, steps: Steps[None] | None = None) -> Steps[None]:
+        """Run a task, or ``steps`` in its name, once. Report a failure instead of raising it."""
+        if self.conflict:
+            return
+        reason = ""
+        try:
+            yield from self.tasks[task]() if steps is None else steps
+        except HistoryConflict as error:
+            self.backlog.mark_missed(self._host.view().now)
+            reason = self.conflict = f"the archive holds another history: {error}. {CONFLICT_HINT}"
+        except Exception as error:  # noqa: BLE001 - an archive must never stop its node
+            reason = str(error) if isinstance(error, PaxosError) else repr(error)
+        had_error, self.errors[task] = bool(self.errors[task]), ""
+        if reason and (self.conflict or not (had_error or reason in self.errors.values())):
+            self._host.log("error", "archiving failed", task=task, why=reason)
+        self.errors[task] = reason
+        if had_error and not any(self.errors.values()):
+            self._host.log("info", "archiving resumed", task=task)
+
+    def flush(self) -> Steps[None]:
+        """Upload the remaining slots of a node that stops, and store its keys."""
+        yield from self.attempt("log", self._uploads.upload(is_stopping=True))
+        yield from self.attempt("keys", self._fence.save())
+
+    def require_snapshot(self, slot: Slot) -> None:
+        """Have a snapshot uploaded that includes ``slot``."""
+        self._uploads.required_slot = max(self._uploads.required_slot, slot)
+
+    def receive(self, message: Archived) -> None:
+        """Take note of a member's announcement. While an archive moves, it may be about another."""
+        if message.archive == self._archive_id:
+            self._fence.learn(message.key, message.next_key)
+            self._uploads.learn(message.first, message.last)
+
+    def _announce(self) -> None:
+        if self._host.view().feature >= FEATURE_ARCHIVE_WRITER:
+            keys = (self._fence.record.key, self._fence.next_key)
+            self._host.announce(Archived(self._archive_id, *self._uploads.archived, *keys))
+
+    def _share_keys(self) -> Steps[None]:
+        self._announce()
+        yield from self._fence.save()
+
+    def status(self, now: float) -> dict[str, Any]:
+        """Return the ``archive`` field of the node's status."""
+        fence, verified_at = self._fence, self._upkeep.verified_at
+        reasons = [self.conflict, *(e for t, e in self.errors.items() if t not in _CLEANUP_TASKS)]
+        if (silence_s := now - fence.responded_at) > intervals.SILENCE_S_MAX:
+            reasons.append(f"{self._location} has not responded for {silence_s:.0f} s")
+        failure = next(filter(None, reasons), self.checks.damage)
+        gaps = [gap for gap in fence.record.gaps if gap[1] > self._upkeep.cutoff.calendar]
+        return {
+            "location": self._location,
+            "retention_s": self._retention_us // 1_000_000,
+            "lag_s": round(max(0.0, self.backlog.lag(now)), 3),
+            "error": failure or next(filter(None, self.errors.values()), ""),
+            "is_failing": bool(failure),
+            "gaps": [[*map(timestamp_text, gap)] for gap in gaps[-GAPS_REPORTED_MAX:]],
+            "verified_s": None if verified_at is None else round(now - verified_at, 3),
+            "has_conditional_puts": fence.has_conditional_puts,
+            "next_key": str(fence.next_key or ""),
+        }
