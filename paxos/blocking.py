@@ -107,6 +107,7 @@ def open_node(
     listen: str | None = None,
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
+    restore: str | None = None,
     machines: Mapping[str, MachineFactory | StateMachine] | None = None,
     builtins: bool = False,
     exit_on_failure: bool = False,
@@ -121,7 +122,16 @@ def open_node(
     from paxos import embedding  # lazy: programs with only a client do not need it
 
     source = embedding.resolve_node_source(
-        cluster, node, url, data=data, peers=peers, listen=listen, http=http, archive=archive, **tls
+        cluster,
+        node,
+        url,
+        data=data,
+        peers=peers,
+        listen=listen,
+        http=http,
+        archive=archive,
+        restore=restore,
+        **tls,
     )
     options = StartOptions(machines=machines, builtins=builtins, exit_on_failure=exit_on_failure)
     return embedding.run_in_thread(source, options)

@@ -18,11 +18,19 @@ import trio
 
 from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile
-from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, make_machine
+from paxos.cluster.machines import (
+    DEFAULT_MACHINES,
+    MachineFactory,
+    MachineInvalid,
+    call_factory,
+    load_machine,
+    make_machine,
+)
 from paxos.connect import TransportFor, transports_for
 from paxos.core.config import Configuration
-from paxos.core.errors import ConfigurationInvalid, PaxosError
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
+from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
@@ -30,9 +38,11 @@ from paxos.formation.directory import DirectoryReplaced, FilesChanged, NodeDirec
 from paxos.formation.driver import FormationDriver
 from paxos.formation.files import open_locked_directory
 from paxos.formation.member_rules import MemberRules
-from paxos.formation.messages import FormatInvalid, decode_probe, encode_response
+from paxos.formation.messages import BootstrapRecord, FormatInvalid, decode_probe, encode_response
+from paxos.formation.retirement import describe_retirement
+from paxos.formation.rules import ArchiveCheck
 from paxos.formation.settings import NodeSettings
-from paxos.formation.steps import Bind, Copied, Done, Install, Replaced, Wait
+from paxos.formation.steps import Bind, Copied, Done, Install, Replaced, Restore, Retire, Wait
 from paxos.logging.setup import logger
 from paxos.monitoring.systemd import sd_notify
 from paxos.net.urls import address
@@ -45,14 +55,17 @@ from transports.tls_only import to_tls_url
 CHECK_INTERVAL_S = 0.5
 """The pause between looks at a directory that has changed."""
 
-ARCHIVE_TIMEOUT_S = 10.0
-"""How long a new cluster waits to learn whether its archive has an earlier cluster's data."""
+_Factories = Mapping[str, MachineFactory | StateMachine]
 
 _REJOIN_HINT = "Restart it, and it joins as a new member"
 
 
 class RestartNeeded(StorageError):
     """The running node has given up its log. Its next start finds out what to do instead."""
+
+
+class ClusterRetired(RestartNeeded):
+    """The node has met a cluster that replaces its own. Its next start waits, and says so."""
 
 
 class RunningNode(NamedTuple):
@@ -81,6 +94,9 @@ async def run_from_peers(
         logger().error("unknown variable", variable=variable, hint=f"did you mean {intended}?")
     if options.storage is not None:
         raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
+    factories = options.machines or {}
+    if settings.restore:
+        _check_restore_setting(settings, factories)
     if options.machines is not None:
         if not (options.machines or options.builtins):
             raise MachineInvalid("no state machine was given: pass one, or omit machines")
@@ -89,7 +105,7 @@ async def run_from_peers(
         options = replace(options, machines=machines)
     async with AsyncExitStack() as stack:
         while True:
-            context = _open_directory(settings, options, on_wait)
+            context = _open_directory(settings, options, factories, on_wait)
             try:
                 running = await stack.enter_async_context(context)
                 break
@@ -101,6 +117,28 @@ async def run_from_peers(
         yield running
 
 
+def _check_restore_setting(settings: NodeSettings, factories: _Factories) -> None:
+    """Check it on every start, so that a mistake does not first show when the disks are lost."""
+    from paxos.archive.points import parse_restore_setting  # lazy: most nodes do not set it
+
+    request = parse_restore_setting(settings.restore)
+    is_new = not (settings.data / FILE_NAME).exists()
+    if settings.archive is None and is_new:
+        raise ConfigurationInvalid("restore (PAXOS_RESTORE) needs the archive: set PAXOS_ARCHIVE")
+    for name, factory in factories.items():
+        if not callable(factory):
+            raise MachineInvalid(
+                f"state machine {name!r} is an instance, but restore (PAXOS_RESTORE) needs another"
+                " one for its replay: pass the class or function that creates it"
+            )
+    if request.key and not is_new:
+        logger().warning(
+            "restore ignored",
+            why="this node has data",
+            advice="unset PAXOS_RESTORE, or set it to latest, before all disks are lost again",
+        )
+
+
 def _directory_lost(directory: Path) -> StorageFailed:
     return StorageFailed(
         f"{directory} was moved, deleted or mounted over while the node was running. Put the right"
@@ -110,7 +148,10 @@ def _directory_lost(directory: Path) -> StorageFailed:
 
 @asynccontextmanager
 async def _open_directory(
-    settings: NodeSettings, options: service.StartOptions, on_wait: Callable[[str], None]
+    settings: NodeSettings,
+    options: service.StartOptions,
+    factories: _Factories,
+    on_wait: Callable[[str], None],
 ) -> AsyncIterator[RunningNode]:
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
     with open_locked_directory(settings.data) as files, unwrap_groups():
@@ -125,7 +166,9 @@ async def _open_directory(
         options = replace(options, machines=options.make_machines(recorded))
         if directory.node is None:
             directory.file = replace(directory.file, machines=classes)
-        member = _MemberSupervisor(settings, directory, classes, options, on_wait)
+        member = _MemberSupervisor(
+            settings, directory, classes, options, factories=factories, on_wait=on_wait
+        )
         node = None
         try:
             async with AsyncExitStack() as stack:
@@ -151,11 +194,19 @@ class _MemberSupervisor:
         directory: NodeDirectory,
         classes: Mapping[str, str],
         options: service.StartOptions,
+        *,
+        factories: _Factories,
         on_wait: Callable[[str], None],
     ) -> None:
         self._settings = settings
         self._directory = directory
         self._classes = classes
+        self._makers = {
+            name: partial(call_factory, name, factories[name])
+            if name in factories
+            else partial(load_machine, name, location)
+            for name, location in classes.items()
+        }
         self._options = options
         self._on_wait = on_wait
         self._log = logger()
@@ -211,12 +262,16 @@ class _MemberSupervisor:
                 directory.abandon_log(error)
                 self._log.error("the log is corrupt, so this node replaces itself", why=str(error))
             else:
+                if self._settings.placement.cluster not in ("", directory.file.cluster):
+                    advice = f"clients need PAXOS_CLUSTER={directory.file.cluster}"
+                    self._log.warning("cluster ID outdated", advice=advice)
                 directory.record_tls(self._settings.tls)
                 return node
 
     async def _wait_for_log(self) -> None:
         directory, file, transport_for = self._directory, self.file, self._transport_factory()
-        driver, rules = FormationDriver(transport_for), directory.rules(trio.current_time())
+        settings, check = self._settings, ArchiveCheck(self._settings.restore)
+        driver, rules = FormationDriver(transport_for), directory.rules(trio.current_time(), check)
 
         def on_wait(step: Wait) -> None:
             directory.check_unchanged()
@@ -244,46 +299,59 @@ class _MemberSupervisor:
                 directory.record_tls(self._settings.tls)
                 if directory.node is None:
                     self._log.info("no log yet", peers=list(self._settings.placement.peers))
-                unchecked_archive = self._settings.archive
+                if directory.me.record is None and settings.archive and not settings.restore:
+                    from paxos.formation.archive_tasks import watch_archive  # lazy: it is large
+
+                    check.objection = "it is checking that its archive has no data"
+                    nursery.start_soon(watch_archive, settings.archive.location, check)
                 while not directory.may_open:
                     record = directory.me.record
                     step = await driver.next_step(rules, record.cluster if record else "", on_wait)
-                    if isinstance(step, Bind) and step.is_new and unchecked_archive:
-                        await self._require_unused_archive(unchecked_archive.location)
-                        unchecked_archive = None
-                        continue  # decide again, because probes were answered meanwhile
+                    if isinstance(step, Restore):
+                        if (record := await self._restore(check, driver)) is None:
+                            rules = directory.rules(trio.current_time(), check)
+                            continue
+                        step = Bind(record)
                     if isinstance(step, Install):
                         await trio.to_thread.run_sync(directory.execute, step)
-                        continue
-                    # Not in a thread: no probe may be answered while a record is half written.
-                    directory.execute(step)
-                    rules = directory.rules(trio.current_time())
+                    else:
+                        # Not in a thread: no probe may be answered while a record is half written.
+                        directory.execute(step)
+                    if not directory.may_open:
+                        rules = directory.rules(trio.current_time(), check)
                     if isinstance(step, Bind):
                         self._log.info("bound to a cluster", cluster=step.record.cluster)
             except FilesChanged as error:
                 await self._wait_for_restart(driver, str(error))
             nursery.cancel_scope.cancel()
 
-    async def _require_unused_archive(self, location: str) -> None:
-        """Refuse to form an empty cluster if the archive shows that the disks were lost."""
-        from paxos.archive.sources import list_clusters  # lazy: most starts do not need it
+    async def _restore(
+        self, check: ArchiveCheck, driver: FormationDriver
+    ) -> BootstrapRecord | None:
+        """Create a restored log, and keep reporting the wait meanwhile. None means try again."""
+        from paxos.formation.archive_tasks import restore_node  # lazy: it imports the executor
 
-        try:
-            with trio.fail_after(ARCHIVE_TIMEOUT_S):
-                found = await trio.to_thread.run_sync(
-                    list_clusters, location, abandon_on_cancel=True
+        async def report() -> None:
+            while True:
+                await trio.sleep(CHECK_INTERVAL_S)
+                driver.log_wait(Wait(check.objection))
+                self._directory.check_unchanged()
+                self._on_wait(check.objection)
+
+        assert self._settings.archive is not None
+        with unwrap_groups():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(report)
+                record = await restore_node(
+                    self._settings.archive.location,
+                    check,
+                    self._settings.placement,
+                    local=self.file,
+                    entry=self._directory.prepare_restore(),
+                    makers=self._makers,
                 )
-        except (PaxosError, OSError, trio.TooSlowError) as error:
-            # An outage of the archive never stops a node.
-            self._log.error("archiving failed", task="bootstrap", why=str(error) or "timed out")
-            return
-        if found:
-            raise ConfigurationInvalid(
-                f"every peer's directory is empty, but the archive {location} has the data of"
-                f" cluster {', '.join(found)}. Check the volumes and PAXOS_DATA, or move this"
-                " directory aside and run `paxos restore`. To form a new, empty cluster instead,"
-                " give it another archive"
-            )
+                nursery.cancel_scope.cancel()
+        return record
 
     async def _wait_for_restart(self, driver: FormationDriver, reason: str) -> None:
         """Wait instead of exiting, since a supervisor would restart the node amid the copy."""
@@ -367,6 +435,10 @@ class _MemberSupervisor:
                 raise RestartNeeded(
                     f"node {node.id} was replaced while it was away. {_REJOIN_HINT}"
                 )
+            elif isinstance(step, Retire):
+                directory.mark_as_retired(step.reason)
+                log = directory.file.data_directory(node.id)
+                raise ClusterRetired(describe_retirement(directory.file.cluster, step.reason, log))
             elif isinstance(step, Copied):
                 directory.mark_as_copy(step.url)
                 raise RestartNeeded(
@@ -421,6 +493,8 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
                     service.dedicate_process(handle.node, ready)
                     await handle.removed.wait()
                     return handle.node.id, await handle.node.released()
+            except ClusterRetired as error:
+                logger().error("cluster retired", why=str(error))
             except RestartNeeded as error:
                 logger().warning("this node replaces itself", why=str(error.__cause__ or error))
     finally:

@@ -14,7 +14,8 @@ from paxos.core.ids import Voter
 from paxos.formation.directory import NodeDirectory
 from paxos.formation.member_rules import MemberRules
 from paxos.formation.placement import Placement
-from paxos.formation.steps import Copied, Done, Replaced, Step
+from paxos.formation.rules import ArchiveCheck
+from paxos.formation.steps import Copied, Done, Replaced, Retire, Step
 from paxos.formation.survey import Survey
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError
@@ -90,6 +91,8 @@ class Process:
         elif isinstance(step, Replaced):
             directory.mark_as_replaced()
             raise StorageError("it was replaced")
+        elif isinstance(step, Retire):
+            directory.mark_as_retired(step.reason)
         elif isinstance(step, Copied):
             directory.mark_as_copy(step.url)
         elif isinstance(step, Done):
@@ -110,7 +113,9 @@ class Process:
                 directory.abandon_log(DataDamaged("corrupt"))
             else:
                 self.log = log
-        self.rules = directory.member_rules(now) if self.log else directory.rules(now)
+        self.rules = (
+            directory.member_rules(now) if self.log else directory.rules(now, ArchiveCheck())
+        )
         if self.cluster:
             disk.cluster_ids.add(self.cluster)
         directory.record_tls(self._tls)

@@ -8,15 +8,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any, Unpack
 
 from paxos.archive.coverage import RestorableRange, restorable_ranges
 from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.format import Entry
 from paxos.archive.live import open_cluster, restore_machine
+from paxos.archive.points import Point
 from paxos.archive.replay import Replay
 from paxos.archive.sources import open_source
-from paxos.archive.timeline import Point, Timeline
+from paxos.archive.timeline import Timeline
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
@@ -149,7 +151,7 @@ class History:
         """
         source, slot = self._timeline.source, self._timeline.resolve(until)
         if not source.is_live or slot != self._timeline.last:
-            return _view(self._replay_through(slot, machine).machines[machine])
+            return _view(self._replay_through(slot, machine, slot).machines[machine])
         instance = self._make_machine(machine)
         restore_machine(source.open_snapshot(source.files[0]), machine, instance)
         return _view(instance)
@@ -216,22 +218,26 @@ class History:
     ) -> tuple[Replay, _ObservedExecutor, Slot]:
         first, last = self._timeline.resolve(since, is_start=True), self._timeline.resolve(until)
         if since is not None and first > last + 1:
-            self._replay_through(last, machine)  # names the cause if the end has expired
+            self._replay_through(last, machine, last)  # names the cause if the end has expired
             raise HistoryUnavailable(f"the range begins at {since}, after its end at {until}")
-        replay = self._replay_through(first - 1, machine)
+        replay = self._replay_through(first - 1, machine, last)
         assert isinstance(replay.executor, _ObservedExecutor)
         return replay, replay.executor, last
 
-    def _replay_through(self, slot: Slot, machine: str | None) -> Replay:
+    def _replay_through(self, slot: Slot, machine: str | None, last: Slot) -> Replay:
+        """Return a replay at ``slot``, with the state machines that it needs up to ``last``."""
         if self._timeline.source.is_live:
             raise HistoryUnavailable(
                 "a running cluster gives only its current state; open its archive for commands and"
                 " earlier states"
             )
-        names = dict.fromkeys([*self._timeline.source.cluster.machines, *self._factories])
+        classes = self._timeline.source.settings_at(last).machines
+        names = dict.fromkeys([*classes, *self._factories])
         if machine is not None and machine not in names:
             raise MachineInvalid(f"no state machine is named {machine!r}; use: {', '.join(names)}")
-        replay = Replay(self._timeline, self._make_machines, slot, _ObservedExecutor)
+        replay = Replay(
+            self._timeline, partial(self._make_machines, classes), slot, _ObservedExecutor
+        )
         deque(replay.advance(slot), maxlen=0)
         return replay
 
@@ -246,11 +252,10 @@ class History:
             )
         return load_machines({name: location})[name]
 
-    def _make_machines(self) -> dict[str, StateMachine]:
+    def _make_machines(self, classes: Mapping[str, str]) -> dict[str, StateMachine]:
         machines = {name: factory() for name, factory in self._factories.items()}
         for name, machine in machines.items():
             check_machine(name, machine)
-        classes = self._timeline.source.cluster.machines
         return machines | load_machines({n: c for n, c in classes.items() if n not in machines})
 
 
@@ -280,7 +285,8 @@ def open_history(
     Raises:
         RequestRefused: A running cluster is unreachable, or has no leader.
         AdminRefused: A running cluster denies the request, or cannot take a snapshot.
-        HistoryUnavailable: The stored source is empty or unreachable, or holds several clusters.
+        HistoryUnavailable: The stored source is empty or unreachable, or the lineage of its
+            clusters does not say which one is meant.
         MachineInvalid: A state machine is an instance instead of a factory.
     """
     for name, factory in (machines or {}).items():

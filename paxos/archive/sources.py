@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from paxos import cluster as cluster_file
-from paxos.archive.coverage import restorable_ranges
-from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
+from paxos.archive.catalog import ArchivedCluster, choose_cluster, read_catalog, read_settings
+from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import Entry, FileInfo, Header, describe_entries, describe_snapshot
+from paxos.archive.points import Point, parse_point
 from paxos.archive.settings import CLUSTER_ID_PATTERN, parse_archive
 from paxos.archive.store import open_store
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
@@ -33,13 +34,15 @@ class Source:
 
     Attributes:
         location: Its URL or path.
-        cluster: The cluster's settings.
+        cluster: The cluster's latest settings.
         files: Its snapshots and log files.
         open_snapshot: Opens one of the snapshots.
         read_log: Reads one of the log files.
         results: The results that a data directory has recorded, by slot.
         is_corrupt: Whether it is a data directory in which corruption may hide later slots.
         is_live: Whether it is the one snapshot that was downloaded from a running cluster.
+        archived: Its entry in ``catalog``, if it is in an archive.
+        catalog: The clusters of that archive, unless one was named.
     """
 
     location: str
@@ -50,62 +53,84 @@ class Source:
     results: Mapping[Slot, SlotResults] = field(default_factory=dict)
     is_corrupt: bool = False
     is_live: bool = False
+    archived: ArchivedCluster | None = None
+    catalog: Sequence[ArchivedCluster] = ()
+
+    @property
+    def others(self) -> list[ArchivedCluster]:
+        """The other clusters of its archive."""
+        return [each for each in self.catalog if each is not self.archived]
+
+    def settings_at(self, slot: Slot) -> ClusterFile:
+        """Return the settings with which ``slot`` was archived. A later deploy may have others."""
+        if self.archived is None:
+            return self.cluster
+
+        def distance(file: FileInfo) -> tuple[bool, int, bool]:
+            begins = file.first or file.last
+            return begins > slot, max(begins - slot, slot - file.last, 0), file.is_snapshot
+
+        return read_settings(self.archived.archive, sorted(self.files, key=distance))
 
 
-def open_source(location: str | os.PathLike[str]) -> Source:
-    """Open whichever kind of source is at ``location``."""
+def open_source(location: str | os.PathLike[str], until: Point | None = None) -> Source:
+    """Open whichever kind of source is at ``location``. In an archive, ``until`` may choose it."""
     path = Path(location)
     if path.is_file():
         return _open_backup(path)
     logs = find_logs(path)
     if len(logs) > 1:
         raise HistoryUnavailable(f"{path} holds several nodes; name one, such as {logs[0]}")
-    return _open_data_directory(logs[0]) if logs else open_archive(os.fspath(location))
+    return _open_data_directory(logs[0]) if logs else open_archive(os.fspath(location), until)
 
 
-def list_clusters(location: str) -> list[str]:
+def list_clusters(location: str, *, is_patient: bool = True) -> list[str]:
     """Return the IDs of the clusters that have a directory in an archive. Blocking."""
-    return sorted(filter(CLUSTER_ID_PATTERN.fullmatch, open_store(location).directories()))
+    names = open_store(location, is_patient=is_patient).directories()
+    return sorted(filter(CLUSTER_ID_PATTERN.fullmatch, names))
 
 
-def open_archive(text: str) -> Source:
-    """Open one cluster's directory in an archive, or an archive that has only one cluster."""
+def open_catalog(location: str, *, is_patient: bool = True) -> list[ArchivedCluster]:
+    """Return the clusters of an archive. ``is_patient`` applies to the first request. Blocking."""
+    names = list_clusters(location, is_patient=is_patient)
+    return read_catalog(ClusterArchive(location, name) for name in names)
+
+
+def split_location(text: str) -> tuple[str, str]:
+    """Return an archive's location, and the ID of the cluster that ``text`` names in it, if any."""
     location = parse_archive(text).location
     parent, _, name = location.rpartition("/")
-    if CLUSTER_ID_PATTERN.fullmatch(name):
-        archives = [ClusterArchive(parent, name)]
-    else:
-        archives = [ClusterArchive(location, name) for name in list_clusters(location)]
-    # The log is listed first. A snapshot that appears in between can only add to what it covers.
-    listings = [(each, each.list_log() + each.list_snapshots()) for each in archives]
-    listings = [(archive, files) for archive, files in listings if files]
-    if not listings:
-        raise HistoryUnavailable(
-            f"{location} is neither a backup file nor an archive with any files. Check it against"
-            " the archive that `paxos status` shows"
-        )
-    if len(listings) > 1:
-        lines = [
-            f"{archive.location} has {', '.join(map(str, restorable_ranges(files))) or 'nothing'}"
-            for archive, files in sorted(listings, key=lambda each: max(f.latest for f in each[1]))
-        ]
-        raise HistoryUnavailable(
-            "\n".join(
-                [f"{location} holds several clusters; name one (the latest write is last):", *lines]
-            )
-        )
-    archive, files = listings[0]
-    cluster = _read_newest_cluster_file(archive, files)
-    return Source(archive.location, cluster, files, archive.open_snapshot, archive.read_log)
+    return (parent, name) if CLUSTER_ID_PATTERN.fullmatch(name) else (location, "")
 
 
-def _read_newest_cluster_file(archive: ClusterArchive, files: list[FileInfo]) -> ClusterFile:
-    for file in sorted(files, key=lambda each: (each.is_snapshot, -each.last)):
-        try:
-            return cluster_file.parse(archive.verify(file).cluster_file, Path(FILE_NAME))
-        except HistoryCorrupt as error:
-            reason = f"{file.key}: {error}"  # a replay that needs the file reports it
-    raise HistoryCorrupt(f"{archive.location} has no intact file; {reason}")
+def open_archive(text: str, until: Point | None = None, urls: Collection[str] = ()) -> Source:
+    """Open the cluster that ``text`` names in an archive, or else the one that the lineage gives.
+
+    ``until`` and ``urls`` are those of ``choose_cluster``.
+    """
+    location, name = split_location(text)
+    catalog = read_catalog([ClusterArchive(location, name)]) if name else open_catalog(location)
+    if not catalog:
+        raise HistoryUnavailable(
+            f"{parse_archive(text).location} is neither a backup file nor an archive with any"
+            " files. Check it against the archive that `paxos status` shows"
+        )
+    point = None if until is None else parse_point(until)
+    return source_of(choose_cluster(catalog, urls, point), catalog)
+
+
+def source_of(cluster: ArchivedCluster, catalog: Sequence[ArchivedCluster]) -> Source:
+    """Return the history of one cluster of a catalog."""
+    archive = cluster.archive
+    return Source(
+        archive.location,
+        cluster.settings,
+        cluster.files,
+        archive.open_snapshot,
+        archive.read_log,
+        archived=cluster,
+        catalog=catalog,
+    )
 
 
 def default_cluster_file(cluster: str) -> ClusterFile:

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
 from itertools import islice
 
 from paxos.archive.coverage import describe_point, log_chain, restorable_ranges
 from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
 from paxos.archive.format import Entry, FileInfo, Header
+from paxos.archive.points import Point, parse_point
 from paxos.archive.sources import Source
 from paxos.core.ids import Slot
-from paxos.input.quantities import QuantityInvalid, parse_timestamp, timestamp_text
-
-Point = int | datetime | str
-"""A slot, a time with a time zone, or the text of either."""
+from paxos.input.quantities import timestamp_text
 
 CLOCK_CORRECTION_US_MAX = 5_000_000
 """A busy cluster often corrects its calendar by less. A time then means its first occurrence."""
@@ -59,6 +56,8 @@ class Timeline:
         if after := [each for each in ranges if each.first >= slot]:
             point = describe_point(after[0].first, after[0].since)
             lines.append(f"The first time after that which can be restored is {point}.")
+        if others := self.source.others:
+            lines += ["To use another cluster of the archive, name it:", *map(str, others)]
         is_corrupt = self.skipped or self.source.is_corrupt or (before and slot <= self.last)
         return (HistoryCorrupt if is_corrupt else HistoryUnavailable)("\n".join(lines))
 
@@ -75,15 +74,9 @@ class Timeline:
             if self.source.is_corrupt and not is_start:
                 raise self.unreachable(self.last + 1, "it is corrupt, so its end is unknown")
             return first if is_start else self._check_slot(self.last)
-        text = point.isoformat() if isinstance(point, datetime) else str(point)
-        if text.isascii() and text.isdigit() and len(text) <= 20:
-            return self._check_slot(int(text))
-        try:
-            if (time := parse_timestamp(text.replace(" UTC", "Z"))) < 0:
-                raise QuantityInvalid(f"{text!r} is in the future")
-        except QuantityInvalid as error:
-            reason = error if "time zone" in str(error) else f"{text!r} is not a time or a slot"
-            raise HistoryUnavailable(f"{reason}, as in 2026-11-21T14:02:59+01:00") from None
+        slot, time = parse_point(point)
+        if slot is not None:
+            return self._check_slot(slot)
         if ranges and time <= ranges[0].since:
             return first
         return self._slot_at(time - 1) + 1 if is_start else self._slot_at(time)

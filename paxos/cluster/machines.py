@@ -132,10 +132,11 @@ def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:
     Raises:
         MachineInvalid: A class cannot be imported or instantiated, or lacks a required method.
     """
-    return {name: _load_machine(name, location) for name, location in machines.items()}
+    return {name: load_machine(name, location) for name, location in machines.items()}
 
 
-def _load_machine(name: str, location: str) -> StateMachine:
+def load_machine(name: str, location: str) -> StateMachine:
+    """Import and instantiate one state machine; see ``load_machines``."""
     if not location:
         raise MachineInvalid(
             f"state machine {name!r} has no class in cluster.toml, because an application passes it"

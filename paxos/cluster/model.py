@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 import transports
+from paxos.cluster.lineage import Lineage, Origin
 from paxos.core.config import ALPHA, FEATURE, Configuration, Configurations, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
@@ -75,6 +76,16 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         for table, settings in _FIELDS_BY_TABLE.items()
     },
     "machines": {},
+    "origin": {
+        "cluster": "the cluster whose state this one was restored from; never edit this table",
+        "slot": "the last slot of that state",
+        "urls": "the URLs of that cluster",
+        "is_successor": "true if this cluster replaces that one, false if it is a copy",
+        "created_at": "the time of the restore, in microseconds since 1970",
+        "line": "the clusters that a successor replaces: that one, and its other generations",
+        "root": "the ancestor that started empty",
+        "points": "the times and slots that were restored, which PAXOS_RESTORE never repeats",
+    },
 }
 """The comment written above each key in the cluster file: its unit, default and purpose.
 
@@ -132,6 +143,7 @@ class ClusterFile:
         joined: Nodes added later, sorted by ID: the node that owns this file, and peers that it can
             contact.
         tls: The certificate locations, or None if the cluster does not use TLS.
+        origin: What the cluster was restored from, or None if it started empty.
     """
 
     path: Path
@@ -146,6 +158,12 @@ class ClusterFile:
     feature: int = FEATURE
     joined: tuple[NodeEntry, ...] = ()
     tls: TlsSettings | None = None
+    origin: Origin | None = None
+
+    @property
+    def lineage(self) -> Lineage:
+        """The cluster's ID and origin."""
+        return Lineage(self.cluster, self.origin)
 
     @property
     def entries(self) -> tuple[NodeEntry, ...]:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, get_args
 from urllib.parse import urlsplit
 
 import transports
+from paxos.cluster.lineage import Origin
 from paxos.cluster.model import (
     FILE_NAME,
     FOUNDERS_MAX,
@@ -96,6 +97,7 @@ def parse(text: str, path: Path) -> ClusterFile:
         feature=root.read("feature", _parse_feature_level, FEATURE_BASELINE),
         joined=joined,
         tls=_parse_tls(root),
+        origin=_parse_origin(root.table("origin")),
     )
     _check_roles(root, cluster)
     return cluster
@@ -109,6 +111,22 @@ def _parse_tls(root: _Table) -> TlsSettings | None:
         return read_settings(table.values)
     except ValueError as error:
         raise table.make_error(str(error)) from error
+
+
+def _parse_origin(table: _Table) -> Origin | None:
+    if not table.values:
+        return None
+    table.reject_unknown_keys(KEYS["origin"])
+    return Origin(
+        cluster=table.read("cluster", check_cluster_id),
+        slot=table.read("slot", partial(_parse_integer, at_least=0)),
+        urls=table.read("urls", partial(_parse_list, _parse_text)),
+        is_successor=table.read("is_successor", partial(_parse_choice, (True, False))),
+        created_at=table.read("created_at", partial(_parse_integer, at_least=1)),
+        line=table.read("line", partial(_parse_list, check_cluster_id)),
+        root=table.read("root", check_cluster_id),
+        points=table.read("points", partial(_parse_list, _parse_text)),
+    )
 
 
 def _check_roles(root: _Table, cluster: ClusterFile) -> None:
@@ -243,6 +261,12 @@ def _parse_text(value: object) -> str:
     return value
 
 
+def _parse_list(check: Callable[[object], T], value: object) -> tuple[T, ...]:
+    if not isinstance(value, list):
+        raise ValueError("it must be a list")
+    return tuple(map(check, value))
+
+
 def _parse_origins(value: object) -> tuple[str, ...]:
     hint = 'it must be a list of browser origins, like ["https://console.example"]'
     if not isinstance(value, list):
@@ -272,7 +296,7 @@ def _parse_connect_proxy(value: object) -> str:
     return value
 
 
-def _parse_choice(choices: tuple[str, ...], value: object) -> Any:
+def _parse_choice(choices: tuple[object, ...], value: object) -> Any:
     if value not in choices:
         raise ValueError(f"it must be one of: {', '.join(map(repr, choices))}")
     return value

@@ -35,6 +35,8 @@ def dump(cluster: ClusterFile) -> str:
             "[[joined]]",
             *_format_entries("joined", _field_values(entry), with_comments=position == 0),
         ]
+    if cluster.origin is not None:
+        lines += ["", "[origin]", *_format_entries("origin", _field_values(cluster.origin))]
     lines += ["", '# The replicated state machines: name = "module:Class".']
     if "" in cluster.machines.values():
         lines.append('# "" means that the application passes it to open_node.')
@@ -62,10 +64,8 @@ def _format_tls_entries(settings: TlsSettings) -> list[str]:
     lines = []
     for key, value in to_table(settings).items():
         lines.append(f"# {TLS_KEYS[key]}")
-        if isinstance(value, str):
+        if isinstance(value, str | bool):
             lines.append(f"{key} = {_format_toml(value)}")
-        elif isinstance(value, bool):
-            lines.append(f"{key} = {str(value).lower()}")
         else:
             lines.append(f"[tls.{key}]")
             lines += [
@@ -93,6 +93,8 @@ def _format_entries(table: str, values: Mapping[str, Any], with_comments: bool =
 def _format_toml(value: str | int | float | tuple[str, ...], is_key: bool = False) -> str:
     if isinstance(value, tuple):
         return f"[{', '.join(map(_format_toml, value))}]"
+    if isinstance(value, bool):
+        return str(value).lower()
     if not isinstance(value, str):
         return repr(value)
     if is_key and value and all(c.isascii() and (c.isalnum() or c in "_-") for c in value):

@@ -62,6 +62,7 @@ async def open_node(
     listen: str | None = None,
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
+    restore: str | None = None,
     machines: Mapping[str, MachineFactory | StateMachine] | None = None,
     builtins: bool = False,
     storage: Storage | None = None,
@@ -99,6 +100,8 @@ async def open_node(
         http: ``host:port`` for ``/healthz``, ``/readyz``, ``/metrics`` and the dashboard.
         archive: An ``s3://`` URL or a directory for continuous backup, the same on every node. None
             reads ``PAXOS_ARCHIVE``, unless the cluster is in memory. Empty turns it off.
+        restore: If every peer is empty, restore this from the archive: ``latest``, a time or a
+            slot. None reads ``PAXOS_RESTORE``. It needs a peer list, and factories in ``machines``.
         machines: State machine factories by name: classes, or functions that return a new instance
             on every call. An instance is accepted too, if no node has used it. None runs those of
             the cluster file, which are the built-in ones by default.
@@ -123,7 +126,16 @@ async def open_node(
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
     source = resolve_node_source(
-        cluster, node, url, data=data, peers=peers, listen=listen, http=http, archive=archive, **tls
+        cluster,
+        node,
+        url,
+        data=data,
+        peers=peers,
+        listen=listen,
+        http=http,
+        archive=archive,
+        restore=restore,
+        **tls,
     )
     options = StartOptions(
         machines=machines,
@@ -185,6 +197,7 @@ def resolve_node_source(
     listen: str | None,
     http: str | None,
     archive: str | os.PathLike[str] | None,
+    restore: str | None,
     **tls: Unpack[TlsOptions],
 ) -> _NodeSource:
     """Validate the arguments of either way to start a node."""
@@ -199,9 +212,10 @@ def resolve_node_source(
             cluster=cluster,
             http=http,
             archive=archive,
+            restore=restore,
             **tls,
         )
-    peer_options = (data, peers, listen, http, *tls.values())
+    peer_options = (data, peers, listen, http, restore, *tls.values())
     if cluster is None or any(value is not None for value in peer_options):
         raise ConfigurationInvalid(
             "pass either data, url and peers, or a cluster file and a node ID. With a peer list,"

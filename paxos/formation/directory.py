@@ -7,6 +7,7 @@
 | ``node-N``          | the log                                                            |
 | ``node-N/home``     | the only URL at which the log may be opened                        |
 | ``node-N/moved-to`` | a new URL, from ``paxos member update``                            |
+| ``node-N/retired``  | why the log's cluster has stopped for good                         |
 | ``joining``         | the node has a log, and has yet to get its vote                    |
 | ``node-N.old``      | a log that must never vote again, kept for ``paxos recover``       |
 
@@ -14,6 +15,7 @@ Invariants:
 
 - A log is created only while ``candidate`` exists, and opened only after it is gone. Otherwise,
   deleting ``node-N`` would yield a voter that has forgotten its votes.
+- A restored log is complete before ``candidate`` names its cluster, so it never starts empty.
 - Except in a purge, the only log that is ever deleted is an unfinished one, whose name has the
   candidate's own incarnation. A node that finds other contents than it has read writes nothing
   more.
@@ -29,6 +31,7 @@ from random import Random
 from typing import TypeVar
 
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, dump
+from paxos.cluster.lineage import Lineage
 from paxos.core.config import Member
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
@@ -43,6 +46,7 @@ from paxos.formation.messages import (
     decode_home,
     encode_candidate,
     encode_home,
+    printable,
 )
 from paxos.formation.placement import Placement
 from paxos.formation.records import (
@@ -51,16 +55,21 @@ from paxos.formation.records import (
     record_from_file,
     with_current_urls,
 )
-from paxos.formation.rules import CandidateRules
-from paxos.formation.steps import Bind, Copied, Install, Open, Step
+from paxos.formation.retirement import RETIRED_FILE
+from paxos.formation.rules import ArchiveCheck, CandidateRules
+from paxos.formation.steps import Bind, Copied, Install, Open, Refuse, Step
 from paxos.formation.survey import Survey
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
-from paxos.storage.directory import IDENTITY_FILE_NAME, OLD_LOG_SUFFIX, TEMPORARY_SUFFIX
+from paxos.storage.directory import (
+    CANDIDATE_FILE,
+    IDENTITY_FILE_NAME,
+    OLD_LOG_SUFFIX,
+    TEMPORARY_SUFFIX,
+)
 
 T = TypeVar("T")
 
-CANDIDATE_FILE = "candidate"
 JOINING_FILE = "joining"
 HOME_FILE = "home"
 MOVED_TO_FILE = "moved-to"
@@ -112,7 +121,7 @@ class NodeDirectory:
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
         self.may_open = False
-        self._check_cluster(self.file.cluster)
+        self._check_cluster(self.file.lineage)
         logs = self._find_logs()
         if files.exists(CANDIDATE_FILE):
             self._resume_candidate(logs, uses_tls=(defaults.tls or self.file.tls) is not None)
@@ -140,16 +149,18 @@ class NodeDirectory:
         """Whether the node has a log, and has yet to get its vote."""
         return self.node is not None and self._files.exists(JOINING_FILE)
 
-    def rules(self, now: float) -> Survey:
+    def rules(self, now: float, archive: ArchiveCheck) -> Survey:
         """Return the rules of a node that may not open a log yet, without any answers."""
         arguments = (self._placement, self.me, self._boot, now)
         if self.node is None:
-            return CandidateRules(*arguments, settings=inherited_settings(self.file), rng=self._rng)
+            settings = inherited_settings(self.file)
+            return CandidateRules(*arguments, settings=settings, rng=self._rng, archive=archive)
         return DisplacedRules(
             *arguments,
             node=self.node,
             home=self._home,
-            is_restored=self._must_check_peers,
+            is_restored=self._must_check_peers or self._home.is_unopened,
+            retired=self._read_retirement(),
             is_confirmed=self._is_move_confirmed,
             path=self._path,
         )
@@ -184,10 +195,16 @@ class NodeDirectory:
         match step:
             case Bind(record, is_successor):
                 file_from_record(record, self.file)  # an invalid record must not be stored
+                if all(each.incarnation != self.me.incarnation for each in record.founders):
+                    self._remove_if_present(self._unfinished_name("node-1"))  # of a restore
                 self._write_candidate(self.me._replace(record=record, is_successor=is_successor))
+            case Refuse(reason):
+                raise ConfigurationInvalid(reason)
             case Install():
                 self._install(step)
             case Open(is_moving):
+                if self._must_check_peers and self._files.load().origin != self.file.origin:
+                    self._files.write(FILE_NAME, dump(self.file))
                 is_restored = self._home.is_restored and not self._must_check_peers
                 self._write_home(Home(self._placement.url, is_moving, is_restored=is_restored))
                 if self._is_move_confirmed():
@@ -206,11 +223,18 @@ class NodeDirectory:
         members = [m._replace(url=m.url or known.get(m.voter, "")) for m in step.members]
         file = with_current_urls(file_from_record(self.me.record, self.file, members), step.members)
         name = file.node(node).data
-        unfinished = f"{name}.{self.me.incarnation:x}{TEMPORARY_SUFFIX}"
-        if files.exists(unfinished):
-            files.remove(unfinished)
-        files.create_log(file, node, unfinished)
-        files.write(f"{unfinished}/{HOME_FILE}", encode_home(Home(url)))
+        unfinished = self._unfinished_name(name)
+        is_restored = file.origin is not None and file.node(node) in file.nodes
+        if not is_restored:
+            self._remove_if_present(unfinished)
+            files.create_log(file, node, unfinished)
+        elif not files.exists(f"{unfinished}/{IDENTITY_FILE_NAME}"):
+            raise DataDamaged(
+                f"the restored log {self._path / unfinished} is gone. Empty the directories of all"
+                " nodes, and restore again"
+            )
+        home = Home(url, is_restored=is_restored, is_unopened=is_restored)
+        files.write(f"{unfinished}/{HOME_FILE}", encode_home(home))
         if files.exists(name):
             self._set_aside(name)
         files.write(FILE_NAME, dump(file))
@@ -218,7 +242,21 @@ class NodeDirectory:
         files.rename(CANDIDATE_FILE, JOINING_FILE)
         self.file = file
         self._assume_identity(node)
-        self.may_open = True
+        self.may_open = not is_restored
+
+    def prepare_restore(self) -> NodeEntry:
+        """Return the entry of a restored log, which must be created before its ``Bind``."""
+        self.check_unchanged()
+        unfinished = self._unfinished_name("node-1")
+        self._remove_if_present(unfinished)
+        return NodeEntry(1, self._placement.url, unfinished, self.me.incarnation)
+
+    def _unfinished_name(self, name: str) -> str:
+        return f"{name}.{self.me.incarnation:x}{TEMPORARY_SUFFIX}"
+
+    def _remove_if_present(self, name: str) -> None:
+        if self._files.exists(name):
+            self._files.remove(name)
 
     def finish(self) -> None:
         """Record that the cluster has the node's new URL, or else that the node has its vote."""
@@ -231,6 +269,17 @@ class NodeDirectory:
         """Keep the log from ever being opened again."""
         self._write_home(self._home._replace(original=original_url))
         self.may_open = False
+
+    def mark_as_retired(self, reason: str) -> None:
+        """Keep the log from being opened, until an operator deletes the mark."""
+        self._files.write(f"{self._log_name}/{RETIRED_FILE}", f"{reason}\n")
+        self.may_open = False
+
+    def _read_retirement(self) -> str:
+        name = f"{self._log_name}/{RETIRED_FILE}"
+        if not self._files.exists(name):
+            return ""
+        return printable(self._files.read(name)).strip() or f"{name} exists"
 
     def mark_as_replaced(self) -> None:
         """Make the next start abandon the log, which cannot be renamed while it is open."""
@@ -284,7 +333,7 @@ class NodeDirectory:
                 " it wrote the file: delete it, and restart the node"
             ) from error
         cluster = me.record.cluster if me.record else ""
-        self._check_cluster(cluster)
+        self._check_cluster(me.record.lineage if me.record else Lineage(""))
         if self.file.nodes and self.file.cluster != cluster:
             raise ConfigurationInvalid(
                 f"{self._path} has the {FILE_NAME} of cluster {self.file.cluster}, and a file"
@@ -364,9 +413,25 @@ class NodeDirectory:
         if is_restored and len(placement.peers) > 1:
             latest = self._files.read_configuration(self.file, node)
             is_restored = latest is not None and latest.nodes == (node,)
-        self._write_home(home._replace(is_restored=is_restored))
-        must_wait = home.original or placement.is_forwarded or self._must_check_peers
-        self.may_open = placement.is_at(home.url) and not must_wait
+        is_unopened = is_restored and (
+            stored.is_unopened if stored else len(self.file.lineage.line) > 1
+        )
+        self._write_home(home._replace(is_restored=is_restored, is_unopened=is_unopened))
+        if self._must_check_peers:
+            self._claim_succession()
+        must_check = placement.is_forwarded or self._must_check_peers or is_unopened
+        is_barred = home.original or self._read_retirement()
+        self.may_open = placement.is_at(home.url) and not (must_check or is_barred)
+
+    def _claim_succession(self) -> None:
+        """Make a node that was restored at a new URL a successor, if it lists most old URLs.
+
+        ``Open`` stores that, once those peers have answered without a log of the old cluster.
+        """
+        origin = self.file.origin
+        if origin and 2 * sum(map(self._placement.lists, origin.urls)) > len(origin.urls):
+            self.file = replace(self.file, origin=replace(origin, is_successor=True))
+            self.me = self.me._replace(record=record_from_file(self.file))
 
     @property
     def _must_check_peers(self) -> bool:
@@ -416,9 +481,9 @@ class NodeDirectory:
                 f" its disk. To let it do so again, delete {' and '.join(old)}. The cause: {cause}"
             ) from cause
 
-    def _check_cluster(self, cluster: str) -> None:
-        expected = self._placement.cluster
-        if expected and cluster and cluster != expected:
+    def _check_cluster(self, lineage: Lineage) -> None:
+        expected, cluster = self._placement.cluster, lineage.cluster
+        if cluster and not self._placement.admits(lineage):
             raise ConfigurationInvalid(
                 f"{self._path} belongs to cluster {cluster}, not to {expected}: correct the cluster"
                 f" ID, as after a restore. To join {expected} instead, move the directory aside"

@@ -4,29 +4,29 @@ A directory that was moved looks exactly like a copy, and a copy must never vote
 have voted since. So a log opens at a new address only on an operator's word, which is ``paxos
 member update``, and never if the original is found running.
 
-A restored log is a quorum by itself, so it first opens only if no peer has another cluster's log.
-Restarts are not checked: a stray node must not keep a cluster that has served from starting.
+A restored log is a quorum by itself, so it first opens only once every peer has answered, and none
+has another cluster's log. Restarts are not checked: a stray node must not keep a cluster that has
+served from starting. A retired log never opens.
 """
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from paxos.cluster import FILE_NAME
 from paxos.core.ids import NodeId
-from paxos.formation.messages import Candidate, ClusterView, Home, Phase
+from paxos.formation.messages import Candidate, ClusterView, Home, Phase, Probe, ProbeResponse
 from paxos.formation.placement import Placement
+from paxos.formation.retirement import describe_retirement
 from paxos.formation.steps import Copied, Open, Step, Wait
-from paxos.formation.survey import Survey, unique_urls
-from paxos.net.urls import address
+from paxos.formation.survey import CALL_WINDOW_S, Survey, unique_urls
+from paxos.net.urls import address, format_url_errors
 
 OWN_URL_TIMEOUT_S = 1.0
 """How long a restart waits to see who answers at its own URL. DNS may still have an old address."""
-
-SILENT_PEER_TIMEOUT_S = 5.0
-"""How long a restored node waits for a silent peer, which may be starting or loading its log."""
 
 
 class DisplacedRules(Survey):
@@ -35,7 +35,9 @@ class DisplacedRules(Survey):
     Args:
         node: The ID of the log's node.
         home: Where the log belongs.
-        is_restored: Whether the node is its cluster's only member, and first starts with peers.
+        is_restored: Whether the node is its cluster's only member, and must check for other
+            clusters.
+        retired: Why its cluster has stopped for good, if it has.
         is_confirmed: Returns whether an operator has confirmed its move to this node's URL.
         path: The node's directory, for messages. The other arguments are those of ``Survey``.
     """
@@ -52,6 +54,7 @@ class DisplacedRules(Survey):
         is_confirmed: Callable[[], bool],
         path: Path,
         is_restored: bool = False,
+        retired: str = "",
     ) -> None:
         super().__init__(placement, me, boot, now)
         self._node = node
@@ -59,7 +62,7 @@ class DisplacedRules(Survey):
         self._is_confirmed = is_confirmed
         self._path = path
         self._is_restored = is_restored
-        self._silence_deadline = now + SILENT_PEER_TIMEOUT_S
+        self._retired = retired
 
     def _phase(self, now: float) -> Phase:
         is_home = self._placement.is_at(self._home.url) and not self._home.original
@@ -67,11 +70,17 @@ class DisplacedRules(Survey):
 
     def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
         """See ``Survey``. The log's old address is only checked for the original."""
-        if self._home.original:
+        if self._home.original or self._retired:
             return ()
         if self._placement.is_at(self._home.url):
             return self._placement.peers if self._is_restored else (self._placement.url,)
         return unique_urls(self._home.url, *super().urls_to_probe(now))
+
+    def answer(
+        self, probe: Probe, now: float, own_view: ClusterView | None = None
+    ) -> ProbeResponse:
+        """See ``Survey``."""
+        return replace(super().answer(probe, now), retired=self._retired)
 
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
         """See ``Survey``."""
@@ -84,6 +93,10 @@ class DisplacedRules(Survey):
                 f" directory aside to start as a new node. {separate_cluster}. If the other one was"
                 f" the copy, stop it for good, delete node-{self._node}/home here, and restart"
             )
+        if self._retired:
+            assert self._me.record is not None
+            log = self._path / f"node-{self._node}"
+            return Wait(describe_retirement(self._me.record.cluster, self._retired, log))
         for probed_url in self.urls_to_probe(now):
             if self._is_twin(self._responses.get(address(probed_url))):
                 return Copied(probed_url)
@@ -106,15 +119,16 @@ class DisplacedRules(Survey):
         """Prevent a split brain: two clusters that acknowledge writes on one peer list."""
         if not self._is_restored:
             return None
-        responses = [self._responses.get(address(url)) for url in self._placement.peers]
+        placement = self._placement
+        peers = [url for url in placement.peers if not placement.is_at(url)]
+        responses = [self._responses.get(address(url)) for url in peers]
         conflicts = ", ".join(
             f"{each.url} is in cluster {each.record.cluster}"
             for each in responses
-            if each and each.record and self._is_foreign(each.record.cluster)
+            if each and each.record and self._is_foreign(each.record.cluster) and not each.retired
             if each.view or each.phase is not Phase.JOINING  # a candidate has no log to serve
         )
         if conflicts:
-            self._silence_deadline = now + SILENT_PEER_TIMEOUT_S
             return Wait(
                 f"{self._path} holds a new cluster, as after a restore, but its peer {conflicts}."
                 " Serving both would be a split brain. Choose one cluster to keep; one that already"
@@ -122,8 +136,23 @@ class DisplacedRules(Survey):
                 " directories aside, and only then start them again. For separate clusters, correct"
                 " the peer lists"
             )
-        if not all(responses) and now < self._silence_deadline:
-            return Wait("checking that no peer runs another cluster")
+        if self._home.is_unopened and (callers := self._describe_callers(now)):
+            return Wait(
+                f"{self._path} holds a new cluster, as after a restore, but running {callers}"
+                " expect a member at its URL. To replace that cluster, stop them. For a separate"
+                " cluster, restore at another URL"
+            )
+        silent = {
+            url: self._probe_error(url) for url in peers if address(url) not in self._responses
+        }
+        if silent:
+            return Wait(
+                f"{self._path} holds a new cluster, as after a restore, and a peer that does not"
+                f" answer may still run the old one ({format_url_errors(silent)}). Start it on an"
+                " empty directory. If it is gone for good, leave it out of this node's PAXOS_PEERS"
+            )
+        if self._home.is_unopened and now < self._started_at + CALL_WINDOW_S:
+            return Wait("checking that the old cluster has stopped")
         return None
 
     def _is_recorded_here(self) -> bool:

@@ -14,7 +14,8 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import Voter
 from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
 from paxos.formation.placement import Placement
-from paxos.formation.steps import Copied, Done, Propose, Removed, Replaced, Step, Wait
+from paxos.formation.retirement import reason_to_retire
+from paxos.formation.steps import Copied, Done, Propose, Removed, Replaced, Retire, Step, Wait
 from paxos.formation.survey import Survey, member_urls, unique_urls
 from paxos.net.urls import address
 from paxos.operations import membership_plans as plans
@@ -135,28 +136,35 @@ class MemberRules(Survey):
             self._next_audit = now + AUDIT_INTERVAL_S
         if self._is_idle and own_view.leader and not is_audit_due:
             return ()
+        # Anyone can send a probe, so only the answer at a caller's URL can retire this node.
+        callers = [c.url for c in self._recent_calls(now) if c.url and self._is_foreign(c.cluster)]
         if not self._is_settled(own_view):
             own_urls = () if self._is_joining or self._is_moving else member_urls(configuration)
-            return unique_urls(*own_urls, *super().urls_to_probe(now))
+            return unique_urls(*callers, *own_urls, *super().urls_to_probe(now))
         me = configuration.member(own_view.node)
         assert me is not None
         connected = [m.url for m in configuration.members if m.node in own_view.connected]
         if not placement.is_forwarded:
             connected.append(placement.url)
         skipped = set(map(address, connected))
-        urls = unique_urls(*member_urls(configuration), *placement.peers)
+        urls = unique_urls(*callers, *member_urls(configuration), *placement.peers)
         urls = tuple(url for url in urls if address(url) not in skipped)
         for key in self._responses.keys() - map(address, urls):
             del self._responses[key]
         if is_audit_due:
             return urls
-        return tuple(url for url in urls if url != me.url and self._is_member(own_view, url))
+        return tuple(
+            url
+            for url in urls
+            if url in callers or (url != me.url and self._is_member(own_view, url))
+        )
 
     def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
         """See ``Survey``."""
         assert own_view is not None
         assert self._me.record is not None
-        cluster = self._me.record.cluster if self._is_member(own_view, url) else ""
+        is_expected = self._is_member(own_view, url) or self._is_listed_relative(url)
+        cluster = self._me.record.cluster if is_expected else ""
         is_new = self._is_joining and not self._me.is_successor
         return Probe(url=self._placement.url, cluster=cluster, is_new=is_new)
 
@@ -171,6 +179,15 @@ class MemberRules(Survey):
 
     def _is_member(self, own_view: ClusterView, url: str) -> bool:
         return address(url) in map(address, member_urls(own_view.configuration))
+
+    def _is_listed_relative(self, url: str) -> bool:
+        """Whether a peer runs a related cluster, which must learn that the two have met."""
+        assert self._me.record is not None
+        response = self._responses.get(address(url))
+        record = response.record if response and self._placement.lists(url) else None
+        if record is None or not self._is_foreign(record.cluster):
+            return False
+        return record.lineage.is_related_to(self._me.record.lineage)
 
     def _own_member(self, own_view: ClusterView) -> Member | None:
         return self._find_own_member(own_view.configuration.members)
@@ -205,13 +222,18 @@ class MemberRules(Survey):
             for each in self._responses.values()
             if each.record and self._is_foreign(each.record.cluster)
         }
-        is_outnumbered = 2 * sum(map(self._placement.lists, clusters)) >= len(self._placement.peers)
+        retired = {each.url for each in self._responses.values() if each.retired}
+        rivals = sum(map(self._placement.lists, clusters.keys() - retired))
+        is_outnumbered = 2 * rivals >= len(self._placement.peers)
         clusters |= {
             c.url: c.cluster for c in self._recent_calls(now) if self._is_foreign(c.cluster)
         }
         if not clusters:
             return "", False
-        peers = ", ".join(f"{url} is in cluster {each}" for url, each in sorted(clusters.items()))
+        peers = ", ".join(
+            f"{url} is in {'the retired ' * (url in retired)}cluster {each}"
+            for url, each in sorted(clusters.items())
+        )
         return (
             f"this node is in cluster {self._me.record.cluster}, but its peer {peers}."
             f" {FOREIGN_PEER_REMEDY}",
@@ -223,6 +245,10 @@ class MemberRules(Survey):
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
         """See ``Survey``."""
         assert own_view is not None
+        assert self._me.record is not None
+        for response in self._responses.values():
+            if reason := reason_to_retire(self._me.record.lineage, own_view, response):
+                return Retire(reason)
         self._update_locations(own_view)
         latest = self._latest_configuration(own_view)
         assert latest is not None

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple, TypeVar
 
+from paxos.cluster.lineage import Lineage, Origin
 from paxos.codec.configuration_json import configuration_fields, configuration_from_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.errors import ConfigurationInvalid, PaxosError
@@ -39,11 +40,18 @@ class BootstrapRecord:
         cluster: The cluster ID.
         founders: The members of the bootstrap configuration.
         settings: The storage back end, ``alpha``, the feature level, limits and timeouts, by key.
+        origin: What the cluster was restored from, if anything.
     """
 
     cluster: str
     founders: tuple[Member, ...]
     settings: Mapping[str, SettingValue]
+    origin: Origin | None = None
+
+    @property
+    def lineage(self) -> Lineage:
+        """The cluster's ID and origin."""
+        return Lineage(self.cluster, self.origin)
 
 
 class Candidate(NamedTuple):
@@ -75,6 +83,7 @@ class Home(NamedTuple):
         original: The URL at which its node was found running, if this log is a copy.
         is_replaced: Whether a successor has its place, so that the next start sets it aside.
         is_restored: Whether it is its cluster's only log, and has never been opened with peers.
+        is_unopened: Whether it is a successor's only log, and has never been opened at all.
     """
 
     url: str
@@ -82,6 +91,7 @@ class Home(NamedTuple):
     original: str = ""
     is_replaced: bool = False
     is_restored: bool = False
+    is_unopened: bool = False
 
 
 class Phase(StrEnum):
@@ -103,7 +113,7 @@ class Probe(NamedTuple):
     Attributes:
         may_bootstrap: Whether it may form a new cluster.
         url: Its URL.
-        cluster: Its cluster, if it runs and that cluster has a member at the probed URL.
+        cluster: Its cluster, if it runs and expects that cluster at the probed URL.
         is_new: Whether it wants to become an additional voter.
     """
 
@@ -148,6 +158,9 @@ class ProbeResponse:
         phase: How far it is from its place in the cluster.
         newcomers: The URLs of the new nodes that are probing it.
         called_by: Another cluster whose members expect a member at its URL.
+        retired: Why its cluster has stopped for good, if it has.
+        restore: Its ``restore`` setting, while it is undecided.
+        objection: Why its archive forbids a new, empty cluster, while it is undecided.
     """
 
     url: str
@@ -159,6 +172,9 @@ class ProbeResponse:
     phase: Phase = Phase.MEMBER
     newcomers: tuple[str, ...] = ()
     called_by: str = ""
+    retired: str = ""
+    restore: str = ""
+    objection: str = ""
 
 
 def encode_probe(probe: Probe) -> bytes:
@@ -206,6 +222,9 @@ def encode_response(response: ProbeResponse) -> bytes:
         "phase": response.phase,
         "newcomers": response.newcomers,
         "called_by": response.called_by,
+        "retired": response.retired,
+        "restore": response.restore,
+        "objection": response.objection,
     }
     return json.dumps(fields, separators=(",", ":")).encode()
 
@@ -231,6 +250,9 @@ def decode_response(body: bytes) -> ProbeResponse:
             Phase(fields.get("phase", Phase.MEMBER)),
             tuple(_validate_field(url, str) for url in fields.get("newcomers", ())),
             _validate_field(fields.get("called_by", ""), str),
+            _validate_field(fields.get("retired", ""), str),
+            _validate_field(fields.get("restore", ""), str),
+            _validate_field(fields.get("objection", ""), str),
         )
 
 
@@ -279,7 +301,13 @@ def decode_home(data: str) -> Home:
             _validate_field(fields["original"], str),
             _validate_field(fields["is_replaced"], bool),
             _validate_field(fields.get("is_restored", False), bool),
+            _validate_field(fields.get("is_unopened", False), bool),
         )
+
+
+def printable(text: str) -> str:
+    """Return a text that an answer may contain."""
+    return "".join(each if each.isprintable() else " " for each in text)
 
 
 def _encode_file(fields: Mapping[str, Any]) -> str:
@@ -301,7 +329,9 @@ def _checksum(text: str) -> str:
 
 def _record_fields(record: BootstrapRecord) -> dict[str, Any]:
     initial_members = [[m.node, m.incarnation, m.part.name.lower(), m.url] for m in record.founders]
-    return asdict(record) | {"founders": initial_members}
+    fields = {"cluster": record.cluster, "founders": initial_members}
+    origin = {"origin": asdict(record.origin)} if record.origin else {}
+    return fields | {"settings": dict(record.settings)} | origin
 
 
 def _decode_record(fields: Any) -> BootstrapRecord:
@@ -318,7 +348,25 @@ def _decode_record(fields: Any) -> BootstrapRecord:
         key: value if type(value) in (int, float) else _validate_field(value, str)
         for key, value in fields["settings"].items()
     }
-    return BootstrapRecord(_validate_field(fields["cluster"], str), initial_members, settings)
+    origin = _decode_origin(fields["origin"]) if "origin" in fields else None
+    cluster = _validate_field(fields["cluster"], str)
+    return BootstrapRecord(cluster, initial_members, settings, origin)
+
+
+def _decode_origin(fields: Any) -> Origin:
+    def texts(key: str) -> tuple[str, ...]:
+        return tuple(_validate_field(each, str) for each in _validate_field(fields[key], list))
+
+    return Origin(
+        _validate_field(fields["cluster"], str),
+        _validate_field(fields["slot"], int),
+        texts("urls"),
+        _validate_field(fields["is_successor"], bool),
+        _validate_field(fields["created_at"], int),
+        texts("line"),
+        _validate_field(fields["root"], str),
+        texts("points"),
+    )
 
 
 def _decode_view(fields: Any) -> ClusterView:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from paxos.cluster.lineage import Lineage
 from paxos.core.config import Member
 from paxos.net.urls import address
 
@@ -15,7 +16,8 @@ class Placement(NamedTuple):
     Attributes:
         url: The URL at which the others reach this node.
         peers: The URLs of all nodes, including this one, sorted by ``address``.
-        cluster: The only cluster that this node may join. If set, it never forms one.
+        cluster: The only cluster that this node may join, apart from its successors. If set, the
+            node never forms an empty one.
         is_listed: Whether the given peer list had this node's URL. A stray process that inherits
             the list of a deployment is not in it.
         is_forwarded: Whether the node binds another address than its URL, which may therefore lead
@@ -35,6 +37,10 @@ class Placement(NamedTuple):
     def lists(self, url: str) -> bool:
         """Whether ``url`` is this node's or a peer's."""
         return address(url) in map(address, self.peers)
+
+    def admits(self, lineage: Lineage) -> bool:
+        """Whether the cluster ID setting, if there is one, allows this cluster."""
+        return not self.cluster or self.cluster in lineage.line
 
     def lists_majority(self, voters: Iterable[Member]) -> bool:
         """Whether the given peer list names more than half of ``voters``."""

@@ -29,7 +29,7 @@ def inherited_settings(file: ClusterFile) -> dict[str, SettingValue]:
 def record_from_file(file: ClusterFile) -> BootstrapRecord:
     """Return the record of the cluster in a file."""
     return BootstrapRecord(
-        file.cluster, file.configurations().latest.members, inherited_settings(file)
+        file.cluster, file.configurations().latest.members, inherited_settings(file), file.origin
     )
 
 
@@ -39,7 +39,7 @@ def file_from_record(
     """Return a validated cluster file.
 
     Args:
-        record: Supplies the cluster ID, the founders and the shared settings.
+        record: Supplies the cluster ID, its origin, the founders and the shared settings.
         local: Supplies the path, the state machines, ``[tls]`` and ``[serving]``.
         members: The current members, which the node contacts at startup.
 
@@ -55,6 +55,7 @@ def file_from_record(
     merged = replace(
         local,
         cluster=record.cluster,
+        origin=record.origin,
         nodes=tuple(_make_node_entry(each, _ROLE_NAMES[each.part]) for each in record.founders),
         joined=tuple(
             _make_node_entry(m, "voter") for m in members if m.node > initial_member_count and m.url

@@ -9,7 +9,7 @@ membership changes that need a quorum.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from random import Random
 
 from paxos.core.config import Member, Part
@@ -23,19 +23,31 @@ from paxos.formation.messages import (
     SettingValue,
 )
 from paxos.formation.placement import Placement
-from paxos.formation.steps import Bind, Install, Propose, Step, Wait
-from paxos.formation.survey import Survey
+from paxos.formation.steps import Bind, Install, Propose, Refuse, Restore, Step, Wait
+from paxos.formation.survey import CALL_WINDOW_S, Survey
 from paxos.net.urls import address, format_url_errors
 from paxos.operations import membership_plans as plans
-
-CALL_WINDOW_S = 0.7
-"""How long a founder listens before it forms a cluster. A member calls a lost peer more often."""
 
 UNLISTED_DELAY_S = 15.0
 """How long a node that no peer list names waits before it joins, so that a test run can end."""
 
 MEMBERS_MAX = 50
 """No node adds itself to this many members, so that strays leave room for successors."""
+
+
+@dataclass(slots=True)
+class ArchiveCheck:
+    """What an empty node knows about its archive. The driver keeps it up to date.
+
+    Attributes:
+        restore: The node's ``restore`` setting.
+        objection: Why no cluster may form now, or "" if the node has no archive or an unused one.
+        is_used: Whether the objection is that the archive has data.
+    """
+
+    restore: str = ""
+    objection: str = ""
+    is_used: bool = False
 
 
 class CandidateRules(Survey):
@@ -45,6 +57,7 @@ class CandidateRules(Survey):
 
     Args:
         settings: The settings of a cluster that this node forms.
+        archive: What the node knows about its archive, if it has one.
         rng: The source of a new cluster's ID. The other arguments are those of ``Survey``.
     """
 
@@ -57,8 +70,10 @@ class CandidateRules(Survey):
         *,
         settings: Mapping[str, SettingValue],
         rng: Random,
+        archive: ArchiveCheck | None = None,
     ) -> None:
         super().__init__(placement, me, boot, now)
+        self._archive = archive or ArchiveCheck()
         self._settings = settings
         self._rng = rng
 
@@ -70,7 +85,11 @@ class CandidateRules(Survey):
         """Whether this node is the one that would write a new record. Its probes say so."""
         placement = self._placement
         is_first = placement.url == placement.peers[0]
-        return self._me.record is None and not placement.cluster and is_first
+        return self._me.record is None and not self._expects_cluster and is_first
+
+    @property
+    def _expects_cluster(self) -> bool:
+        return bool(self._placement.cluster) and not self._archive.restore
 
     def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
         """See ``Survey``."""
@@ -84,7 +103,8 @@ class CandidateRules(Survey):
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
-        return super().answer(probe, now)
+        response, archive = super().answer(probe, now), self._archive
+        return replace(response, restore=archive.restore, objection=archive.objection)
 
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
         """See ``Survey``."""
@@ -99,12 +119,13 @@ class CandidateRules(Survey):
     # --- choosing a cluster -----------------------------------------------------------------------
 
     def _decide_unbound(self, now: float) -> Step:
-        peers, cluster = self._placement.peers, self._placement.cluster
+        cluster = self._placement.cluster
         found = [
             (response.record, response)
             for key, response in self._responses.items()
             if response.record
             and self._response_epochs[key] == self.epoch
+            and not response.retired
             and self._is_named(response.record, _members(response))
         ]
         for record, response in found:
@@ -121,12 +142,12 @@ class CandidateRules(Survey):
                 f" nodes join only in pairs, after {UNLISTED_DELAY_S:g} s"
             )
         blockers = self._bootstrap_blockers()
-        if cluster:
+        if self._expects_cluster:
             return Wait(
                 f"no peer is a node of cluster {cluster}"
                 f" ({format_url_errors(blockers) or 'all are empty'}). Start a node that has its"
-                " data, or restore a backup. To form a new, empty cluster instead, start without a"
-                " cluster ID"
+                " data, or restore the archive with PAXOS_RESTORE=latest. To form a new, empty"
+                " cluster instead, start without a cluster ID"
             )
         if callers := self._describe_callers(now):
             return Wait(
@@ -140,14 +161,12 @@ class CandidateRules(Survey):
                 f" list, and no peer has a cluster to join ({format_url_errors(blockers)})."
                 " Start every peer, and give all of them the same peers"
             )
-        if not self._may_bootstrap or now < self._started_at + CALL_WINDOW_S:
-            return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
-        return Bind(self._new_bootstrap_record(), is_new=True)
+        return self._decide_founding(now)
 
     def _is_named(self, record: BootstrapRecord, members: Sequence[Member]) -> bool:
         """Whether a listed peer's cluster is ours, and not a stranger's at a reused address."""
         if self._placement.cluster:
-            return record.cluster == self._placement.cluster
+            return self._placement.admits(record.lineage)
         voters = [each for each in members if each.part and each.url]
         return self._url_owner(members) is not None or self._placement.lists_majority(voters)
 
@@ -165,17 +184,24 @@ class CandidateRules(Survey):
         has_partner = not all(map(placement.lists, peer.newcomers))
         return has_partner and now >= self._started_at + UNLISTED_DELAY_S
 
-    def _describe_callers(self, now: float) -> str:
-        """Describe the members of a cluster that call the peers, unless they are peers too."""
-        calls = [each for each in self._recent_calls(now) if each.cluster]
-        clusters = [each.cluster for each in calls]
-        clusters += [each.called_by for each in self._responses.values() if each.record is None]
-        listed = {each.record.cluster for each in self._responses.values() if each.record}
-        cluster = next((each for each in clusters if each and each not in listed), "")
-        urls = ", ".join(sorted({each.url for each in calls if each.url}))
-        return cluster and f"members of cluster {cluster}" + (urls and f" ({urls})")
-
     # --- forming a cluster ------------------------------------------------------------------------
+
+    def _decide_founding(self, now: float) -> Step:
+        """Decide among peers that are all empty. The archive of each one counts."""
+        placement, archive = self._placement, self._archive
+        is_due = self._may_bootstrap and now >= self._started_at + CALL_WINDOW_S
+        if archive.objection:
+            is_final = is_due and archive.is_used
+            return Refuse(archive.objection) if is_final else Wait(archive.objection)
+        for url in placement.peers:
+            if not placement.is_at(url) and (text := self._responses[address(url)].objection):
+                return Wait(f"{url} says: {text}")
+        if not is_due:
+            action = "restore" if archive.restore else "form"
+            return Wait(
+                f"every peer is empty, and {placement.peers[0]} is about to {action} the cluster"
+            )
+        return Restore() if archive.restore else Bind(self._new_bootstrap_record())
 
     def _bootstrap_blockers(self) -> dict[str, str]:
         peers = self._placement.peers
@@ -189,7 +215,9 @@ class CandidateRules(Survey):
                 blockers[url] = self._probe_error(url)
             elif response.record is not None:
                 blockers[url] = f"is in cluster {response.record.cluster}"
-                if response.phase is Phase.DISPLACED:
+                if response.retired:
+                    blockers[url] += ", which is retired"
+                elif response.phase is Phase.DISPLACED:
                     blockers[url] += ", and waits because its directory is from another URL"
                 elif not self._is_named(response.record, _members(response)):
                     blockers[url] += (
@@ -197,6 +225,11 @@ class CandidateRules(Survey):
                     )
             elif list(map(address, response.peers)) != list(map(address, peers)):
                 blockers[url] = f"has another peer list: {','.join(response.peers)}"
+            elif response.restore != self._archive.restore:
+                blockers[url] = (
+                    f"has PAXOS_RESTORE {response.restore or 'unset'}, and this node"
+                    f" {self._archive.restore or 'unset'}; make them the same"
+                )
         return blockers
 
     def _new_bootstrap_record(self) -> BootstrapRecord:

@@ -34,6 +34,7 @@ class NodeSettings:
         classes: Additional state machines, as ``module:Class`` by name.
         tls: The node's certificates, or None to use the file's.
         archive: Where to archive the log, if at all.
+        restore: What empty nodes restore from the archive, or empty for nothing.
         misspelled: The correct name for each variable that seems misspelled.
     """
 
@@ -45,6 +46,7 @@ class NodeSettings:
     tls: TlsSettings | None = None
     archive: ArchiveSettings | None = None
     misspelled: Mapping[str, str] = field(default_factory=dict)
+    restore: str = ""
 
 
 def read_settings(
@@ -56,6 +58,7 @@ def read_settings(
     cluster: str | None = None,
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
+    restore: str | None = None,
     **tls: Unpack[TlsOptions],
 ) -> NodeSettings:
     """Validate the arguments. Each defaults to its variable, such as ``PAXOS_DATA`` for ``data``.
@@ -73,7 +76,7 @@ def read_settings(
         )
     misspelled = find_misspelled(
         {"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster}
-        | {"http": http, "archive": archive}
+        | {"http": http, "archive": archive, "restore": restore}
         | {name: tls.get(name) for name in TlsOptions.__optional_keys__},
         own_url,
     )
@@ -104,6 +107,7 @@ def read_settings(
         tls=read_options(tls),
         archive=read_archive_setting(archive, resolve_data_path(directory)),
         misspelled=misspelled,
+        restore=_value_or_env("restore", restore),
     )
 
 

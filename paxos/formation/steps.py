@@ -12,13 +12,23 @@ from paxos.formation.messages import BootstrapRecord
 class Bind:
     """Store ``record`` durably, before any further probe is answered.
 
-    ``is_successor`` says whether this node has the URL of a voter that has lost its log, and
-    ``is_new`` whether this step creates the cluster.
+    ``is_successor`` says whether this node has the URL of a voter that has lost its log.
     """
 
     record: BootstrapRecord
     is_successor: bool = False
-    is_new: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """Every peer is empty and asks for it, so this node restores the cluster from its archive."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """The node exits with ``reason``, because waiting would change nothing."""
+
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +78,13 @@ class Removed:
 
 
 @dataclass(frozen=True, slots=True)
+class Retire:
+    """The running node's cluster must stop for good; see ``paxos.formation.retirement``."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Wait:
     """Nothing can be done now.
 
@@ -80,4 +97,17 @@ class Wait:
     may_serve: bool = False
 
 
-Step = Bind | Install | Open | Copied | Propose | Done | Replaced | Removed | Wait
+Step = (
+    Bind
+    | Restore
+    | Refuse
+    | Install
+    | Open
+    | Copied
+    | Propose
+    | Done
+    | Replaced
+    | Removed
+    | Retire
+    | Wait
+)

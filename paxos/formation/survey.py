@@ -22,6 +22,9 @@ from paxos.net.urls import address, format_url_errors
 CALL_EXPIRY_S = 10.0
 """How long a node remembers that it was probed. A caller that is still there probes much sooner."""
 
+CALL_WINDOW_S = 0.7
+"""How long a new cluster listens before it starts. A member calls a lost peer more often."""
+
 CALLERS_MAX = 32
 """The number of callers that a node remembers, which is more than a deployment has nodes."""
 
@@ -127,6 +130,16 @@ class Survey(ABC):
     def _recent_calls(self, now: float) -> list[Probe]:
         return [probe for probe, at in self._calls.items() if now - at < CALL_EXPIRY_S]
 
+    def _describe_callers(self, now: float) -> str:
+        """Describe the members of another cluster that call the peers, unless they are peers."""
+        calls = [each for each in self._recent_calls(now) if self._is_foreign(each.cluster)]
+        clusters = [each.cluster for each in calls]
+        clusters += [each.called_by for each in self._responses.values() if each.record is None]
+        listed = {each.record.cluster for each in self._responses.values() if each.record}
+        cluster = next((c for c in clusters if self._is_foreign(c) and c not in listed), "")
+        urls = ", ".join(sorted({each.url for each in calls if each.url}))
+        return cluster and f"members of cluster {cluster}" + (urls and f" ({urls})")
+
     # --- clusters and members ---------------------------------------------------------------------
 
     def _is_foreign(self, cluster: str) -> bool:
@@ -230,6 +243,8 @@ class Survey(ABC):
         """Return advice if a peer is in another cluster, as it is after a recovery."""
         for response in self._responses.values():
             if response.record and self._is_foreign(response.record.cluster):
+                if response.retired:
+                    continue
                 return (
                     f" If cluster {response.record.cluster} at {response.url} is the one to keep,"
                     " as after `paxos recover`, move this node's data directory aside and restart."
@@ -262,7 +277,7 @@ class Survey(ABC):
         if found and found[0].phase is Phase.DISPLACED:
             return f"its directory is at {found[0].url}, where the node waits and says why"
         if found:
-            return "is starting"
+            return "is retired" if found[0].retired else "is starting"
         if not member.url:
             return "is being replaced"
         if address(member.url) not in (*self._responses, *self._errors):

@@ -11,22 +11,27 @@
   an unknown outcome, and never receives another client's result.
 - In a secure cluster the ACL is restored, and the new cluster's first administrator is added to it.
   A cluster without authentication gets no ACL.
+- The cluster file records the origin; see ``paxos.cluster.lineage``.
 """
 
 from __future__ import annotations
 
+import os
 import secrets
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby
 from operator import attrgetter
 from pathlib import Path
+from typing import NamedTuple
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
 from paxos.cluster.http_addresses import with_consecutive_ports, with_http_address
+from paxos.cluster.lineage import Lineage, Origin, derive_origin
 from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
@@ -37,11 +42,15 @@ from paxos.core.messages import SnapshotName
 from paxos.core.serving import hooks, roster
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.serving.versions import VERSIONS_SECTION, ActiveVersion, VersionRegistry
-from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotPart
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import INITIAL_ADMIN_NAME, INITIAL_SETTINGS, TLS_DIRECTORY, Authority
-from paxos.storage.disk import create_private_file, is_empty_or_absent
+from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
+from paxos.storage.base import DirectoryInUse
+from paxos.storage.directory import CANDIDATE_FILE, TEMPORARY_SUFFIX
+from paxos.storage.disk import LOST_AND_FOUND, RealDisk, create_private_file
+from paxos.storage.lock import LOCK_NAME
 
 SESSION_IDS_SKIPPED = 2**32
 """The number of session IDs that the new cluster skips.
@@ -53,12 +62,28 @@ STATE_FILE_NAME = "state.tmp"
 ProgressCallback = Callable[[int, int], None]
 
 
+class Ancestry(NamedTuple):
+    """The old cluster, from which the new one's origin is derived.
+
+    Attributes:
+        parent: Its latest cluster file, which may have no nodes if they are unknown.
+        is_current: Whether the state is its latest, and so has its latest members.
+        line: The other known clusters of its line.
+        point: The time or slot that the operator asked for, if any.
+    """
+
+    parent: ClusterFile
+    is_current: bool = True
+    line: Sequence[Lineage] = ()
+    point: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class BootstrapPlan:
     """The settings of the new cluster.
 
     Attributes:
-        directory: Must be empty or absent.
+        directory: Must hold no data; see ``require_empty_directory``.
         urls: The URL of each node, starting with node 1.
         template: The old cluster file, which supplies the state machines, limits and ``alpha`` (the
             maximum number of slots in flight). State machines that the old cluster did not run
@@ -67,6 +92,8 @@ class BootstrapPlan:
         acl: Receives the old cluster's ACL.
         http: ``host:port`` of the monitoring endpoints, empty for none, or None to inherit them.
         has_skipped_numbers: Whether the caller has called ``skip_numbers`` on its state machines.
+        ancestry: The old cluster, if that is not ``template``.
+        makers: Creates each state machine. None loads the classes in ``template``.
     """
 
     directory: Path
@@ -76,6 +103,8 @@ class BootstrapPlan:
     acl: AccessControlList = field(default_factory=AccessControlList)
     http: str | None = None
     has_skipped_numbers: bool = False
+    ancestry: Ancestry | None = None
+    makers: Mapping[str, Callable[[], StateMachine]] | None = None
 
 
 def bootstrap_from_snapshot(
@@ -93,7 +122,7 @@ def bootstrap_from_snapshot(
         ClusterFileInvalid: A URL is invalid.
         SnapshotInvalid: The state is corrupt.
         MachineInvalid: A state machine cannot be loaded.
-        MakingUnavailable: The old cluster uses TLS, but the ``secure`` extra is not installed.
+        MakingUnavailable: The new cluster needs a CA, but the ``secure`` extra is not installed.
         StorageError: A data directory could not be created.
         OSError: The directory or a file could not be written.
     """
@@ -103,17 +132,7 @@ def bootstrap_from_snapshot(
         NodeEntry(node, url, f"node-{node}", secrets.randbelow(2**62) + 1)
         for node, url in enumerate(plan.urls, 1)
     )
-    draft_cluster = replace(
-        plan.template,
-        path=directory / FILE_NAME,
-        cluster=secrets.token_hex(16),
-        nodes=nodes,
-        joined=(),
-        feature=FEATURE,
-        storage=plan.storage,
-        # Certificates are specific to a cluster, so a secure cluster gets a new CA.
-        tls=None if plan.template.tls is None else INITIAL_SETTINGS,
-    )
+    draft_cluster = _draft_cluster(state, plan, nodes, _tls_settings(plan.template.tls))
     if plan.http is not None:
         draft_cluster = replace(
             draft_cluster, serving=replace(draft_cluster.serving, http=plan.http)
@@ -122,37 +141,142 @@ def bootstrap_from_snapshot(
     cluster_file.parse(cluster_file.dump(draft_cluster), draft_cluster.path)
     text = cluster_file.dump(replace(draft_cluster, nodes=_assign_http_addresses(nodes, plan)))
     cluster = cluster_file.parse(text, draft_cluster.path)
-    directory.mkdir(parents=True, exist_ok=True)
-    state_path = directory / STATE_FILE_NAME
-    try:
-        size = _write_state(cluster, state, state_path, plan)
-        for entry in cluster.nodes:
-            cluster_file.create_data_directory(cluster, entry.id)
-            _install_snapshot(cluster, entry.id, _open_snapshot(state_path, size))
-            if progress is not None:
-                progress(entry.id, len(cluster.nodes))
-        state_path.unlink()
-        if cluster.tls is not None:
-            Authority(directory, cluster.cluster).create(cluster.urls)
-        cluster_file.write_durably(cluster.path, text)
-    except BaseException:
-        for entry in cluster.nodes:
-            shutil.rmtree(cluster.data_directory(entry.id), ignore_errors=True)
-        shutil.rmtree(directory / TLS_DIRECTORY, ignore_errors=True)
-        state_path.unlink(missing_ok=True)
-        cluster.path.unlink(missing_ok=True)
-        raise
+    state_path, has_own_authority = directory / STATE_FILE_NAME, cluster.tls == INITIAL_SETTINGS
+    with _claim_directory(directory):
+        try:
+            size = _write_state(_initial_state(cluster, state, plan), state_path)
+            for entry in cluster.nodes:
+                cluster_file.create_data_directory(cluster, entry.id)
+                _install_snapshot(cluster, entry.id, _open_snapshot(state_path, size))
+                if progress is not None:
+                    progress(entry.id, len(cluster.nodes))
+            state_path.unlink()
+            if has_own_authority:
+                Authority(directory, cluster.cluster).create(cluster.urls)
+            cluster_file.write_durably(cluster.path, text)
+        except BaseException:
+            for entry in cluster.nodes:
+                shutil.rmtree(cluster.data_directory(entry.id), ignore_errors=True)
+            shutil.rmtree(directory / TLS_DIRECTORY, ignore_errors=True)
+            state_path.unlink(missing_ok=True)
+            cluster.path.unlink(missing_ok=True)
+            raise
     return cluster
 
 
+def create_restored_log(
+    state: Snapshot, plan: BootstrapPlan, entry: NodeEntry, tls: TlsSettings | None
+) -> ClusterFile:
+    """Create only the log of a cluster of one, and return its cluster file without writing it.
+
+    ``plan.urls`` are the URLs that the cluster will grow to. The errors are those of
+    ``bootstrap_from_snapshot``, and the caller removes an unfinished log.
+    """
+    cluster = _draft_cluster(state, plan, (entry,), tls)
+    cluster_file.create_data_directory(cluster, entry.id)
+    _install_snapshot(cluster, entry.id, _initial_state(cluster, state, plan))
+    return cluster
+
+
+def _draft_cluster(
+    state: Snapshot, plan: BootstrapPlan, nodes: tuple[NodeEntry, ...], tls: TlsSettings | None
+) -> ClusterFile:
+    return replace(
+        plan.template,
+        path=plan.directory / FILE_NAME,
+        cluster=secrets.token_hex(16),
+        nodes=nodes,
+        joined=(),
+        feature=FEATURE,
+        storage=plan.storage,
+        tls=tls,
+        origin=origin_of(
+            state.head, plan.ancestry or Ancestry(plan.template), plan.urls, time.time_ns() // 1000
+        ),
+    )
+
+
+def origin_of(head: SnapshotHead, ancestry: Ancestry, urls: Sequence[str], now_us: int) -> Origin:
+    """Return the origin of a cluster at ``urls`` that starts from the snapshot with ``head``."""
+    parent = ancestry.parent
+    stored = {parent.voter(each.id): each.url for each in parent.entries}
+    members = head.governing[-1].configuration.members
+    # A snapshot omits the URLs of the bootstrap configuration.
+    old_urls = [each.url or stored.get(each.voter, "") for each in members]
+    if not ancestry.is_current:
+        old_urls += stored.values()
+    if len(members) == 1 and parent.origin and parent.origin.is_successor:
+        old_urls += parent.origin.urls  # its other nodes had yet to join
+    return derive_origin(
+        parent.lineage,
+        head.through,
+        old_urls=old_urls,
+        new_urls=urls,
+        now_us=now_us,
+        line=ancestry.line,
+        point=ancestry.point,
+    )
+
+
+def _tls_settings(old: TlsSettings | None) -> TlsSettings | None:
+    """Keep certificates that are outside the old directory and not one node's, such as a bundle.
+
+    The others are specific to the old cluster, so the new one gets a CA of its own.
+    """
+    if old is None:
+        return None
+    is_shared = os.path.isabs(old.authority) and NODE_PLACEHOLDER not in old.node_certificate
+    return replace(old, plain=False) if is_shared else INITIAL_SETTINGS
+
+
 def require_empty_directory(directory: Path) -> None:
-    """Raise ``DirectoryTaken`` unless a new cluster can be created in the directory."""
-    if not is_empty_or_absent(directory):
+    """Raise ``DirectoryTaken`` unless a new cluster can be created in the directory.
+
+    It may have what a volume brings along, such as ``.snapshot``, and the files of a node that was
+    started on it but never got a log.
+    """
+    if directory.exists() and not (
+        directory.is_dir() and all(map(_is_no_data, directory.iterdir()))
+    ):
         raise DirectoryTaken(
             f"{directory} is not an empty directory",
             "Choose one that is empty or does not exist. If it is a node's, stop all nodes and move"
             " it aside: it may hold writes that no backup has.",
         )
+
+
+def _is_no_data(path: Path) -> bool:
+    is_from_volume = path.name.startswith(".") or path.name in (LOST_AND_FOUND, LOCK_NAME)
+    return is_from_volume or _is_leftover(path)
+
+
+def _is_leftover(path: Path) -> bool:
+    name = path.name.removesuffix(TEMPORARY_SUFFIX)
+    is_unfinished = name != path.name and name.startswith(("node-", "state", "cluster"))
+    return is_unfinished or name == CANDIDATE_FILE
+
+
+@contextmanager
+def _claim_directory(directory: Path) -> Iterator[None]:
+    """Lock the directory against a node that a supervisor starts, and delete leftovers."""
+    directory.mkdir(parents=True, exist_ok=True)
+    try:
+        lock = RealDisk().lock(directory)
+    except DirectoryInUse as error:
+        raise DirectoryTaken(
+            f"a node is running on {directory}",
+            "Stop it first. Or restart all nodes with PAXOS_RESTORE, and they restore themselves.",
+        ) from error
+    try:
+        require_empty_directory(directory)
+        for path in filter(_is_leftover, list(directory.iterdir())):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        yield
+    finally:
+        lock.release()
 
 
 def skip_numbers(machines: Mapping[str, StateMachine]) -> None:
@@ -179,25 +303,28 @@ def _assign_http_addresses(
     return tuple(entries)
 
 
-def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, plan: BootstrapPlan) -> int:
+def _initial_state(cluster: ClusterFile, state: Snapshot, plan: BootstrapPlan) -> Snapshot:
+    head = state.head._replace(governing=(Governing(1, cluster.configurations().latest),))
+    return Snapshot(head, lambda: _initial_parts(cluster, state, plan))
+
+
+def _write_state(state: Snapshot, path: Path) -> int:
     """Write the initial snapshot to a file, and return its size.
 
-    Every node needs the snapshot, but the parts of ``state`` can be read only once.
+    Every node needs the snapshot, but its parts can be read only once.
     """
-    initial = Governing(1, cluster.configurations().latest)
-    head = state.head._replace(governing=(initial,))
-    size = 0
     with create_private_file(path) as file:
-        for chunk in encode(Snapshot(head, lambda: _initial_parts(cluster, state, plan))):
-            size += file.write(chunk)
-    return size
+        return sum(map(file.write, encode(state)))
 
 
 def _initial_parts(
     cluster: ClusterFile, state: Snapshot, plan: BootstrapPlan
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
-    machines = load_machines(cluster.machines)
+    if plan.makers is None:
+        machines = load_machines(cluster.machines)
+    else:
+        machines = {name: plan.makers[name]() for name in cluster.machines}
     remaining, versions = sorted(machines), VersionRegistry(machines)
     old_parts = _strip_sessions(state, plan.acl, cluster.tls is not None)
     for section, parts in groupby(

@@ -19,6 +19,9 @@ IDENTITY_FORMAT = 1
 TEMPORARY_SUFFIX = ".tmp"
 """Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
+CANDIDATE_FILE = "candidate"
+"""The file of a node that starts from a peer list, and has no log yet."""
+
 OLD_LOG_SUFFIX = ".old"
 """Suffix of a log that its node has set aside, because it was corrupt, stale or replaced."""
 

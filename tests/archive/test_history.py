@@ -13,7 +13,6 @@ import trio
 import paxos
 from paxos import cluster, typed
 from paxos.archive import intervals, snapshot_uploads, uploader
-from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.format import describe_entries, encode_entries
 from paxos.input.quantities import timestamp_text
 from paxos.testing.processes import free_base_port
@@ -319,16 +318,6 @@ def test_empty_node_forms_no_cluster_beside_an_archive_with_data(recorded, copy,
     assert result.exit_code == 0, result.output
     with paxos.blocking.open_node(**node, archive=copy.archive) as restored:
         assert restored.client.config.get("site/fps").value == 25
-
-
-def test_unreachable_archive_does_not_keep_a_cluster_from_forming(tmp_path, monkeypatch):
-    def fail(location):
-        raise ArchiveUnreachable(location)
-
-    monkeypatch.setattr("paxos.archive.sources.list_clusters", fail)
-    url = f"tcp://127.0.0.1:{free_base_port(1)}"
-    with paxos.blocking.open_node(data=tmp_path / "d", url=url, archive=tmp_path / "a") as node:
-        assert node.client.config.get("k").value is None
 
 
 def test_restore_refuses_bad_arguments(recorded, tmp_path):

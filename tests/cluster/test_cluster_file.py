@@ -10,6 +10,7 @@ import pytest
 import transports
 from paxos import cluster
 from paxos.cluster import ClusterFile, ClusterFileInvalid, NodeEntry
+from paxos.cluster.lineage import Origin
 from paxos.core.config import FEATURE, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
@@ -73,10 +74,13 @@ def test_cluster_file_comments_mention_every_key() -> None:
         "limits": Limits,
         "timing": Timing,
         "serving": NodeOptions,
+        "origin": Origin,
     }
     for table, shape in shapes.items():
         assert set(cluster.KEYS[table]) == {item.name for item in fields(shape)}
-    text = cluster.dump(replace(three_nodes(), joined=(joined_node(),)))
+    origin = Origin("a" * 32, 7, ("tcp://a:1",), True, 9, ("a" * 32,), "a" * 32, ("slot 7",))
+    text = cluster.dump(replace(three_nodes(), joined=(joined_node(),), origin=origin))
+    assert cluster.parse(text, Path("cluster.toml")).origin == origin
     for keys in cluster.KEYS.values():
         for comment in keys.values():
             assert f"# {comment}\n" in text

@@ -65,6 +65,7 @@ class Deployment:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.peers = "abc"
         self.timers = dict(SHORT_TIMERS)
+        self.variables: dict[str, str] = {}
 
     def listed(self, names: str) -> str:
         return ",".join(self.urls[name] for name in names)
@@ -72,6 +73,7 @@ class Deployment:
     def environment(self, name: str, peers: str | None = None) -> dict[str, str]:
         return {
             **os.environ,
+            **self.variables,
             "PAXOS_DATA": str(self.root / name),
             "PAXOS_URL": self.urls[name[0]],
             "PAXOS_PEERS": self.listed(self.peers if peers is None else peers),

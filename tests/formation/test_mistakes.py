@@ -111,7 +111,7 @@ def test_staging_copies_never_join_the_original_cluster(hosts: Deployment) -> No
     hosts.wipe("ef")
     words = ("--from", copy, "--url", hosts.urls["d"], "--yes-lose-data", cluster)
     hosts.run("d", "recover", root / "d", *words)
-    hosts.start("d")
+    hosts.start("def")
     assert get(hosts, "d") == "kept"
     put(hosts, "d", "staging")
     assert get(hosts, "a") == "kept"

@@ -11,7 +11,7 @@ import pytest
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.formation import messages
-from paxos.formation.displaced_rules import SILENT_PEER_TIMEOUT_S, DisplacedRules
+from paxos.formation.displaced_rules import DisplacedRules
 from paxos.formation.member_rules import PROBATION_S, UNLISTED_PROBATION_S, MemberRules
 from paxos.formation.messages import (
     BootstrapRecord,
@@ -23,9 +23,9 @@ from paxos.formation.messages import (
     ProbeResponse,
 )
 from paxos.formation.placement import Placement
-from paxos.formation.rules import CALL_WINDOW_S, UNLISTED_DELAY_S, CandidateRules
+from paxos.formation.rules import UNLISTED_DELAY_S, CandidateRules
 from paxos.formation.steps import Bind, Copied, Open, Propose, Wait
-from paxos.formation.survey import CALL_EXPIRY_S
+from paxos.formation.survey import CALL_EXPIRY_S, CALL_WINDOW_S
 
 CLUSTER = "c" * 32
 BOOT = 99
@@ -219,7 +219,7 @@ def test_probe_of_release_0_7_has_only_its_flag():
 
 
 @pytest.mark.parametrize("home", "ad")
-def test_restored_node_waits_only_for_foreign_logs_and_briefly_for_silence(home):
+def test_restored_node_waits_for_foreign_logs_and_for_silent_peers(home):
     rules = DisplacedRules(
         placement("a", "abc"),
         Candidate(1, RECORD),
@@ -233,8 +233,7 @@ def test_restored_node_waits_only_for_foreign_logs_and_briefly_for_silence(home)
     )
     rules.record_response(url("d"), 0, "refused")
     answer(rules, "a", None, boot=BOOT)
-    assert isinstance(rules.decide(SILENT_PEER_TIMEOUT_S - 0.1), Wait)
-    assert isinstance(rules.decide(SILENT_PEER_TIMEOUT_S), Open)
+    assert all(fact in rules.decide(3600.0).reason for fact in (url("b"), url("c"), "PAXOS_PEERS"))
     other = ProbeResponse(url("b"), 2, record=BootstrapRecord("d" * 32, RECORD.founders, {}))
     rules.record_response(url("b"), 0, other)
     assert "split brain" in rules.decide(60.0).reason

@@ -130,6 +130,12 @@ def log_options(command: F) -> F:
     "?retention=30d to keep more than 7 days. Default: $PAXOS_ARCHIVE.",
 )
 @click.option(
+    "--restore",
+    metavar="latest|TIME",
+    help="If every peer is empty, restore the archive up to its end, a time or a slot. A node that "
+    "has data, or finds a cluster to join, ignores it. Default: $PAXOS_RESTORE.",
+)
+@click.option(
     "--tls-cert",
     metavar="FILE",
     help="The certificate for mutual TLS, or a bundle from `paxos cert init --shared`. Default: "

@@ -179,12 +179,17 @@ def restore(
     cluster. If a file that is needed is corrupt or missing, the command creates nothing, names the
     last time that can be restored, and exits with status 5.
 
-    With a peer list, restore only one node: give its data directory and its --url.
+    With a peer list, restore only one node: give its data directory and its --url. Or start all
+    nodes empty with PAXOS_RESTORE instead. At a URL of the old cluster, the new one replaces it.
+
+    In an archive with several clusters, the command follows the lineage of the one that had that
+    URL. To choose another, append its ID to SOURCE.
 
     Writes acknowledged after the restored state are lost, and their revisions are not reused.
     Requests still in flight to the old cluster end with an unknown outcome.
     """
     from paxos import cluster as cluster_file
+    from paxos.operations.bootstrap import Ancestry
 
     file = Path(source)
     if not file.is_file():
@@ -201,15 +206,23 @@ def restore(
     with translate_corruption_errors(file), translate_admin_errors():
         verified_backup, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file
+        parent = None if text is None else cluster_file.parse(text, file)
         if like is not None:
             template = read_cluster_file(like)
-        elif text is not None:
-            template = cluster_file.parse(text, file)
+        elif parent is not None:
+            template = parent
         else:
             template = _default_template(file, verified_backup.snapshot, spec)
+        cluster_id = verified_backup.head.cluster_id
+        if parent is None:
+            is_same = template.cluster == cluster_id
+            parent = template if is_same else ClusterFile(file, cluster_id, (), {})
         with show_progress("restoring", as_json) as progress:
             new_cluster = spec.create(
-                verified_backup.snapshot, spec.with_machines(template), progress
+                verified_backup.snapshot,
+                spec.with_machines(template),
+                progress,
+                ancestry=Ancestry(parent),
             )
     print_new_cluster(new_cluster, verified_backup.head.through, as_json)
 

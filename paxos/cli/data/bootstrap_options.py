@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from paxos.core.acl import AccessControlList
     from paxos.core.ids import NodeId
     from paxos.core.snapshot import Snapshot
-    from paxos.operations.bootstrap import BootstrapPlan, ProgressCallback
+    from paxos.operations.bootstrap import Ancestry, BootstrapPlan, ProgressCallback
 
 REPLICAS_MAX = 9
 
@@ -71,12 +71,17 @@ class ClusterSpec:
         progress: ProgressCallback | None,
         *,
         has_skipped_numbers: bool = False,
+        ancestry: Ancestry | None = None,
     ) -> BootstrapResult:
         """Bootstrap the cluster. It raises the errors of ``bootstrap_from_snapshot``."""
         from paxos.operations.bootstrap import bootstrap_from_snapshot
         from paxos.operations.host_bundles import split_by_host
 
-        plan = replace(self.bootstrap_plan(template), has_skipped_numbers=has_skipped_numbers)
+        plan = replace(
+            self.bootstrap_plan(template),
+            has_skipped_numbers=has_skipped_numbers,
+            ancestry=ancestry,
+        )
         file = bootstrap_from_snapshot(state, plan, progress)
         return BootstrapResult(
             file, plan.acl, split_by_host(file) if self.has_host_directories else {}
@@ -166,7 +171,8 @@ def print_new_cluster(
     cluster: BootstrapResult, last_slot: int, as_json: bool, **more_fields: str
 ) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
-    file, acl = cluster.file, cluster.acl
+    file, acl, origin = cluster.file, cluster.acl, cluster.file.origin
+    assert origin is not None
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
@@ -178,12 +184,18 @@ def print_new_cluster(
             for entry in file.nodes
         ]
         fields = {"cluster_id": file.cluster, "config": str(file.path), "through": last_slot}
+        fields |= {"origin": origin.cluster, "is_successor": origin.is_successor}
         grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
         rights = {"rights": grants} if acl.grants else {}
         print_json(fields | more_fields | {"nodes": nodes} | rights)
         return
     print_line(
         f"created cluster {file.cluster} in {file.path}; it continues after slot {last_slot}"
+    )
+    print_line(
+        f"it replaces cluster {origin.cluster}, which stops for good if the two meet"
+        if origin.is_successor
+        else f"it is a copy of cluster {origin.cluster}, because it has none of its URLs"
     )
     if len(file.nodes) == 1 and not cluster.host_directories:
         data = shlex.quote(str(file.path.parent))
@@ -192,7 +204,7 @@ def print_new_cluster(
             "  1. stop all old nodes, and move their directories aside; restore no other node",
             f"  2. if you set a cluster ID, change it: PAXOS_CLUSTER={file.cluster}",
             f"  3. start this node with PAXOS_DATA={data} PAXOS_URL={file.nodes[0].url}",
-            "  4. start the other nodes on empty directories",
+            "  4. start the other nodes on empty directories; this node waits for all its peers",
             "  5. writes depend on one disk until `paxos member list` shows them as voters",
             "or to start it without a peer list:",
         ):

@@ -6,7 +6,7 @@ import base64
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, time
 from enum import Enum
@@ -16,16 +16,20 @@ from typing import Any
 
 import click
 
+from paxos.archive.catalog import ArchivedCluster, ChoiceAmbiguous
+from paxos.archive.coverage import restorable_ranges
 from paxos.archive.errors import (
     ArchiveUnreachable,
     HistoryCorrupt,
     HistoryDiffers,
     HistoryUnavailable,
 )
+from paxos.archive.format import FileInfo
 from paxos.archive.history import History, LoggedCommand
 from paxos.archive.live import download_source
-from paxos.archive.replay import Replay
-from paxos.archive.sources import open_archive, open_source
+from paxos.archive.points import RestoreRequest
+from paxos.archive.restore import replay_archive
+from paxos.archive.sources import open_archive, open_source, split_location
 from paxos.archive.timeline import Timeline
 from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
 from paxos.cli.data.backup import translate_corruption_errors
@@ -33,11 +37,11 @@ from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target, read_cluster_file
 from paxos.cli.output import print_json, print_line, warn
-from paxos.cluster.machines import load_machines
+from paxos.cluster.machines import load_machine
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
 from paxos.input.quantities import timestamp_text
-from paxos.operations.bootstrap import require_empty_directory, skip_numbers
+from paxos.operations.bootstrap import require_empty_directory
 from statemachines.typed.nesting import call_with_stack
 
 _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
@@ -63,6 +67,13 @@ def _warn_of_skipped_files(timeline: Timeline) -> None:
         warn(f"other files were used instead of {line}")
 
 
+def _warn_of_other_clusters(timeline: Timeline) -> None:
+    if others := timeline.source.others:
+        warn(f"using {timeline.source.archived}")
+        for other in others:
+            warn(f"not using {other}")
+
+
 def restore_archive(
     spec: ClusterSpec,
     source: str,
@@ -73,19 +84,22 @@ def restore_archive(
     """Create a cluster from an archive. Return it, and the slot and time of its state."""
     with _translate_errors(source):
         require_empty_directory(spec.directory)  # before a replay that may take minutes
-        timeline = Timeline(open_archive(source))
-        template = spec.with_machines(read_cluster_file(like) if like else timeline.source.cluster)
-        slot = timeline.resolve(until)
-        replay = Replay(timeline, partial(load_machines, template.machines), slot)
-        start = replay.executor.applied_through
-        for entry in replay.advance(slot):
-            if entry.slot % 64 == 0 or entry.slot == slot:
-                progress(entry.slot - start, slot - start)
+        timeline = Timeline(open_archive(source, until, spec.urls))
+        _warn_of_other_clusters(timeline)
+        replay, template, ancestry = replay_archive(
+            timeline,
+            RestoreRequest(split_location(source)[1], until),
+            classes=spec.machines,
+            like=read_cluster_file(like) if like else None,
+            progress=progress,
+        )
         _warn_of_skipped_files(timeline)
+        slot = replay.executor.applied_through
         if replay.verified_through < slot:
             warn(f"the archive has no results to check after slot {replay.verified_through}")
-        skip_numbers(replay.executor.versions.running)
-        cluster = spec.create(replay.snapshot(), template, None, has_skipped_numbers=True)
+        cluster = spec.create(
+            replay.snapshot(), template, None, has_skipped_numbers=True, ancestry=ancestry
+        )
     return cluster, slot, timestamp_text(replay.time)
 
 
@@ -101,13 +115,22 @@ def print_history(
     if state is not None and since is not None:
         raise click.UsageError("a state has one time: give --until instead of --since")
     with _translate_errors(source if isinstance(source, str) else source.endpoints[0]):
-        timeline = Timeline(
-            open_source(source)
-            if isinstance(source, str)
-            else run_admin_operation(source, partial(download_source, file=source.file))
-        )
-        history = History(timeline, {name: partial(_load, name, classes) for name in classes})
-        if classes and (state, since, until) == (None, None, None):
+        is_listing = (state, since, until) == (None, None, None)
+        try:
+            timeline = Timeline(
+                open_source(source, until)
+                if isinstance(source, str)
+                else run_admin_operation(source, partial(download_source, file=source.file))
+            )
+        except ChoiceAmbiguous as error:
+            if classes or not is_listing:
+                raise
+            _print_catalog(error, as_json)
+            return
+        if not is_listing:
+            _warn_of_other_clusters(timeline)
+        history = History(timeline, {n: partial(load_machine, n, classes[n]) for n in classes})
+        if classes and is_listing:
             history.state(next(iter(classes)))  # replays every machine, as a restore would
         if state is not None:
             value = history.state(state, until)
@@ -120,22 +143,57 @@ def print_history(
                     call_with_stack(_print_command, command)
                 else:
                     print_line(call_with_stack(str, command))
-        elif as_json:
-            ranges = [
-                each._asdict()
-                | {"since": timestamp_text(each.since), "until": timestamp_text(each.until)}
-                for each in history.ranges
-            ]
-            print_json({"cluster_id": timeline.source.cluster.cluster, "ranges": ranges})
         else:
-            print_line(f"{timeline.source.location} can restore:")
-            for line in list(map(str, history.ranges)) or ["nothing"]:
-                print_line(f"  {line}")
+            _print_ranges(timeline, as_json)
         _warn_of_skipped_files(timeline)
 
 
-def _load(name: str, classes: Mapping[str, str]) -> StateMachine:
-    return load_machines({name: classes[name]})[name]
+def _print_ranges(timeline: Timeline, as_json: bool) -> None:
+    source = timeline.source
+    if as_json:
+        fields = {"cluster_id": source.cluster.cluster, "ranges": _range_fields(timeline.files)}
+        print_json(fields | {"clusters": list(map(_cluster_fields, source.catalog))})
+        return
+    print_line(f"{source.location} can restore:")
+    for line in list(map(str, restorable_ranges(timeline.files))) or ["nothing"]:
+        print_line(f"  {line}")
+    if source.others or (source.catalog and source.cluster.origin):
+        print_line("clusters, oldest first:")
+        for each in source.catalog:
+            print_line(f"  {each}")
+
+
+def _print_catalog(error: ChoiceAmbiguous, as_json: bool) -> None:
+    if as_json:
+        clusters = list(map(_cluster_fields, error.clusters))
+        print_json({"cluster_id": None, "ranges": [], "clusters": clusters})
+        return
+    heading, *lines = str(error).split("\n")
+    print_line(heading)
+    for line in lines:
+        print_line(f"  {line}")
+
+
+def _range_fields(files: Sequence[FileInfo]) -> list[dict[str, Any]]:
+    return [
+        each._asdict() | {"since": timestamp_text(each.since), "until": timestamp_text(each.until)}
+        for each in restorable_ranges(files)
+    ]
+
+
+def _cluster_fields(cluster: ArchivedCluster) -> dict[str, Any]:
+    origin = cluster.lineage.origin
+    return {
+        "cluster_id": cluster.lineage.cluster,
+        "urls": cluster.urls,
+        "origin": origin
+        and {
+            "cluster_id": origin.cluster,
+            "slot": origin.slot,
+            "is_successor": origin.is_successor,
+        },
+        "ranges": _range_fields(cluster.files),
+    }
 
 
 def _print_command(logged: LoggedCommand) -> None:

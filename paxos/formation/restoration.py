@@ -1,0 +1,80 @@
+"""An empty node's use of its archive: the check before a new cluster, and the ``restore`` setting.
+
+Only the first peer restores, and only when the rules have found every peer empty. It creates a
+cluster of one, which the others join, so there is exactly one restore however the nodes start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from paxos.archive.catalog import ArchivedCluster, choose_cluster, line_of
+from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.points import LATEST, RestoreRequest, parse_point
+from paxos.core.errors import PaxosError
+from paxos.formation.messages import printable
+from paxos.formation.placement import Placement
+
+
+def check_archive(location: str, list_clusters: Callable[[], Sequence[str]]) -> tuple[str, bool]:
+    """Return why no empty cluster may form, or "", and whether the archive has data. Blocking."""
+    try:
+        clusters = list_clusters()
+    except (PaxosError, OSError) as error:
+        return printable(
+            f"every peer's directory is empty, and the archive {location} may have their data, but"
+            f" it cannot be read: {error}. Repair that. To form a new, empty cluster instead, start"
+            " every node without PAXOS_ARCHIVE"
+        ), False
+    if not clusters:
+        return "", False
+    return printable(
+        f"every peer's directory is empty, but the archive {location} has the data of cluster"
+        f" {', '.join(clusters)}. Check the volumes and PAXOS_DATA. If they are lost, set"
+        f" PAXOS_RESTORE={LATEST} on every node, or run `paxos restore`. To form a new, empty"
+        " cluster instead, give it another archive"
+    ), True
+
+
+def choose_for_node(
+    clusters: Sequence[ArchivedCluster], placement: Placement, request: RestoreRequest
+) -> ArchivedCluster:
+    """Return the cluster that an empty node restores. Nobody watches, so it never guesses.
+
+    Raises:
+        HistoryUnavailable: There is none or several, or the request has been carried out before.
+    """
+    if not clusters:
+        raise HistoryUnavailable(
+            "the archive has no files. Check PAXOS_ARCHIVE and its volume. To form a new, empty"
+            " cluster instead, unset PAXOS_RESTORE"
+        )
+    for each in clusters:
+        origin = each.lineage.origin
+        if origin and request.key in origin.points and _is_ours(each, clusters, placement):
+            raise HistoryUnavailable(
+                f"that point was restored before, and cluster {each.lineage.cluster} has newer"
+                f" data. Set PAXOS_RESTORE={LATEST}. To go back again, give another time or slot"
+            )
+    if request.cluster:
+        clusters = [each for each in clusters if each.lineage.cluster == request.cluster]
+    elif placement.cluster:
+        pinned = [each for each in clusters if placement.admits(each.lineage)]
+        clusters = line_of(pinned[-1], clusters) if pinned else []
+    if not clusters:
+        raise HistoryUnavailable(
+            f"the archive has no cluster {request.cluster or placement.cluster}; `paxos inspect"
+            " ARCHIVE` lists its clusters"
+        )
+    until = None if request.until is None else parse_point(request.until)
+    try:
+        return choose_cluster(clusters, placement.peers, until)
+    except HistoryUnavailable as error:
+        raise HistoryUnavailable(f"{error}\nSet PAXOS_RESTORE=CLUSTER_ID/{LATEST}") from error
+
+
+def _is_ours(
+    cluster: ArchivedCluster, clusters: Sequence[ArchivedCluster], placement: Placement
+) -> bool:
+    """Whether a cluster's line has run at the peers' URLs."""
+    return any(placement.lists(url) for each in line_of(cluster, clusters) for url in each.urls)

@@ -1,0 +1,270 @@
+"""Restores with real processes: the ``restore`` setting, its guards, and clusters that meet."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import suppress
+
+import pytest
+
+import paxos
+from paxos.archive.sources import list_clusters
+from paxos.cluster import load
+from paxos.cluster.machines import MachineInvalid
+from tests.formation.deployment import TIMEOUT_S, Deployment
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def archive(hosts: Deployment) -> str:
+    hosts.variables["PAXOS_ARCHIVE"] = str(hosts.root / "mount" / "archive")
+    (hosts.root / "mount").mkdir()
+    return hosts.variables["PAXOS_ARCHIVE"]
+
+
+def put(hosts: Deployment, name: str, value: str) -> None:
+    with paxos.blocking.open_client(hosts.urls[name], timeout=TIMEOUT_S) as client:
+        client.config.put("key", value)
+
+
+def get(hosts: Deployment, name: str) -> str:
+    with paxos.blocking.open_client(hosts.urls[name], timeout=TIMEOUT_S) as client:
+        return client.config.get("key").value
+
+
+def put_and_archive(hosts: Deployment, name: str, value: str) -> int:
+    """Return the last slot in the archive, once that has the value."""
+    put(hosts, name, value)
+    location = f"{hosts.variables['PAXOS_ARCHIVE']}/{hosts.status(name)['cluster_id']}"
+
+    def last_slot() -> int | None:
+        with suppress(paxos.HistoryUnavailable):
+            history = paxos.open_history(location)
+            if history.state("config") == {"key": value}:
+                return history.ranges[-1].last
+        return None
+
+    return hosts.until(last_slot)
+
+
+def start_archived(hosts: Deployment, names: str = "abc") -> str:
+    hosts.peers = names
+    hosts.start(names)
+    cluster, _ = hosts.healthy(names)
+    put_and_archive(hosts, names[0], "first")
+    return cluster
+
+
+def test_empty_nodes_restore_once_and_the_setting_can_stay(hosts: Deployment, archive: str) -> None:
+    first = start_archived(hosts)
+    hosts.wipe("abc")
+    hosts.variables |= {"PAXOS_RESTORE": "latest", "PAXOS_CLUSTER": first}
+    hosts.start("abc")
+    second, _ = hosts.healthy("abc")
+    assert get(hosts, "a") == "first"
+    assert {load(hosts.root / n / "cluster.toml").lineage.line for n in "abc"} == {(first, second)}
+    put_and_archive(hosts, "b", "second")
+
+    hosts.wipe("a")  # the node that restored
+    hosts.kill("bc")
+    hosts.start("abc")
+    assert hosts.healthy("abc")[0] == second
+    hosts.wipe("abc")
+    hosts.start("abc")
+    third, _ = hosts.healthy("abc")
+    assert get(hosts, "c") == "second"
+    put_and_archive(hosts, "a", "third")
+    assert list_clusters(archive) == sorted([first, second, third])
+    listing = json.loads(hosts.run("a", "inspect", archive, "--json"))
+    assert listing["cluster_id"] == third
+    origins = [each["origin"] and each["origin"]["cluster_id"] for each in listing["clusters"]]
+    assert origins == [None, first, second]
+
+
+def test_point_that_stays_set_is_not_restored_again(hosts: Deployment, archive: str) -> None:
+    start_archived(hosts, "a")
+    hosts.variables["PAXOS_RESTORE"] = str(put_and_archive(hosts, "a", "good"))
+    put_and_archive(hosts, "a", "bad")
+    hosts.wipe("a")
+    hosts.start("a")
+    assert get(hosts, "a") == "good"
+    put_and_archive(hosts, "a", "newer")
+    hosts.wipe("a")
+    hosts.start("a")
+    hosts.waits("a", "restored before", "PAXOS_RESTORE=latest")
+    hosts.kill("a")
+    hosts.start("a", "--restore", "latest")
+    assert get(hosts, "a") == "newer"
+
+
+def test_restore_survives_a_crash_after_each_durable_write(hosts: Deployment, archive: str) -> None:
+    start_archived(hosts, "a")
+    hosts.variables["PAXOS_RESTORE"] = "latest"
+    for writes in range(2, 8):
+        hosts.wipe("a")
+        hosts.start("a", crash_after=writes)
+        assert hosts.exit_status("a") == 77
+        hosts.start("a")
+        assert get(hosts, "a") == "first"
+        put_and_archive(hosts, "a", "first")
+
+
+def test_unreadable_archive_of_any_peer_keeps_an_empty_cluster_from_forming(
+    hosts: Deployment, archive: str
+) -> None:
+    (hosts.root / "mount").rmdir()
+    (hosts.root / "mount").touch()
+    hosts.start("bc")
+    hosts.variables.clear()  # the first peer, which would form the cluster, has lost the setting
+    hosts.start("a")
+    hosts.waits("abc", archive, "cannot be read", "without PAXOS_ARCHIVE")
+    (hosts.root / "mount").unlink()
+    hosts.healthy("abc")
+
+
+def test_restore_waits_for_an_archive_that_is_not_mounted(hosts: Deployment, archive: str) -> None:
+    start_archived(hosts, "ab")
+    hosts.wipe("ab")
+    away = (hosts.root / "mount").rename(hosts.root / "away")
+    hosts.start("b")
+    hosts.start("a", "--restore", "latest")
+    hosts.waits("ab", "PAXOS_RESTORE", "make them the same")
+    hosts.kill("b")
+    hosts.start("b", "--restore", "latest")
+    hosts.waits("ab", "has no files", "unset PAXOS_RESTORE")
+    away.rename(hosts.root / "mount")
+    assert get(hosts, "b") == "first"
+
+
+def test_embedded_node_restores_with_its_factories(hosts: Deployment, archive: str) -> None:
+    node = {"data": hosts.root / "a", "url": hosts.urls["a"], "archive": archive}
+    with paxos.blocking.open_node(**node, machines={"config": paxos.EdgeConfig}) as first:
+        first.client.config.put("key", "kept")
+        hosts.until(lambda: list_clusters(archive))
+    shutil.rmtree(hosts.root / "a")
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"PAXOS_RESTORE.*'true'"):
+        paxos.blocking.open_node(**node, restore="true")
+    with pytest.raises(MachineInvalid, match="class or function"):
+        paxos.blocking.open_node(**node, restore="latest", machines={"config": paxos.EdgeConfig()})
+    machines = {"config": paxos.EdgeConfig, "added": paxos.EdgeConfig}
+    with paxos.blocking.open_node(**node, restore="latest", machines=machines) as second:
+        assert second.client.config.get("key").value == "kept"
+
+
+def test_restore_keeps_mutual_tls(hosts: Deployment, archive: str) -> None:
+    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+    hosts.peers = "a"
+    hosts.run("a", "cert", "init", "--shared", hosts.root / "ca")
+    bundle = ("--tls-cert", str(hosts.root / "ca" / "tls" / "node-any.pem"))
+    admin = {
+        "tls_cert": hosts.root / "ca" / "tls" / "administrator-admin.pem",
+        "timeout": TIMEOUT_S,
+    }
+    hosts.start("a", *bundle)
+    with paxos.blocking.open_client(hosts.urls["a"], **admin) as client:
+        client.config.put("key", "kept")
+    hosts.until(lambda: "kept" in hosts.run("a", "inspect", archive, "--since", "1", status=None))
+    hosts.wipe("a")
+    hosts.run("a", "restore", archive, hosts.root / "b", "--url", hosts.urls["b"])
+    assert not (hosts.root / "b" / "tls").exists()
+    hosts.start("a", "--restore", "latest")
+    hosts.waits("a", "PAXOS_TLS_CERT")
+    hosts.kill("a")
+    hosts.start("a", "--restore", "latest", *bundle)
+    hosts.start("b", peers="b")
+    for name in "ab":
+        with paxos.blocking.open_client(hosts.urls[name], **admin) as client:
+            assert client.config.get("key").value == "kept"
+
+
+def test_old_nodes_that_return_retire_and_keep_their_data(hosts: Deployment, archive: str) -> None:
+    old = start_archived(hosts)
+    hosts.kill("abc")
+    away = (hosts.root / "a").rename(hosts.root / "away")
+    hosts.run("a", "restore", archive, hosts.root / "a", "--url", hosts.urls["a"])
+    hosts.start("a")
+    hosts.waits("a", hosts.urls["b"], "leave it out")
+    hosts.kill("a")
+    hosts.start("a", peers="a")
+    put(hosts, "a", "restored")
+    hosts.start("bc")
+    hosts.waits("bc", f"{old} is retired", "has replaced it")
+    assert get(hosts, "a") == "restored"
+
+    # The mark survives a restart, and reaches a member that never meets the successor.
+    hosts.wipe("a")
+    hosts.kill("bc")
+    away.rename(hosts.root / "a")
+    hosts.start("abc")
+    hosts.waits("abc", f"{old} is retired")
+    hosts.kill("abc")
+    for mark in hosts.root.glob("*/node-*/retired"):
+        mark.unlink()
+    hosts.start("abc")
+    assert hosts.healthy("abc")[0] == old
+    assert get(hosts, "a") == "first"
+
+
+def test_restore_at_a_running_clusters_url_waits_and_stops_nothing(
+    hosts: Deployment, archive: str
+) -> None:
+    start_archived(hosts)
+    hosts.wipe("c")
+    hosts.run("c", "restore", archive, hosts.root / "c", "--url", hosts.urls["c"])
+    hosts.start("c", peers="c")
+    hosts.waits("c", "expect a member at its URL")
+    put(hosts, "a", "still serving")
+
+
+def test_staging_copy_stops_itself_and_is_never_restored_as_production(
+    hosts: Deployment, archive: str
+) -> None:
+    production = start_archived(hosts, "a")
+    assert "is a copy" in hosts.run(
+        "d", "restore", archive, hosts.root / "d", "--url", hosts.urls["d"]
+    )
+    hosts.start("def", peers="def")
+    hosts.healthy("def")
+    put_and_archive(hosts, "d", "staging")
+    hosts.kill("d")
+    hosts.start("d", peers="adef")
+    hosts.waits("def", "is retired", "it is a copy")
+    assert hosts.status("a")["cluster_id"] == production
+    assert get(hosts, "a") == "first"
+    hosts.wipe("a")
+    hosts.start("a", "--restore", "latest")
+    assert get(hosts, "a") == "first"
+
+
+def test_wiped_founder_that_starts_first_retires_when_its_cluster_returns(
+    hosts: Deployment,
+) -> None:
+    hosts.start("a", peers="a")
+    put(hosts, "a", "kept")
+    hosts.start("bc")
+    cluster, _ = hosts.healthy("abc")
+    hosts.kill("bc")
+    hosts.wipe("a")
+    hosts.start("a", peers="a")
+    put(hosts, "a", "stray")
+    hosts.start("bc")
+    hosts.waits("a", "is retired", cluster)
+    assert get(hosts, "b") == "kept"
+
+
+def test_restore_takes_a_volume_with_leftovers_but_not_a_running_nodes(
+    hosts: Deployment, archive: str
+) -> None:
+    start_archived(hosts, "a")
+    hosts.wipe("a")
+    (hosts.root / "a" / ".snapshot").mkdir(parents=True)
+    hosts.start("a", peers="ab")
+    hosts.waits("a", hosts.urls["b"])
+    words = ("restore", archive, hosts.root / "a", "--url", hosts.urls["a"])
+    assert "PAXOS_RESTORE" in hosts.run("a", *words, status=2)
+    hosts.kill("a")
+    hosts.run("a", *words)
+    hosts.start("a")
+    assert get(hosts, "a") == "first"
