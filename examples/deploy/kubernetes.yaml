@@ -68,6 +68,9 @@ spec:
               value: tcp://paxos-0.paxos:7001,tcp://paxos-1.paxos:7001,tcp://paxos-2.paxos:7001
             # After the first start, set the ID from `paxos status --json`:
             # - {name: PAXOS_CLUSTER, value: ""}
+            # Continuous backup. After the first start, the second line restores it if all volumes are lost:
+            # - {name: PAXOS_ARCHIVE, value: "s3://bucket/shop"}
+            # - {name: PAXOS_RESTORE, value: latest}
             # Mutual TLS with one bundle:
             # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
             # Mutual TLS with cert-manager:

@@ -78,15 +78,43 @@ def test_only_the_cluster_files_page_runs_paxos_init() -> None:
     } == {"cluster-files.md"}
 
 
-@pytest.mark.nightly
-def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
+def install_wheel() -> str:
+    """Return a page that installs this tree's wheel, and leaves the tree."""
     require_wheels()
-    install = in_console(
+    return in_console(
         "$ python3 -m venv ../venv && . ../venv/bin/activate",
         "$ pip wheel --quiet --no-deps --wheel-dir ../dist .",
         "$ pip install --quiet ../dist/*.whl",
         "$ mkdir ../work && cp -r examples ../work && cd ../work",
     )
+
+
+@pytest.mark.slow
+def test_installed_wheel_restores_three_lost_disks_with_one_setting(tmp_path: Path) -> None:
+    start = [
+        f"$ paxos serve --data {name} --url tcp://127.0.0.1:700{port} >>serve.log 2>&1 &"
+        for port, name in enumerate("abc", 1)
+    ]
+    page = in_console(
+        "$ export PAXOS_PEERS=tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003",
+        "$ export PAXOS_ARCHIVE=archive",
+        *start,
+        "$ paxos config put greeting hello --timeout 60",
+        "$ timeout 60 sh -c 'until paxos inspect archive --state config | grep hello; do :; done'",
+        "$ kill -9 %1 %2 %3; wait %1 %2 %3; rm -r a b c",
+        "$ export PAXOS_RESTORE=latest",
+        *start,
+        "$ paxos config get greeting --timeout 60",
+        "hello",
+        "$ timeout 90 sh -c 'until paxos member list | grep \"any 2 of 3\"; do :; done'",
+        "$ ls archive | wc -l",
+        "2",
+    )
+    run_page(f"{install_wheel()}\n{page}", tmp_path, from_nothing=True)
+
+
+@pytest.mark.nightly
+def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
     undo = in_console(
         "$ export OLD=$(sed -n 's/^cluster = \"\\(.*\\)\"/\\1/p' a.old/cluster.toml)",
         "$ export BAD=$(paxos inspect archive/$OLD --since 1 | awk '/-> -3/ {print $2}')",
@@ -95,7 +123,7 @@ def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_p
         '{"money":{"ann":42,"bob":5}}',
     )
     page = (ROOT / "docs" / "backup.md").read_text(encoding="utf-8")
-    run_page(f"{install}\n{page}\n{undo}", tmp_path, from_nothing=True)
+    run_page(f"{install_wheel()}\n{page}\n{undo}", tmp_path, from_nothing=True)
 
 
 def in_console(*lines: str) -> str:
