@@ -248,6 +248,7 @@ class _MemberSupervisor:
                 self._options,
                 url=self._settings.listen,
                 archive=self._settings.archive,
+                peer_settings=self._settings,
                 prepare=self._supervise,
                 on_loaded=lambda: setattr(self, "has_started", True),
                 why_waiting=self._not_ready_reason,

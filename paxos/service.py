@@ -10,7 +10,7 @@ import gc
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -60,6 +60,7 @@ from paxos.monitoring.systemd import sd_notify
 from transports.tls_only import is_encrypted
 
 if TYPE_CHECKING:
+    from paxos.formation.settings import NodeSettings
     from paxos.runtime import node as node_runtime
     from paxos.runtime.removal import Removal
     from paxos.storage.base import Storage
@@ -194,6 +195,7 @@ async def run_from_file(
     *,
     url: str | None = None,
     archive: ArchiveSettings | None = None,
+    peer_settings: NodeSettings | None = None,
     prepare: Callable[[node_runtime.Node], None] = lambda _: None,
     on_loaded: Callable[[], None] = lambda: None,
     why_waiting: Callable[[], str] = lambda: "",
@@ -207,7 +209,8 @@ async def run_from_file(
         url: Overrides the listen address. Use it after an initial member has moved, because the
             cluster file keeps that member's original address. In a secure cluster, ``tcp://`` and
             ``ws://`` also use TLS.
-        archive: Where to archive the log, if at all.
+        archive: The archive that the node proposes for the cluster's policy, if any.
+        peer_settings: The settings of a node that starts from a peer list.
         prepare: Called with the node before it starts listening.
         on_loaded: Called once the log is loaded, before any state machine is changed.
         why_waiting: Returns why the node has not joined its cluster yet, for ``/readyz``.
@@ -223,6 +226,7 @@ async def run_from_file(
     from paxos.formation import probes
     from paxos.formation.records import record_from_file
     from paxos.logging.flight_recorder import FlightRecorder
+    from paxos.policy.keeper import PolicyKeeper, local_settings
     from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
 
@@ -235,10 +239,22 @@ async def run_from_file(
     else:
         machines = options.make_machines(cluster.machines)
     claim = MachineClaim({} if role is Part.WITNESS else machines)
+    transport_for = transports_for(cluster, options.transport_for, node)
+    rng = options.rng or Random(secrets.randbits(128))
+    open_own_client = partial(
+        trio_client.running,
+        transport_for=transport_for,
+        rng=rng,
+        cluster=cluster.cluster,
+        timeout_s=TIMEOUT_S,
+    )
+    policy = PolicyKeeper(
+        cluster, node, local_settings(cluster, archive, peer_settings), open_own_client
+    )
+    await policy.learn_from_peers()
     storage, recording = options.storage, None
     if storage is None:
         storage, recording = await open_validated_storage(cluster, node, machines)
-    transport_for = transports_for(cluster, options.transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
     handle_probe = partial(probes.build_probe_response, record_from_file(cluster), *members[node])
@@ -253,7 +269,14 @@ async def run_from_file(
         cleanup.callback(lambda: None if replica.applied_through else claim.release())
         if recording is not None and recording.observed_machines:
             record_machines(directory, machines)
+        policy.attach(replica)
         prepare(replica)
+
+    def open_archiver(settings: ArchiveSettings) -> AbstractAsyncContextManager[None]:
+        from paxos.archive.uploader import run_uploader  # lazy: many nodes have no archive
+
+        file = replace(cluster, machines=options.classes(cluster.machines))
+        return run_uploader(settings, file, replica, storage)
 
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
@@ -262,7 +285,7 @@ async def run_from_file(
         machines=machines,
         storage=storage,
         transport_for=transport_for,
-        rng=options.rng or Random(secrets.randbits(128)),
+        rng=rng,
         limits=cluster.limits,
         timing=cluster.timing,
         options=cluster.serving,
@@ -278,24 +301,10 @@ async def run_from_file(
     async with (
         AsyncExitStack() as cleanup,
         node_runtime.run_node(setup) as replica,
-        _run_archiver(archive, cluster, options.classes(cluster.machines), replica, storage),
+        policy.running(open_archiver),
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
         yield replica
-
-
-def _run_archiver(
-    archive: ArchiveSettings | None,
-    cluster: ClusterFile,
-    classes: Mapping[str, str],
-    replica: node_runtime.Node,
-    storage: Storage,
-) -> AbstractAsyncContextManager[None]:
-    if archive is None or replica.part is Part.WITNESS:
-        return nullcontext()
-    from paxos.archive.uploader import run_uploader  # lazy, like the runtime
-
-    return run_uploader(archive, replace(cluster, machines=classes), replica, storage)
 
 
 @asynccontextmanager

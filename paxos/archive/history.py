@@ -28,6 +28,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import RequestNumber, SessionId, Slot
 from paxos.core.messages import Result, Status, Submit
 from paxos.core.serving.executor import Executor
+from paxos.core.serving.policy import POLICY_MACHINE, is_proposal
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine
 from paxos.logging.format_bytes import format_bytes
@@ -117,7 +118,9 @@ class _ObservedExecutor(Executor):
             if self.on_command and is_new and result.status in (Status.DONE, Status.FAILED):
                 self._reported.add(key)
                 command = submit.commands[result.request - submit.first]
-                self.on_command(submit.machine, name, command, result)
+                # Nodes send proposals by themselves, so they are no part of what clients did.
+                if not (submit.machine == POLICY_MACHINE and is_proposal(command)):
+                    self.on_command(submit.machine, name, command, result)
         return position
 
 

@@ -17,6 +17,8 @@ CLUSTER_ID_PATTERN = re.compile("[0-9a-f]{32}")
 RETENTION_US_MIN = parse_duration("1h")
 """A shorter period is a mistake, such as ``7`` for a week or ``1m`` for a month."""
 
+DEFAULT_RETENTION = "7d"
+
 _S3_URL_PATTERN = re.compile(r"s3://[\w.-]+(/[\w.=-]+)*", re.ASCII)
 
 
@@ -34,7 +36,7 @@ def parse_archive(text: str) -> ArchiveSettings:
         ConfigurationInvalid: It is invalid, or needs an extra that is not installed.
     """
     location, _, query = text.partition("?")
-    name, _, duration = (query or "retention=7d").partition("=")
+    name, _, duration = (query or f"retention={DEFAULT_RETENTION}").partition("=")
     try:
         retention_us = parse_duration(duration) if name == "retention" else 0
     except QuantityInvalid as error:
@@ -44,7 +46,7 @@ def parse_archive(text: str) -> ArchiveSettings:
             "the archive's only parameter is a retention of at least 1h; write it like"
             " s3://bucket/shop?retention=30d"
         )
-    if location and ":/" not in location:
+    if location and ":/" not in location and "\n" not in location:
         return ArchiveSettings(os.path.abspath(os.path.expanduser(location)), retention_us)
     if not _S3_URL_PATTERN.fullmatch(location := location.rstrip("/")):
         shown = location.rpartition("@")[2]  # a password may precede it
@@ -61,7 +63,7 @@ def parse_archive(text: str) -> ArchiveSettings:
 def read_archive_setting(
     value: str | os.PathLike[str] | None, data: os.PathLike[str]
 ) -> ArchiveSettings | None:
-    """Validate the archive of the node in ``data``. None reads ``PAXOS_ARCHIVE``; "" is off.
+    """Validate the archive of the node in ``data``. None reads ``PAXOS_ARCHIVE``; "" is none.
 
     Raises:
         ConfigurationInvalid: The value is invalid.

@@ -206,6 +206,10 @@ COMMAND_GROUPS = {
             "paxos.cli.data.recover:recover",
             "Bootstrap a new cluster after permanent loss of quorum.",
         ),
+        "policy": (
+            "paxos.cli.cluster.policy:policy",
+            "Show or weaken the protection that the cluster remembers.",
+        ),
         "snapshot": (
             "paxos.cli.cluster.snapshot:snapshot",
             "Take a snapshot now and compact the log.",

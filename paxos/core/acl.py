@@ -37,7 +37,7 @@ It also names the ACL's snapshot section.
 """
 
 ADMINISTER = "administer"
-"""Permission to change the ACL and the members, to take snapshots, and to purge.
+"""Permission to change the ACL, the policy and the members, to take snapshots, and to purge.
 
 It implies ``PLAIN_RIGHTS``.
 """
@@ -82,6 +82,9 @@ same state.
 
 EVERYONE = "everyone"
 """Matches every authenticated client."""
+
+NODE_PREFIX = "node "
+"""The prefix of a node's name. No client certificate has such a name."""
 
 GROUP = "group:"
 """The prefix that distinguishes a group from a client name."""

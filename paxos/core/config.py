@@ -115,6 +115,8 @@ FEATURE_PURGE = 10
 """The feature level that adds the purge command, and the message ``Purged``."""
 FEATURE_ARCHIVE_WRITER = 10
 """The feature level that adds the message ``Archived``, and merged files in the archive."""
+FEATURE_POLICY = 10
+"""The feature level at which the cluster replicates its policy, and nodes need no grant for it."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

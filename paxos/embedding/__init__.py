@@ -99,7 +99,8 @@ async def open_node(
         listen: The URL to listen on, if it differs from ``url``, like ``tcp://0.0.0.0:7001``.
         http: ``host:port`` for ``/healthz``, ``/readyz``, ``/metrics`` and the dashboard.
         archive: An ``s3://`` URL or a directory for continuous backup, the same on every node. None
-            reads ``PAXOS_ARCHIVE``, unless the cluster is in memory. Empty turns it off.
+            reads ``PAXOS_ARCHIVE``, unless the cluster is in memory. Empty ignores the variable.
+            The cluster remembers its archive, and only ``paxos policy`` moves or ends it.
         restore: If every peer is empty, restore this from the archive: ``latest``, a time or a
             slot. None reads ``PAXOS_RESTORE``. It needs a peer list, and factories in ``machines``.
         machines: State machine factories by name: classes, or functions that return a new instance

@@ -302,7 +302,11 @@ class NodeDirectory:
             return
         if self.node is None and not self.me.uses_tls:
             self._write_candidate(self.me._replace(uses_tls=True))
-        if self.file.nodes and not self.file.requires_tls:
+        # A table that was recorded here follows the options, or losing them would bring back a CA
+        # that was retired. One from ``paxos init`` has a separate certificate for commands.
+        table = self.file.tls
+        is_recorded = table is not None and table.certificate == table.node_certificate
+        if self.file.nodes and (is_recorded or not self.file.requires_tls):
             self._update_file(partial(replace, tls=tls))
 
     def record_machines(self, machines: dict[str, str]) -> None:

@@ -14,7 +14,7 @@ from paxos.cluster import FILE_NAME, FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.placement import Placement
-from paxos.formation.variables import find_misspelled
+from paxos.formation.variables import SETTINGS, find_misspelled, is_empty, variable_of
 from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
@@ -33,9 +33,9 @@ class NodeSettings:
         http: ``host:port`` of the monitoring endpoints, or empty to use the file's.
         classes: Additional state machines, as ``module:Class`` by name.
         tls: The node's certificates, or None to use the file's.
-        archive: Where to archive the log, if at all.
-        restore: What empty nodes restore from the archive, or empty for nothing.
+        archive: The archive that the node proposes for the cluster's policy, if any.
         misspelled: The correct name for each variable that seems misspelled.
+        restore: What empty nodes restore from the archive, if anything. It is not validated yet.
     """
 
     data: Path
@@ -74,14 +74,16 @@ def read_settings(
             f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
             f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
         )
-    misspelled = find_misspelled(
-        {"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster}
-        | {"http": http, "archive": archive, "restore": restore}
-        | {name: tls.get(name) for name in TlsOptions.__optional_keys__},
-        own_url,
-    )
-    if not os.path.exists(resolve_data_path(directory) / FILE_NAME):
-        _reject_misspelled_peers(misspelled, own_url)
+    arguments: dict[str, object] = {
+        **dict.fromkeys(SETTINGS),
+        **{"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster},
+        **{"http": http, "archive": archive, "restore": restore, **tls},
+    }
+    misspelled = find_misspelled(arguments, own_url)
+    if is_new_node(resolve_data_path(directory)):
+        _reject_misspelled(misspelled, own_url)
+        variables = [variable_of(name) for name, value in arguments.items() if value is None]
+        reject_empty({variable: os.environ.get(variable) for variable in variables})
     if peers is None or isinstance(peers, str):
         peers = _value_or_env("peers", peers).replace(",", " ").split()
     own_url = _parse_node_url("url", own_url)
@@ -111,13 +113,36 @@ def read_settings(
     )
 
 
-def _reject_misspelled_peers(misspelled: Mapping[str, str], own_url: str) -> None:
-    """Keep each new node from forming its own cluster, since their data could never be merged."""
+def is_new_node(data: Path) -> bool:
+    """Whether a node has never been a member, and so remembers nothing that a mistake could lose.
+
+    Only such a node refuses doubtful settings. Any other must keep serving after a bad deployment.
+    """
+    return not os.path.exists(data / FILE_NAME)
+
+
+def reject_empty(values: Mapping[str, str | None]) -> None:
+    """Raise ``ConfigurationInvalid`` if one of these variables or flags is set but empty."""
+    if names := [name for name, value in values.items() if is_empty(value)]:
+        raise ConfigurationInvalid(
+            f"{' and '.join(names)} {'are' if names[1:] else 'is'} set but empty, as after a"
+            " template or a secret has failed, and a new node does not start without a setting"
+            " that it was meant to have. Give a value, or leave the setting out"
+        )
+
+
+def _reject_misspelled(misspelled: Mapping[str, str], own_url: str) -> None:
+    """Refuse what a later restart cannot repair: clusters never merge, and leaked data stays so."""
     for variable, intended in misspelled.items():
         if intended == "PAXOS_PEERS":
             raise ConfigurationInvalid(
                 f"{variable} is not a setting, so this node would form a cluster of its own. Rename"
                 f" it to PAXOS_PEERS, or for a cluster of one, set PAXOS_PEERS={own_url}"
+            )
+        if intended.startswith("PAXOS_TLS_"):
+            raise ConfigurationInvalid(
+                f"{variable} is not a setting, so this node would run without that part of TLS."
+                f" Rename it to {intended}, or unset it"
             )
 
 
@@ -127,7 +152,7 @@ def resolve_data_path(text: str) -> Path:
 
 
 def _value_or_env(name: str, value: str | None) -> str:
-    return os.environ.get(f"PAXOS_{name.upper()}", "").strip() if value is None else value
+    return os.environ.get(variable_of(name), "").strip() if value is None else value
 
 
 def _parse_node_url(name: str, url: str) -> str:

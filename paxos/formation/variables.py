@@ -1,4 +1,4 @@
-"""Detection of misspelled ``PAXOS_`` variables.
+"""The list of a node's settings, and the detection of empty and misspelled ``PAXOS_`` variables.
 
 An unknown variable alone proves nothing, because applications and platforms use the prefix too.
 """
@@ -10,7 +10,43 @@ import re
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 
+SETTINGS: Mapping[str, str] = {
+    "data": "the node refuses to start",
+    "url": "the node refuses to start",
+    "peers": "after a lost disk, it would form a cluster of its own",
+    "listen": "the node listens on its URL",
+    "cluster": "after all disks are lost, it could form a new, empty cluster",
+    "http": "the monitoring endpoints are gone, so probes and scrapes fail",
+    "archive": "the cluster's policy supplies the archive and its retention",
+    "restore": "empty nodes form no cluster while the archive has data",
+    "tls_cert": "it accepts plaintext connections from anyone",
+    "tls_key": "the node refuses to start",
+    "tls_ca": "the node refuses to start, or trusts only the CAs of its bundle",
+    "tls_names": "certificates from an outside CA are rejected",
+    "tls_revoked": "it does not read new revocations; the known ones stay in force",
+}
+"""Each setting that has a variable, an argument and a flag, and what happens once it is lost.
+
+A test restarts a cluster without each of them. A new setting whose loss weakens protection belongs
+in the policy (``paxos.policy``) or, if no other node can supply it, in ``REPORTED_SETTINGS``.
+"""
+
+LOSSES = {**SETTINGS, "http_values": "its monitoring pages may show stored values"}
+"""``SETTINGS``, and the only other key of ``cluster.toml`` whose default protects less."""
+
+REPORTED_SETTINGS = ("cluster", "peers", "tls_cert", "tls_revoked", "http_values")
+"""A node remembers that it had these, and ``paxos status --check`` fails once one is lost.
+
+Only the loss of the ``[tls]`` table counts for ``tls_cert``, because a node records it there.
+"""
+
 _PREFIX = "PAXOS_"
+
+_PREFIX_PATTERN = re.compile(r"(?:multi)?pax[os]*_*")
+
+_TLS_PATTERN = re.compile(r"(?:^|_)(?:m?tls|ssl|cert|crl|revo[ck])")
+
+_FALSE_VALUES = ("0", "false", "no", "off")
 
 _SIMILARITY_MIN = 0.8
 """High enough not to take ``MACHINE`` for ``ARCHIVE``."""
@@ -21,6 +57,16 @@ _KUBERNETES_LINK = re.compile(r"_(PORT|SERVICE)(_|$)")
 _HOST_AND_PORT = re.compile(r"(?:\[[\da-f:]+\]|(?<![\w.-])[\w.-]+):\d+")
 
 
+def variable_of(name: str) -> str:
+    """Return the environment variable of a setting."""
+    return _PREFIX + name.upper()
+
+
+def is_empty(value: str | None) -> bool:
+    """Whether a value is set but has no content, such as the "," of a template without hosts."""
+    return value is not None and not value.replace(",", "").strip()
+
+
 def find_misspelled(arguments: Mapping[str, object], own_url: str) -> dict[str, str]:
     """Map each variable that seems meant for an unset setting to the correct name.
 
@@ -29,12 +75,14 @@ def find_misspelled(arguments: Mapping[str, object], own_url: str) -> dict[str, 
         own_url: The node's URL.
     """
     present = {name: value for name, value in os.environ.items() if value.strip()}
-    known = {name: _PREFIX + name.upper() for name in arguments}
+    known = {name: variable_of(name) for name in SETTINGS}
     misspelled = {}
     for variable in sorted(present.keys() - known.values()):
         upper = variable.upper()
         if "PAX" not in upper or _KUBERNETES_LINK.search(upper):
             continue
+        if present[variable].strip().lower() in _FALSE_VALUES:
+            continue  # a switch of the application, such as PAXOS_TLS=off
         is_peer_list = _is_peer_list(upper, present[variable], own_url)
         name = "peers" if is_peer_list else _similar_name(upper, known.keys() - {"peers"})
         if name and arguments[name] is None and known[name] not in present:
@@ -52,8 +100,12 @@ def _is_peer_list(variable: str, value: str, own_url: str) -> bool:
 
 
 def _similar_name(variable: str, names: Collection[str]) -> str:
-    if not variable.startswith(_PREFIX):
+    if not (prefix := _PREFIX_PATTERN.match(variable.lower())):
         return ""
-    word = variable.removeprefix(_PREFIX).lower()
+    word = re.sub("^(?:ssl|mtls)", "tls", variable.lower()[prefix.end() :])
+    is_about_tls = bool(_TLS_PATTERN.search(word))
+    if is_about_tls and re.search("crl|revo[ck]", word):
+        return "tls_revoked"
     matches = [name for name in names if word.startswith(name) or name == f"tls_{word}"]
-    return min(matches or get_close_matches(word, names, 1, _SIMILARITY_MIN), default="")
+    matches = matches or get_close_matches(word, names, 1, _SIMILARITY_MIN)
+    return min(matches, default="tls_cert" if is_about_tls else "")

@@ -14,6 +14,7 @@ from paxos.cluster import ClusterFile
 from paxos.connect import TIMEOUT_S
 from paxos.core.config import FEATURE_KV
 from paxos.core.errors import PaxosError
+from paxos.core.serving.policy import REVOKED, Policy
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway import health, kv, leases, locks, watch
@@ -26,6 +27,9 @@ from paxos.gateway.wire.rpc import Call, Message, RpcError, StatusCode, StreamHa
 from paxos.gateway.wire.server import Limits, serve
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
+from paxos.policy.reads import follow_policy, try_read_policy
+from paxos.security.credentials import Credentials
+from paxos.security.revocation import decode_revocations
 from statemachines.edge_config.kv.types import QuotaExceeded
 from transports import address
 
@@ -100,6 +104,8 @@ async def _serve(
     ) as listener:
         url = address.bound_url(scheme, listener)
         async with trio.open_nursery() as nursery:
+            if callers.tls is not None:
+                await nursery.start(_obey_revocations, callers.tls, callers.gateway_caller.client)
             leader = LeaderProbe(callers.gateway_caller.client)
             nursery.start_soon(leader.run)
             cluster = ClusterService(callers, leader, url, advertise)
@@ -122,6 +128,19 @@ async def _serve(
                 stop=stop,
             )
             nursery.cancel_scope.cancel()
+
+
+async def _obey_revocations(
+    credentials: Credentials, client: Client, task_status: trio.TaskStatus[None]
+) -> None:
+    """Apply the cluster's revocations to callers, whose certificates the nodes never see."""
+
+    def obey(policy: Policy) -> None:
+        credentials.cluster_revocations = decode_revocations(policy.values(REVOKED))
+
+    obey(policy := await try_read_policy(client, Policy(), STARTUP_CHECK_TIMEOUT_S))
+    task_status.started()
+    await follow_policy(client, policy, obey)
 
 
 async def _check_feature_level(client: Client) -> None:

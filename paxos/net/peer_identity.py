@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from paxos.core.acl import NAME_HASH_SEPARATOR, THROUGH, is_name
+from paxos.core.acl import NAME_HASH_SEPARATOR, NODE_PREFIX, THROUGH, is_name
 
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
@@ -26,7 +26,6 @@ Nodes trust each other anyway, and the handshake still checks their IDs and inca
 """
 
 _NAME_PUNCTUATION = frozenset("._-@+")
-_NODE_PREFIX = "node "
 _match_ip_pattern = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
 _COMMON_NAME = "commonName"
 
@@ -94,12 +93,12 @@ class Identity:
 
 def is_client_name(name: str) -> bool:
     """Whether a client may have this name. An external CA or a gateway could imitate a node's."""
-    return is_name(name) and not name.startswith(_NODE_PREFIX)
+    return is_name(name) and not name.startswith(NODE_PREFIX)
 
 
 def node_name(node: int | str) -> str:
     """Return a node's name in ACL grants."""
-    return f"{_NODE_PREFIX}{node}"
+    return f"{NODE_PREFIX}{node}"
 
 
 def identity_uri(cluster: str, role: Role, name: str) -> str:

@@ -326,7 +326,7 @@ def _initial_parts(
     else:
         machines = {name: plan.makers[name]() for name in cluster.machines}
     remaining, versions = sorted(machines), VersionRegistry(machines)
-    old_parts = _strip_sessions(state, plan.acl, cluster.tls is not None)
+    old_parts = _strip_sessions(state, plan.acl, cluster)
     for section, parts in groupby(
         _register_machine_names(old_parts, machines), key=attrgetter("section")
     ):
@@ -411,12 +411,12 @@ def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
 
 
 def _strip_sessions(
-    state: Snapshot, acl: AccessControlList, uses_tls: bool
+    state: Snapshot, acl: AccessControlList, cluster: ClusterFile
 ) -> Iterator[SnapshotPart]:
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:
             acl.restore(part.chunk for part in parts)
-            if uses_tls:
+            if cluster.tls is not None:
                 acl.name_administrator(INITIAL_ADMIN_NAME)
                 yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
             continue
@@ -425,7 +425,8 @@ def _strip_sessions(
             continue
         table = SessionTable(1)
         table.restore(part.chunk for part in parts)
-        table.clear(SESSION_IDS_SKIPPED)
+        is_successor = cluster.origin is not None and cluster.origin.is_successor
+        table.clear(SESSION_IDS_SKIPPED, is_successor=is_successor)
         for chunk in table.chunks():
             yield SnapshotPart(SESSIONS_SECTION, chunk)
 

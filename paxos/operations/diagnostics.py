@@ -6,6 +6,7 @@ Diagnostics are derived only from the nodes' status documents (``paxos.operation
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import starmap
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
@@ -16,6 +17,7 @@ from paxos.net.handshake import (
     WAITING_PREFIX,
 )
 from paxos.operations.machine_versions import machine_versions
+from paxos.operations.policy import check_policy
 from paxos.operations.status import NodeResponse, describe_divergence
 
 QUOTA_WARNING_RATIO = 0.8
@@ -325,6 +327,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         )
     for since, until in archive.get("gaps", ()):
         yield Diagnostic(f"the archive cannot restore the times between {since} and {until}")
+    yield from starmap(Diagnostic, check_policy(document))
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

@@ -52,6 +52,7 @@ NODE_STATUS_FIELDS = (
     "enqueued",
     "formation",
     "archive",
+    "policy",
 )
 """The fields reported for each node, besides its ID, URL and reachability.
 

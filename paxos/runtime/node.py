@@ -123,6 +123,7 @@ from paxos.runtime.log_writer import InlineSyncer, LogWriter, Syncer, ThreadSync
 from paxos.runtime.membership import MembershipTracker, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
+from paxos.runtime.policy import PolicyEnforcer
 from paxos.runtime.purge import Purger, remove_old_logs
 from paxos.runtime.recovery import RecoveryResult, recover, rollback_error
 from paxos.runtime.redaction import redacted_status
@@ -352,6 +353,8 @@ class Node(StepOrder):
         """Returns the ``edge`` field of the status. An edge replaces it."""
         self.archiver: Archiver | None = None
         """Copies the applied slots to an archive, if the node has one."""
+        self.policy: PolicyEnforcer | None = None
+        """Enforces the cluster's policy. Set it before ``start``."""
         # Events from background tasks, for the next iteration.
         self._queued_events: deque[Event] = deque()
         self._disk_full_reported = False
@@ -769,6 +772,8 @@ class Node(StepOrder):
         if not hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):
             self._start_standby()
         try:
+            if self.policy is not None:
+                self.policy.check()  # before the first frame is read
             while True:
                 if self._replica.has_backlog or (
                     self._writer.has_work and self._writer.can_write()
@@ -886,6 +891,8 @@ class Node(StepOrder):
             self._handle(DeadlinePassed(self._writer.log_end))
             self._disk_space.check()
             self._purger.check()
+            if self.policy is not None:
+                self.policy.check()
             self._log_leader_change()
             while self._replica.replaced_peers:  # see ``held_clients``
                 self._connections.abort(self._replica.replaced_peers.pop(), "stuck in user code")
@@ -1245,6 +1252,7 @@ class Node(StepOrder):
             stalls=self._stalls.status(self._now.monotonic),
             archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
             purge=self._purger.status(),
+            policy=self.policy.status() if self.policy else None,
         )
 
     def _enqueued_tasks(self) -> dict[str, Any]:

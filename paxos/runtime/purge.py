@@ -148,9 +148,11 @@ class Purger:
             f"the decision of slot {slot}",
             lambda: replica.learner.decided_through - replica.unapplied_count >= slot,
         )
-        if (archiver := self._get_archiver()) is not None:
-            # The archiver has the slots in memory only, and a restart must find them in the log.
-            await self._wait("the archive; see `paxos status`", lambda: archiver.expedite(slot))
+        # The archiver has the slots in memory only, and a restart must find them in the log.
+        await self._wait(
+            "the archive; see `paxos status`",
+            lambda: (archiver := self._get_archiver()) is None or archiver.expedite(slot),
+        )
         coordinator.discard_log_through(slot)
         is_witness, next_request_at = replica.executor.applied_through < slot, 0.0
         while replica.acceptor.compacted_through < slot:

@@ -68,6 +68,7 @@ class RuntimeStatus:
         archive: For a node with an archive, its location, lag and error.
         stalls: The stalls of the event loop, by cause; see ``StallMonitor.status``.
         purge: The progress of the latest purge; see ``Purger.status``.
+        policy: The policy in force, and the node's own settings; see ``PolicyKeeper.status``.
     """
 
     cluster: str
@@ -103,6 +104,7 @@ class RuntimeStatus:
     stalls: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     idempotency_keys: Mapping[str, KeyUsage] = field(default_factory=dict)
     purge: Mapping[str, Any] = field(default_factory=dict)
+    policy: Mapping[str, Any] | None = None
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -147,6 +149,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "formation": runtime.formation,
         "archive": runtime.archive,
         "purge": dict(runtime.purge),
+        "policy": runtime.policy,
         "certificate": _certificate_fields(runtime.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

@@ -28,7 +28,7 @@ from paxos.security import impersonation
 from paxos.security.chain import validate
 from paxos.security.contexts import load_contexts
 from paxos.security.reloading import ReloadableValue
-from paxos.security.revocation import read_revocation_list
+from paxos.security.revocation import Revocations, merge_revocations, read_revocation_list
 from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import parse_token_hash
 
@@ -78,12 +78,16 @@ class Credentials:
 
     Attributes:
         tokens: The owners of the valid tokens, by token hash. A listening node keeps this current.
+        cluster_revocations: The revocations in the cluster's policy, which apply besides those in
+            the file. A node or a gateway keeps this current.
 
     Raises:
         CredentialsInvalid: The files are missing or invalid.
     """
 
     tokens: Mapping[str, str] = MappingProxyType({})
+    cluster_revocations: Revocations = MappingProxyType({})
+    _merged: tuple[tuple[Revocations, ...], Revocations] = ((), {})
     _caller = ""
 
     def __init__(self, files: CredentialFiles) -> None:
@@ -95,7 +99,7 @@ class Credentials:
             [files.revoked], partial(read_revocation_list, files.revoked)
         )
         self._channels: WeakSet[Revocable] = WeakSet()
-        self._last_trust_state = self._revocations.value, self._trusted_cas, self.tokens
+        self._last_trust_state = self._revoked, self._trusted_cas, self.tokens
         """The revocation list, CAs and tokens against which all channels were last checked."""
         self._next_expiry = math.inf
         """When the first certificate of a channel expires, in seconds since the Unix epoch."""
@@ -166,7 +170,7 @@ class Credentials:
     def end_revoked(self) -> None:
         """Close the channels whose peer's certificate chain or token is no longer valid."""
         self._refresh()
-        current = self._revocations.value, self._trusted_cas, self.tokens
+        current = self._revoked, self._trusted_cas, self.tokens
         if current == self._last_trust_state and time.time() <= self._next_expiry:
             return
         self._last_trust_state, self._next_expiry = current, math.inf
@@ -187,6 +191,20 @@ class Credentials:
     def files(self) -> CredentialFiles:
         """The files that these credentials are loaded from."""
         return self._files
+
+    @property
+    def file_revocations(self) -> Revocations:
+        """The entries of the revocation list. It is a new object after each reload."""
+        return self._revocations.value
+
+    @property
+    def _revoked(self) -> Revocations:
+        sources = self._revocations.value, self.cluster_revocations
+        known, merged = self._merged
+        if sources != known:  # this compares identities first, so it is cheap
+            merged = merge_revocations(*sources)
+        self._merged = sources, merged
+        return merged
 
     @property
     def lets_in_plain(self) -> bool:
@@ -222,7 +240,7 @@ class Credentials:
 
     def _identity(self, certificate: Mapping[str, Any]) -> Identity:
         identity = identify(certificate, self._files.cluster, self._files.names)
-        return validate(identity, certificate, self._revocations.value, self._trusted_cas)
+        return validate(identity, certificate, self._revoked, self._trusted_cas)
 
     def _peer_identity(self, certificate: Mapping[str, Any]) -> Identity:
         """Return a peer's identity. A peer with an invalid chain has no role, and so no rights."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -72,14 +72,42 @@ def read_revocation_list(path: Path | None) -> Revocations:
                     f" followed by a serial= line, as {_OPENSSL_COMMAND} prints them"
                 )
             number, line = next_line
-        serial = _parse_serial(line)
+        serial = read_serial(line)
         if serial is None:
             raise CredentialsInvalid(
                 f"{path}: line {number} does not begin with a serial number in hex, as `openssl"
                 " x509 -noout -serial -in FILE` prints it; start comments with #"
             )
-        revoked.setdefault(_normalize_serial(serial), set()).add(issuer)
+        revoked.setdefault(serial, set()).add(issuer)
     return revoked
+
+
+def encode_revocations(revoked: Revocations) -> list[str]:
+    """Return each entry as text: its serial number and its issuer's values, separated by tabs."""
+    return [
+        "\t".join([serial, *sorted(issuer)])
+        for serial, issuers in revoked.items()
+        for issuer in issuers
+    ]
+
+
+def decode_revocations(entries: Iterable[str]) -> Revocations:
+    """Reverse ``encode_revocations``."""
+    revoked: dict[str, set[Issuer]] = {}
+    for serial, *issuer in (entry.split("\t") for entry in entries):
+        revoked.setdefault(serial, set()).add(frozenset(issuer))
+    return revoked
+
+
+def merge_revocations(one: Revocations, other: Revocations) -> Revocations:
+    """Return the union of two lists."""
+    return {**one, **{serial: one.get(serial, set()) | each for serial, each in other.items()}}
+
+
+def read_serial(text: str) -> str | None:
+    """Return a serial number in the form that ``Revocations`` has, or None if it is invalid."""
+    serial = _parse_serial(text)
+    return None if serial is None else _normalize_serial(serial)
 
 
 def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: bool) -> bool:

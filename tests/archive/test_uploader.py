@@ -139,11 +139,11 @@ async def test_idle_cluster_uploads_nothing_more(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("has_room", [True, False])
 async def test_outage_leaves_a_gap_only_if_the_backlog_overflows(tmp_path, monkeypatch, has_room):
-    if not has_room:
-        monkeypatch.setattr(backlog, "BACKLOG_BYTES_MAX", 2000)
     made, archive = create(tmp_path / "c"), tmp_path / "a"
     async with running(made, archive) as (node,):
         (before,) = await add_files(node, [1])
+        if not has_room:
+            monkeypatch.setattr(backlog, "BACKLOG_BYTES_MAX", 2000)
         with monkeypatch.context() as outage:
             outage.setattr(store, "FREE_BYTES_MIN", 2**80)
             during = [await add(node, "ann", 1) for _ in range(20)]
@@ -441,9 +441,11 @@ async def test_status_and_metrics_show_the_lag_and_unequal_settings(tmp_path):
         running(made, "", nodes=(3,)) as (three,),
     ):
         await add_files(one, [1])
-        assert "node 3 has no archive setting" in [each.text for each in findings(one, two, three)]
-        assert b"paxos_archive_lag_seconds" in PrometheusCollector(None).text(one.metrics())
-        assert b"paxos_archive_lag_seconds" not in PrometheusCollector(None).text(three.metrics())
+        await until(lambda: three.archiver)  # the policy supplies the setting
+        texts = [each.text for each in findings(one, two, three)]
+        assert any(each.startswith("node 3: it has no archive setting") for each in texts)
+        for node in (one, three):
+            assert b"paxos_archive_lag_seconds" in PrometheusCollector(None).text(node.metrics())
         one.archiver.writer.backlog.missed_since = trio.current_time() - 100
         assert any(each.is_urgent and "archive lacks" in each.text for each in findings(one))
 
@@ -452,6 +454,7 @@ async def test_cluster_in_memory_ignores_the_archive_of_its_environment(tmp_path
     monkeypatch.setenv("PAXOS_ARCHIVE", str(tmp_path / "a"))
     async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"b": bank.machine()}) as node:
         assert node.status()["archive"] is None
+        assert b"paxos_archive_lag_seconds" not in PrometheusCollector(None).text(node.metrics())
     async with running(create(tmp_path / "c"), None) as (node,):
         assert node.status()["archive"]["location"] == str(tmp_path / "a")
 

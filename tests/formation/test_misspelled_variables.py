@@ -9,7 +9,9 @@ from structlog.testing import capture_logs
 
 import paxos
 from paxos.formation.settings import read_settings
+from paxos.formation.variables import SETTINGS, variable_of
 from paxos.testing.processes import free_base_port
+from tests.cli.replicas import paxos as run_command
 
 URL = "tcp://127.0.0.1:7001"
 
@@ -24,6 +26,14 @@ URL = "tcp://127.0.0.1:7001"
         ("PAXOS_TLS_CERT_FILE", "PAXOS_TLS_CERT"),
         ("PAXOS_TLS_CERTIFICATE", "PAXOS_TLS_CERT"),
         ("PAXOS_CERT", "PAXOS_TLS_CERT"),
+        ("PAXOS_SSL_CERT", "PAXOS_TLS_CERT"),
+        ("PAXOS_TLS", "PAXOS_TLS_CERT"),
+        ("PAXOS_TLS_BUNDLE", "PAXOS_TLS_CERT"),
+        ("PAXSO_TLS_CERT", "PAXOS_TLS_CERT"),
+        ("MULTIPAXOS_TLS_CERT", "PAXOS_TLS_CERT"),
+        ("PAXOS_TLS_CRL", "PAXOS_TLS_REVOKED"),
+        ("PAXOS_REVOCATION_LIST", "PAXOS_TLS_REVOKED"),
+        ("OTHER_PAXOS_TLS_CERT", None),
         ("PAXOS_MACHINE", None),
         ("PAXOS_USER", None),
         ("PAXOS_PEER_ID", None),
@@ -39,7 +49,33 @@ URL = "tcp://127.0.0.1:7001"
 )
 def test_variable_is_matched_to_an_unset_setting(tmp_path, monkeypatch, variable, intended):
     monkeypatch.setenv(variable, URL)
+    if intended and "TLS" in intended:
+        with pytest.raises(paxos.ConfigurationInvalid, match=f"{variable} .*{intended}"):
+            read_settings(data=tmp_path, url=URL)
+        (tmp_path / "cluster.toml").touch()  # a member restarts anyway
     assert read_settings(data=tmp_path, url=URL).misspelled.get(variable) == intended
+
+
+def test_switch_that_turns_tls_off_does_not_prevent_a_start(tmp_path, monkeypatch):
+    monkeypatch.setenv("PAXOS_TLS", "off")
+    assert not read_settings(data=tmp_path, url=URL).misspelled
+
+
+@pytest.mark.parametrize("value", ["", " ", ",,"])
+@pytest.mark.parametrize("setting", sorted(SETTINGS.keys() - {"data", "url"}))
+def test_empty_variable_is_refused_by_a_new_node(tmp_path, monkeypatch, setting, value):
+    monkeypatch.setenv(variable_of(setting), value)
+    with pytest.raises(
+        paxos.ConfigurationInvalid, match=f"{variable_of(setting)} is set but empty"
+    ):
+        read_settings(data=tmp_path, url=URL)
+    read_settings(data=tmp_path, url=URL, **{setting: ""})  # an argument overrides the variable
+
+
+def test_empty_flag_is_refused_by_a_new_node(tmp_path):
+    result = run_command("serve", "--data", str(tmp_path / "a"), "--url", URL, "--peers", "")
+    assert (result.exit_code, "--peers is set but empty" in result.output) == (2, True)
+    assert not (tmp_path / "a").exists()
 
 
 def test_variable_is_ignored_if_the_setting_has_a_value(tmp_path, monkeypatch):

@@ -33,6 +33,7 @@ from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import FEATURE, Governing
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.serving.policy import Policy, Rule, policy_command
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.formation import messages as formation
@@ -42,6 +43,7 @@ from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
 from paxos.net import handshake
 from paxos.operations.backups import BackupInvalid, verify_backup
+from paxos.policy.memory import decode_memory
 from paxos.replay import record as results_record
 from paxos.service import memory_cluster
 from paxos.storage import segment_format as layout
@@ -369,6 +371,8 @@ def _probe_answer(frame: bytes) -> None:
         )
 
 
+_POLICY_COMMAND = policy_command(propose=[Rule("retention", "1")], remove=[Rule("archive", "/a")])
+
 TARGETS: dict[str, Target] = {
     "frames": Target(_frames, (), [encode_frames(_messages[:9])]),
     "messages": Target(
@@ -404,6 +408,12 @@ TARGETS: dict[str, Target] = {
     ),
     "archive key rings": _text_target(
         lambda text: KeyRing(text, "a", "p").text, (), '[["a", "p", true, [7]]]'
+    ),
+    "policy commands": Target(
+        lambda data: Policy().after(data, 1), (CommandFailed,), [_POLICY_COMMAND]
+    ),
+    "policy files": Target(
+        decode_memory, (ValueError,), [b'{"replicated": "1\\n", "pending": "", "settings": []}']
     ),
     "archive keys": _text_target(archive_format.parse_key, (), _ARCHIVE_FILE.key),
     "archive settings": _text_target(

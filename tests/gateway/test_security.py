@@ -320,3 +320,26 @@ async def test_gateway_in_front_of_a_unix_socket_warns(tmp_path):
         async with callers.open_caller_registry([f"unix://{tmp_path}/s"], timeout_s=1):
             pass
     assert "bypasses the file permissions" in logs[0]["event"]
+
+
+@pytest.mark.slow
+async def test_gateway_without_a_revocation_list_obeys_the_cluster(secure):
+    secure.gateway_file = replace(
+        secure.gateway_file, tls=replace(secure.gateway_file.tls, revoked="")
+    )
+
+    async def is_denied():
+        try:
+            await secure.caller("alice").call("Put", key=b"/alice/k", value=b"1")
+        except RpcError as error:
+            return "revoked" in error.message
+        except trio.BrokenResourceError:
+            pass  # the revocation has closed this connection
+        return False
+
+    async with secure.running():
+        assert not await is_denied()
+        secure.authority.revoke(Role.CLIENT, "alice")
+        await until(is_denied)
+        async with open_gateway(secure.gateway_file) as secure.url:
+            assert await is_denied()

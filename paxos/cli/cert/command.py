@@ -322,9 +322,9 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
 def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
     """Revoke all certificates of NAME.
 
-    Adds the certificates to tls/revoked.txt. Copy that file to every node and gateway: each
-    reads its own copy, and closes affected connections within seconds. Certificates issued to NAME
-    later are valid.
+    Adds the certificates to tls/revoked.txt. Copy that file to the nodes. The cluster remembers
+    what any node reads there, and all nodes and gateways close affected connections within seconds.
+    Certificates issued to NAME later are valid.
     """
     authority = ca.authority
     with _translate_errors():
@@ -341,7 +341,7 @@ def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
         else:
             print_line(f"revoked: {each} (was valid until {format_date(each.expires_at)})")
     if not as_json:
-        print_line(f"copy {authority.revoked} to the machine of every node and gateway")
+        print_line(f"copy {authority.revoked} to the machine of every node")
         print_line("unless a cluster.toml names it, each must run with PAXOS_TLS_REVOKED=THE_COPY")
 
 

@@ -37,7 +37,7 @@ from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cluster.machines import MachineInvalid
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import unwrap_groups
-from paxos.formation.settings import read_settings
+from paxos.formation.settings import is_new_node, read_settings, reject_empty
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
@@ -127,7 +127,8 @@ def log_options(command: F) -> F:
     "--archive",
     metavar="URL",
     help="Back up continuously to s3://BUCKET/PATH or a directory, the same on every node. Append "
-    "?retention=30d to keep more than 7 days. Default: $PAXOS_ARCHIVE.",
+    "?retention=30d to keep more than 7 days. The cluster remembers both; see `paxos policy`. "
+    "Default: $PAXOS_ARCHIVE.",
 )
 @click.option(
     "--restore",
@@ -237,6 +238,8 @@ def _runner_from_peers(
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
     try:
         settings = read_settings(url=url, **options)
+        if is_new_node(settings.data):
+            reject_empty({f"--{name.replace('_', '-')}": value for name, value in options.items()})
     except ConfigurationInvalid as error:
         raise click.UsageError(str(error)) from error
     return partial(peer_node.serve, dataclasses.replace(settings, classes=machines), _print_ready)

@@ -14,6 +14,8 @@ from itertools import takewhile
 from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
+    NAME_HASH_SEPARATOR,
+    NODE_PREFIX,
     THROUGH,
     AccessControlList,
     Grant,
@@ -27,10 +29,12 @@ from paxos.core.config import (
     FEATURE_HIDDEN_PATHS,
     FEATURE_LRU_TIEBREAK,
     FEATURE_OWNERS,
+    FEATURE_POLICY,
     FEATURE_PURGE,
     FEATURE_SHARED_USE,
 )
 from paxos.core.ids import SessionId
+from paxos.core.serving.policy import is_proposal
 from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.core.serving.sessions import Session, SessionTable
 from paxos.core.state_machine import (
@@ -79,9 +83,14 @@ class Authorizer:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
         if not self.acl.grants:
             return self._sessions.open()
-        if not self.acl.is_known(name):
+        if not self.acl.is_known(name) and not self._may_propose_policy(name):
             return self._sessions.skip_id()
         return self._sessions.open(name, lru_tiebreak=self.acl.feature >= FEATURE_LRU_TIEBREAK)
+
+    def _may_propose_policy(self, name: str) -> bool:
+        """A node needs no grant to tighten the policy: as a peer, it has all data anyway."""
+        is_node = name.startswith(NODE_PREFIX) and NAME_HASH_SEPARATOR not in name
+        return is_node and self.acl.feature >= FEATURE_POLICY
 
     def get_owned_session(self, session: SessionId, name: str) -> Session | None:
         """Return the session and mark it as used if the client ``name`` opened it, else None."""
@@ -99,8 +108,10 @@ class Authorizer:
         guarded_machine = self._guarded_machines.get(machine)
         requirements: Iterable[RequiredPermission | Ownership]
         if guarded_machine is None:
-            is_purge = machine == PURGE_MACHINE and self.acl.feature >= FEATURE_PURGE
-            if is_purge and not self.acl.administers(name):
+            is_builtin = machine == PURGE_MACHINE and self.acl.feature >= FEATURE_PURGE
+            if is_builtin and self._may_propose_policy(name) and is_proposal(command):
+                return
+            if is_builtin and not self.acl.administers(name):
                 raise refusal(name, Grant(name, ADMINISTER))
             requirements = _DEFAULT_COMMAND_PERMISSIONS
         elif machine in self._key_lookups and self._key_lookups[machine](command, at):

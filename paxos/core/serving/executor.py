@@ -50,6 +50,7 @@ from paxos.core.serving.divergence.snapshot_digests import (
     SnapshotDigestCache,
     omits_error_texts,
 )
+from paxos.core.serving.policy import COMMAND_PREFIX, POLICY_MACHINE, Policy
 from paxos.core.serving.purge import PURGE_MACHINE, apply_purge
 from paxos.core.serving.recursion import set_recursion_budget
 from paxos.core.serving.results import Applied, describe_failure, pack_effect, result_digest_inputs
@@ -244,6 +245,11 @@ class Executor:
         """The slot of the latest purge command, or 0."""
         return self._sessions.purge_slot
 
+    @property
+    def policy(self) -> Policy:
+        """The cluster's policy."""
+        return self._sessions.policy
+
     def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.peek(session_id)
@@ -387,6 +393,8 @@ class Executor:
     def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:
         """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
         machines = self.versions.machines
+        if machine == POLICY_MACHINE:  # it needs no permission, like the status that summarizes it
+            return Status.DONE, self.policy.query(query)
         if machine not in machines and not (machine == ACCESS and name):
             return Status.FAILED, self._unknown_machine_error(machine)
         try:
@@ -845,13 +853,19 @@ class Executor:
         if machine == ACCESS and name:
             return partial(self.acl.apply, name)
         if machine == PURGE_MACHINE and self.acl.feature >= FEATURE_PURGE:
-            return partial(apply_purge, self._sessions, self._machines.values())
+            return self._apply_builtin
         text = self._unknown_machine_error(machine).decode()
 
         def refuse(_command: bytes, _at: Stamp) -> bytes:
             raise CommandFailed(text)
 
         return refuse
+
+    def _apply_builtin(self, command: bytes, at: Stamp) -> bytes:
+        if command.startswith(COMMAND_PREFIX):
+            self._sessions.policy = self.policy.after(command, at.slot)
+            return b""
+        return apply_purge(self._sessions, self._machines.values(), command, at)
 
     def _unknown_machine_error(self, machine: str) -> bytes:
         names = ", ".join(self._machines) or "none"

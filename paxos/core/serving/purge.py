@@ -17,7 +17,7 @@ PURGE_MACHINE = ROSTER_NAME
 """The name to which the command is submitted. No release has let a state machine have it."""
 
 PURGE_COMMAND = b"purge"
-"""Any other command for ``PURGE_MACHINE`` only fills a slot."""
+"""Any other command for ``PURGE_MACHINE``, except the policy's, only fills a slot."""
 
 
 def apply_purge(

@@ -22,12 +22,14 @@ from operator import attrgetter
 from paxos.core.errors import ensure
 from paxos.core.ids import RequestNumber, SessionId, Slot
 from paxos.core.messages import Result, Status
+from paxos.core.serving.policy import Policy, decode_policy
 from paxos.core.serving.results import comparable_result
 
 _TABLE_HEADER_STRUCT = struct.Struct(">QQ")  # last ID, session count
 _SESSION_STRUCT = struct.Struct(">QQQ")  # ID, acked_through, result count
 _RESULT_STRUCT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
 _SLOT_STRUCT = struct.Struct(">Q")
+_POLICY_STRUCT = struct.Struct(">QQ")  # purge slot, length of the policy that follows
 _get_owner = attrgetter("owner")
 
 HashUpdater = Callable[[bytes], object]
@@ -93,6 +95,8 @@ class SessionTable:
 
     Attributes:
         purge_slot: The slot of the latest purge, or 0.
+        policy: The cluster's policy. Like the purge slot, it is stored after the sessions, in the
+            one section that every snapshot has and that no state machine owns.
     """
 
     def __init__(self, sessions_max: int) -> None:
@@ -101,6 +105,7 @@ class SessionTable:
         self._last_id: SessionId = 0
         self._last_expiry_slot: Slot = 0
         self.purge_slot: Slot = 0
+        self.policy = Policy()
         # The capture that is still being read.
         self._active_snapshot: SessionTableSnapshot | None = None
 
@@ -215,8 +220,10 @@ class SessionTable:
         return encode_table(self._last_id, self._trailer(), self._sessions, {}, update_hash)
 
     def _trailer(self) -> bytes:
-        """Encode the slots of the last expiry round and the last purge, without trailing zeros."""
+        """Encode the slots of the last expiry round and purge, and the policy, if they are set."""
         expiry = _SLOT_STRUCT.pack(self._last_expiry_slot)
+        if policy := self.policy.encoded:
+            return expiry + _POLICY_STRUCT.pack(self.purge_slot, len(policy)) + policy
         if self.purge_slot:
             return expiry + _SLOT_STRUCT.pack(self.purge_slot)
         return expiry if self._last_expiry_slot else b""
@@ -259,22 +266,25 @@ class SessionTable:
                     reader.take(_RESULT_STRUCT.size)
                 )
                 session.results[request] = Result(request, status, slot, reader.take(length))
-        self._last_expiry_slot, self.purge_slot = (
+        self._last_expiry_slot, self.purge_slot, policy_bytes = (
             0 if reader.at_end() else int.from_bytes(reader.take(_SLOT_STRUCT.size))
-            for _ in range(2)
+            for _ in range(3)
         )
+        self.policy = decode_policy(reader.take(policy_bytes))
         ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
-    def clear(self, skip: int) -> None:
+    def clear(self, skip: int, *, is_successor: bool = False) -> None:
         """Drop every session, and skip the next ``skip`` IDs.
 
         Used when a new cluster is bootstrapped from a snapshot. A client of the old cluster must
         find its session expired, and must never reach another client's session under the same ID.
+        See ``Policy.inherited`` for ``is_successor``.
         """
         self._sessions = {}
         self._last_id += skip
         self.purge_slot = 0
+        self.policy = self.policy.inherited(is_successor=is_successor)
 
 
 class SessionTableSnapshot:

@@ -57,6 +57,7 @@ def test_status_has_the_documented_fields() -> None:
         "enqueued": None,
         "formation": None,
         "archive": None,
+        "policy": None,
         "is_edge": None,
         "edge": None,
     }

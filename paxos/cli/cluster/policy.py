@@ -1,0 +1,226 @@
+"""``paxos policy``: shows the cluster's policy, and makes the changes that no setting can."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+import trio
+
+from paxos.archive.settings import DEFAULT_RETENTION, RETENTION_US_MIN, read_archive_setting
+from paxos.cli.admin_common import translate_admin_errors
+from paxos.cli.connect import open_client, run, status_client
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.options import Target, client_options
+from paxos.cli.output import print_json, print_line, warn
+from paxos.core.config import FEATURE_POLICY
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.serving.policy import (
+    ARCHIVE,
+    FORGOTTEN,
+    POLICY_MACHINE,
+    RETENTION,
+    REVOKED,
+    Policy,
+    Rule,
+    policy_command,
+)
+from paxos.formation.variables import REPORTED_SETTINGS
+from paxos.input.quantities import QuantityInvalid, duration_text, parse_duration
+from paxos.operations.policy import check_policy
+from paxos.policy.memory import POLICY_FILE
+from paxos.policy.reads import read_policy
+from paxos.security.revocation import read_serial
+
+POLL_INTERVAL_S = 0.05
+
+EXAMPLES = [
+    ("show the archive, its retention and the revoked certificates", "paxos policy"),
+    ("stop the continuous backup", "paxos policy --no-archive"),
+    ("accept that the nodes run without PAXOS_CLUSTER", "paxos policy --forget cluster"),
+]
+
+_Status = Mapping[str, Any]
+
+
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+@click.option("--archive", metavar="URL", help="Move the archive. The old files stay.")
+@click.option("--no-archive", is_flag=True, help="Stop archiving. The files stay.")
+@click.option(
+    "--retention", metavar="DURATION", help="Set the retention period. Older history is deleted."
+)
+@click.option(
+    "--unrevoke",
+    multiple=True,
+    metavar="SERIAL",
+    help="Accept a certificate again. First remove it from every revocation list. Repeatable.",
+)
+@click.option(
+    "--forget",
+    multiple=True,
+    type=click.Choice(REPORTED_SETTINGS),
+    help="Accept that the nodes have lost this setting, or are about to. Repeatable.",
+)
+@client_options
+def policy(
+    target: Target,
+    *,
+    archive: str | None,
+    no_archive: bool,
+    retention: str | None,
+    unrevoke: tuple[str, ...],
+    forget: tuple[str, ...],
+) -> None:
+    """Show or weaken the protection that the cluster remembers.
+
+    The cluster replicates its archive, the retention period and the revoked certificates. A node's
+    settings can turn them on or tighten them, so a lost variable costs no protection. Only this
+    command moves, shortens or ends them. With ACLs, a change needs the permission `administer`.
+
+    A node whose PAXOS_ARCHIVE still has the old value does not undo a change.
+    """
+    if no_archive and (archive is not None or retention is not None):
+        raise click.UsageError("give --no-archive without --archive and --retention")
+    location, retention_us = _parse_archive(archive, retention)
+    location = "" if no_archive else location
+    serials = list(map(_parse_serial, unrevoke))
+
+    async def work() -> Policy:
+        with translate_admin_errors():
+            discovery = await status_client(target).discover_members()
+        statuses = list(discovery.documents.values())
+        _check_supported(statuses, discovery.governing.configuration.feature)
+        async with open_client(target) as client:
+            current = await read_policy(client, Policy())
+            add, remove = _archive_changes(current, statuses, location, retention_us)
+            add += [Rule(FORGOTTEN, f"{name} {current.slot}") for name in forget]
+            remove += [rule for serial in serials for rule in _revocations_of(current, serial)]
+            if not (add or remove):
+                return current
+            await client.submit(POLICY_MACHINE, policy_command(add=add, remove=remove))
+            changed = await read_policy(client, current)
+            statuses = await _wait_for_members(target, changed)
+            changed = await read_policy(client, changed)
+        _report_stale_settings(statuses, changed, serials)
+        return changed
+
+    _print_policy(target, run(work))
+
+
+def _parse_archive(archive: str | None, retention: str | None) -> tuple[str | None, int | None]:
+    """Return the new location and retention period. None leaves either as it is."""
+    location = retention_us = None
+    try:
+        if archive is not None:
+            if (settings := read_archive_setting(archive.strip(), Path(os.devnull))) is None:
+                raise click.UsageError("--archive is empty; to stop archiving, give --no-archive")
+            location = settings.location
+            retention_us = settings.retention_us if "retention=" in archive else None
+        if retention is not None:
+            retention_us = parse_duration(retention)
+    except (ConfigurationInvalid, QuantityInvalid) as error:
+        raise click.UsageError(str(error)) from error
+    if retention_us is not None and retention_us < RETENTION_US_MIN:
+        raise click.UsageError(f"the retention must be at least 1h, like 30d, not {retention!r}")
+    return location, retention_us
+
+
+def _parse_serial(text: str) -> str:
+    if (serial := read_serial(text)) is None:
+        raise click.UsageError(f"{text!r} is not a serial number in hex, as `paxos policy` shows")
+    return serial
+
+
+def _check_supported(statuses: Sequence[_Status], level: int) -> None:
+    if any(status.get("is_edge") for status in statuses):
+        raise CommandError(Exit.REFUSED, "an edge has no policy", "Give the URLs of the replicas.")
+    if level < FEATURE_POLICY:
+        raise CommandError(
+            Exit.REFUSED,
+            f"a policy needs feature level {FEATURE_POLICY}, and the cluster is at level {level}",
+            "Upgrade every node, then run `paxos upgrade`. Until then, each node remembers its own"
+            f" settings in the file node-N/{POLICY_FILE}; stop the node and delete that to forget.",
+        )
+
+
+def _archive_changes(
+    current: Policy, statuses: Sequence[_Status], location: str | None, retention_us: int | None
+) -> tuple[list[Rule], list[Rule]]:
+    """Return the rules to add and to remove. An empty ``location`` turns the archive off."""
+    add, remove = [], []
+    if location == "":
+        # Also what the nodes have instead, or the first of them would turn that archive on.
+        own = ((status.get("policy") or {}).get("own_archive") for status in statuses)
+        locations = {current.archive, *(each["location"] for each in own if each)}
+        remove += [Rule(ARCHIVE, each) for each in locations if each]
+    elif location:
+        add.append(Rule(ARCHIVE, location))
+        retention_us = retention_us or current.retention_us or parse_duration(DEFAULT_RETENTION)
+    elif retention_us and not current.archive:
+        raise CommandError(Exit.REFUSED, "the cluster has no archive", "Give --archive too.")
+    if retention_us:
+        add.append(Rule(RETENTION, str(retention_us)))
+        # The default too, which a node proposes if its setting has no retention.
+        periods = {parse_duration(DEFAULT_RETENTION), *map(int, current.values(RETENTION))}
+        remove += [Rule(RETENTION, str(each)) for each in periods if each > retention_us]
+    return add, remove
+
+
+def _revocations_of(current: Policy, serial: str) -> list[Rule]:
+    entries = [each for each in current.values(REVOKED) if each.partition("\t")[0] == serial]
+    if not entries:
+        reason = f"the serial number {serial} is not revoked"
+        raise CommandError(Exit.REFUSED, reason, "`paxos policy` lists those that are.")
+    return [Rule(REVOKED, each) for each in entries]
+
+
+async def _wait_for_members(target: Target, changed: Policy) -> list[_Status]:
+    """Wait until the reachable members obey a policy, and return their statuses."""
+    statuses: list[_Status] = []
+    with trio.move_on_after(target.timeout_s):
+        while True:
+            results = (await status_client(target).ask_members()).values()
+            statuses = [each for each in results if not isinstance(each, str) and each["policy"]]
+            # A witness follows the policy only if it has settings for which that matters.
+            slots = [each["policy"]["slot"] for each in statuses if each["part"] != "witness"]
+            if all(slot >= changed.slot for slot in slots):
+                break
+            await trio.sleep(POLL_INTERVAL_S)
+    return statuses
+
+
+def _report_stale_settings(
+    statuses: Sequence[_Status], changed: Policy, serials: Sequence[str]
+) -> None:
+    for status in statuses:
+        for text, remedy, _ in check_policy(status):
+            warn(f"node {status['node']}: {text}", "", remedy)
+    revoked = {each.partition("\t")[0] for each in changed.values(REVOKED)}
+    is_listed = any(status["policy"]["revoked"] > len(revoked) for status in statuses)
+    if serials and (is_listed or revoked.intersection(serials)):
+        raise CommandError(
+            Exit.REFUSED,
+            "a node's revocation list still has the certificate, so it stays revoked",
+            "Remove it from the list on every node, and run the command again.",
+        )
+
+
+def _print_policy(target: Target, current: Policy) -> None:
+    revoked = [each.split("\t") for each in current.values(REVOKED)]
+    if target.json:
+        print_json(
+            {
+                "archive": current.archive or None,
+                "retention_s": current.retention_us // 1_000_000 if current.archive else None,
+                "revoked": [{"serial": serial, "issuer": issuer} for serial, *issuer in revoked],
+            }
+        )
+        return
+    retention = f", retention {duration_text(current.retention_us)}" * bool(current.archive)
+    print_line(f"archive: {current.archive or 'none'}{retention}")
+    for serial, *issuer in revoked:
+        print_line(f"revoked: {serial}" + f" (issuer: {', '.join(issuer)})" * bool(issuer))

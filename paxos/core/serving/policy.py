@@ -1,0 +1,176 @@
+"""The cluster's policy: the protection that must outlast any process's settings.
+
+The policy is a set of rules. Nodes *propose* the rules of their settings, and a proposal only ever
+tightens the policy. An administrator *adds* and *removes* rules. An archive or a retention period
+that was removed is remembered as overridden, so a node with a stale setting cannot bring it back.
+A revocation can come back, because a list that names a certificate must always be obeyed.
+
+Commands and the stored form are lines of text with tab-separated fields: a verb, a kind, a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import NamedTuple
+
+from paxos.core.ids import Slot
+from paxos.core.serving.roster import ROSTER_NAME
+from paxos.core.state_machine import CommandFailed
+
+POLICY_MACHINE = ROSTER_NAME
+"""The name for the policy's commands and queries. No release has let a state machine have it."""
+
+COMMAND_PREFIX = b"policy\n"
+
+ARCHIVE = "archive"
+"""The archive's location. A policy has at most one."""
+RETENTION = "retention"
+"""A retention period in microseconds. The longest one applies."""
+REVOKED = "revoked"
+"""A serial number, followed by the attribute values of its issuer, if any."""
+FORGOTTEN = "forgotten"
+"""The name of a local setting that nodes may now lose, and a slot that makes the rule unique."""
+
+PROPOSE, ADD, REMOVE = "propose", "add", "remove"
+
+POLICY_BYTES_MAX = 2 * 1024 * 1024
+"""Room for about 40,000 revocations. It affects replicated state: never change it."""
+
+_RETENTION_DIGITS_MAX = 20
+
+
+class Rule(NamedTuple):
+    """One entry of a policy."""
+
+    kind: str
+    value: str
+
+
+@dataclass(frozen=True)
+class Policy:
+    """An immutable policy.
+
+    Attributes:
+        rules: The rules in force.
+        overridden: The rules that an administrator has removed, and that nodes cannot propose.
+        slot: The slot of the latest change, or 0. It tells which of two policies is newer.
+    """
+
+    rules: frozenset[Rule] = frozenset()
+    overridden: frozenset[Rule] = frozenset()
+    slot: Slot = 0
+
+    def values(self, kind: str) -> list[str]:
+        """Return the sorted values of the rules of one kind."""
+        return sorted(rule.value for rule in self.rules if rule.kind == kind)
+
+    @cached_property
+    def archive(self) -> str:
+        """The archive's location, or empty."""
+        return "".join(self.values(ARCHIVE))
+
+    @cached_property
+    def retention_us(self) -> int:
+        """The retention period, or 0."""
+        return max(map(int, self.values(RETENTION)), default=0)
+
+    def missing(self, rules: Iterable[Rule]) -> frozenset[Rule]:
+        """Return those of ``rules`` that a proposal would add."""
+        new = frozenset(rules) - self.rules - self.overridden
+        archives = sorted(rule for rule in new if rule.kind == ARCHIVE)
+        return new.difference(archives if self.archive else archives[1:])
+
+    def tightened(self, rules: Iterable[Rule]) -> Policy:
+        """Return the policy after a proposal."""
+        return replace(self, rules=self.rules | self.missing(rules))
+
+    def inherited(self, *, is_successor: bool) -> Policy:
+        """Return the policy of a restored cluster. Only a successor continues the archive."""
+        kinds = (REVOKED, ARCHIVE, RETENTION) if is_successor else (REVOKED,)
+        rules = frozenset(rule for rule in self.rules if rule.kind in kinds)
+        return Policy(rules, self.overridden if is_successor else frozenset(), self.slot)
+
+    def after(self, command: bytes, slot: Slot) -> Policy:
+        """Return the policy after a command, which applies its removals first.
+
+        Raises:
+            CommandFailed: The command is malformed, or the policy would be too large.
+        """
+        changes = _parse(command.removeprefix(COMMAND_PREFIX))
+        added, removed = changes[ADD], changes[REMOVE]
+        if any(rule.kind == ARCHIVE for rule in added):
+            removed |= {rule for rule in self.rules if rule.kind == ARCHIVE}
+        overridden = self.overridden | {r for r in removed if r.kind in (ARCHIVE, RETENTION)}
+        result = Policy(self.rules - removed, overridden - added, self.slot)
+        result = result.tightened(added | changes[PROPOSE])
+        if result == self:
+            return self
+        result = replace(result, slot=slot)
+        if len(result.encoded) > POLICY_BYTES_MAX:
+            raise CommandFailed(f"the policy is too large: the limit is {POLICY_BYTES_MAX} bytes")
+        return result
+
+    @cached_property
+    def encoded(self) -> bytes:
+        """The stored form. It is empty for a policy that has never changed."""
+        if not self.slot:
+            return b""
+        return b"%d\n" % self.slot + _encode({ADD: self.rules, REMOVE: self.overridden})
+
+    def query(self, known_slot: bytes) -> bytes:
+        """Return the stored form, or nothing if the caller has the policy of this slot already."""
+        return b"" if known_slot == b"%d" % self.slot else self.encoded
+
+
+def decode_policy(data: bytes) -> Policy:
+    """Return the policy for a stored form.
+
+    Raises:
+        CommandFailed, ValueError: It is malformed.
+    """
+    slot, _, lines = data.partition(b"\n")
+    changes = _parse(lines)
+    return Policy(frozenset(changes[ADD]), frozenset(changes[REMOVE]), int(slot or 0))
+
+
+def policy_command(
+    *, propose: Iterable[Rule] = (), add: Iterable[Rule] = (), remove: Iterable[Rule] = ()
+) -> bytes:
+    """Return the command for ``POLICY_MACHINE`` that makes these changes atomically."""
+    return COMMAND_PREFIX + _encode({PROPOSE: propose, ADD: add, REMOVE: remove})
+
+
+def is_proposal(command: bytes) -> bool:
+    """Whether a command for ``POLICY_MACHINE`` can only tighten the policy."""
+    lines = command.split(b"\n")[1:-1]
+    is_complete = command.startswith(COMMAND_PREFIX) and command.endswith(b"\n")
+    return is_complete and all(line.startswith(f"{PROPOSE}\t".encode()) for line in lines)
+
+
+def _encode(changes: dict[str, Iterable[Rule]]) -> bytes:
+    lines: Iterator[str] = (
+        f"{verb}\t{kind}\t{value}\n"
+        for verb, rules in changes.items()
+        for kind, value in sorted(rules)
+    )
+    return "".join(lines).encode(errors="surrogateescape")  # a path need not be UTF-8
+
+
+def _parse(lines: bytes) -> dict[str, set[Rule]]:
+    changes: dict[str, set[Rule]] = {PROPOSE: set(), ADD: set(), REMOVE: set()}
+    for line in filter(None, lines.decode(errors="surrogateescape").split("\n")):
+        verb, _, rest = line.partition("\t")
+        kind, _, value = rest.partition("\t")
+        is_number = value.isascii() and value.isdigit() and len(value) <= _RETENTION_DIGITS_MAX
+        is_valid = {
+            ARCHIVE: bool(value),
+            RETENTION: is_number,
+            REVOKED: True,
+            FORGOTTEN: verb != PROPOSE,
+        }
+        if verb not in changes or not is_valid.get(kind):
+            raise CommandFailed("malformed: not a change of the policy")
+        changes[verb].add(Rule(kind, value))
+    return changes

@@ -1,0 +1,243 @@
+"""A protected cluster is restarted with each setting missing, empty or misspelled.
+
+The settings come from the code, so a new one joins by itself, and fails until ``Site`` uses it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+from contextlib import asynccontextmanager
+from dataclasses import fields, replace
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import trio
+
+import paxos
+from paxos import cluster as cluster_file
+from paxos.cli.cluster.serve import serve
+from paxos.formation.settings import read_settings
+from paxos.formation.variables import LOSSES, SETTINGS, variable_of
+from paxos.net.peer_identity import WILDCARD_ID, Role
+from paxos.peer_node import run_from_peers
+from paxos.runtime.options import NodeOptions
+from paxos.security.authority import Authority
+from paxos.security.options import TlsOptions
+from paxos.security.settings import KEY_DESCRIPTIONS
+from paxos.service import StartOptions
+from paxos.testing.processes import free_base_port
+from tests.policy.protection import archive_of, refusal, replicated, urgent, with_short_timeouts
+from tests.waiting import until
+
+ROOT = Path(__file__).parents[2]
+NAMES = "abc"
+FILE_KEYS = [each.name for each in fields(NodeOptions)] + ["[tls]", *KEY_DESCRIPTIONS]
+
+NOT_SETTINGS = {
+    # They say which node to run. Without them, it does not start.
+    *("node", "config_file"),
+    # State machines are in the roster, and a node without one of them refuses to start.
+    *("machines", "builtins"),
+    # Dependencies and the behavior of the process.
+    *("storage", "transport_for", "rng", "wall_clock_us", "exit_on_failure"),
+    *("log_format", "log_level"),
+}
+OTHER_VARIABLES = re.compile(r"PAXOS_(CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)")
+"""Those of clients and workers, and prefixes."""
+
+
+def test_list_has_every_argument_flag_and_variable():
+    functions = (paxos.open_node, paxos.blocking.open_node, read_settings)
+    for names in (
+        *({*inspect.signature(f).parameters, *TlsOptions.__optional_keys__} for f in functions),
+        {each.name for each in serve.params},
+    ):
+        assert names - NOT_SETTINGS - {"tls"} == set(SETTINGS)
+    sources = "".join(path.read_text() for path in (ROOT / "paxos").rglob("*.py"))
+    variables = set(re.findall(r'"(PAXOS_[A-Z_]+)"', sources))
+    unknown = {each for each in variables if not OTHER_VARIABLES.fullmatch(each)}
+    assert unknown <= set(map(variable_of, SETTINGS))
+
+
+def test_manual_says_what_each_loss_does():
+    page = (ROOT / "docs/policy.md").read_text()
+    assert [name for name in LOSSES if f"`{name}`" not in page] == []
+
+
+class Site:
+    """Three nodes with every protection."""
+
+    def __init__(self, root: Path) -> None:
+        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+        self.live, self.files = root / "live", {}
+        self.port, self.cluster = free_base_port(2 * len(NAMES)), None
+        self.urls = {name: f"tcp://127.0.0.1:{self.port + i}" for i, name in enumerate(NAMES)}
+        self.authority = Authority(root, WILDCARD_ID)
+        self.authority.create([WILDCARD_ID])
+        self.authority.issue(Role.CLIENT, "eve")
+        self.authority.revoke(Role.CLIENT, "eve")
+        self.bundle = self.authority.path(Role.NODE, WILDCARD_ID)
+
+    def values(self, name: str) -> dict[str, str | None]:
+        return {
+            "data": str(self.live / name),
+            "url": self.urls[name],
+            "peers": ",".join(self.urls.values()),
+            "listen": self.urls[name],
+            "cluster": self.cluster,
+            "http": f"127.0.0.1:{self.http_port(name)}",
+            "archive": f"{self.live / 'archive'}?retention=30d",
+            "restore": "latest" if self.cluster else None,
+            "tls_cert": str(self.bundle),
+            "tls_key": str(self.bundle),
+            "tls_ca": str(self.authority.certificate),
+            "tls_names": "*.example.com=client",
+            "tls_revoked": str(self.authority.revoked),
+        }
+
+    def http_port(self, name: str) -> int:
+        return self.port + len(NAMES) + NAMES.index(name)
+
+    def variables(self, name: str) -> dict[str, str]:
+        return {variable_of(key): value for key, value in self.values(name).items() if value}
+
+    @asynccontextmanager
+    async def running(self, faulty="", fault=None):
+        """Yield the nodes that start. ``fault`` edits the variables, and returns arguments."""
+        nodes, outcomes = {}, []
+        for path, text in self.files.items():
+            path.write_text(text)
+
+        async def run(name, task_status):
+            variables = self.variables(name)
+            arguments = (name in faulty and fault(variables, self.live / name)) or {}
+            try:
+                with mock.patch.dict(os.environ, variables):
+                    settings = read_settings(**arguments)
+                task_status.started()
+                task_status = None
+                async with run_from_peers(settings, StartOptions()) as running:
+                    outcomes.append(name)
+                    nodes[name] = running.node
+                    await trio.sleep_forever()
+            except paxos.ConfigurationInvalid:
+                if name not in faulty or name in nodes:
+                    raise
+                outcomes.append(name)
+                if task_status:
+                    task_status.started()
+
+        async with trio.open_nursery() as nursery:
+            for name in NAMES:
+                await nursery.start(run, name)
+            await until(lambda: len(outcomes) == len(NAMES))
+            yield nodes
+            nursery.cancel_scope.cancel()
+
+    async def create(self) -> None:
+        async with self.running() as nodes:
+            await until(lambda: all(each.status()["policy"]["revoked"] for each in nodes.values()))
+            await replicated(list(nodes.values()))
+            await until(lambda: not list(self.live.glob("*/joining")))
+            await self.check(nodes)
+            self.cluster = nodes["a"].status()["cluster_id"]
+        for name in NAMES:
+            file = with_short_timeouts(cluster_file.load(self.live / name / "cluster.toml"))
+            file = replace(file, serving=replace(file.serving, http_values="hide"))
+            self.files[file.path] = cluster_file.dump(file)
+        async with self.running() as nodes:
+            await self.check(nodes)
+            assert not any(map(urgent, nodes.values()))
+
+    async def try_fault(self, fault, setting: str) -> None:
+        for faulty in ("a", NAMES):
+            async with self.running(faulty, fault) as nodes:
+                await self.check(nodes)
+                for node in nodes.values():
+                    if lost := self.lost_guards(node):
+                        assert all(each in " ".join(urgent(node)) for each in lost), setting
+
+    async def check(self, nodes) -> None:
+        """Assert the protection that no setting may weaken, even if the check fails."""
+        eve = self.authority.path(Role.CLIENT, "eve")
+        for name, node in nodes.items():
+            if node.url.startswith("tls://"):
+                assert "revoked" in await refusal(self.urls[name], tls_cert=eve)
+                assert await refusal(self.urls[name])
+            else:
+                assert "tls_cert" in " ".join(urgent(node))
+            assert archive_of(node) == (str(self.live / "archive"), 30)
+        secure = [node for node in nodes.values() if node.url.startswith("tls://")]
+        if len(secure) == len(NAMES):  # otherwise the check fails, because a voter is missing
+            urls = [node.url for node in secure]
+            async with paxos.open_client(urls, tls_cert=self.bundle, timeout=60) as client:
+                slot = (await client.config.put("key", "value")).slot
+            await until(lambda: sum(node.archiver.expedite(slot) for node in secure))
+
+    def lost_guards(self, node) -> list[str]:
+        """Return the protection that only this node's own settings give it, and that is gone."""
+        file = node._supervisor.file
+        settings = node._supervisor._settings
+        is_kept = {
+            "cluster": settings.placement.cluster,
+            "peers": len(settings.placement.peers) == len(NAMES),
+            "tls_revoked": file.tls and file.tls.revoked,
+            "http_values": file.serving.http_values == "hide",
+        }
+        return [guard for guard, value in is_kept.items() if not value]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    made = Site(tmp_path_factory.mktemp("site"))
+    trio.run(made.create)
+    return made
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setting", SETTINGS)
+async def test_restart_with_a_bad_setting_keeps_protection_or_says_so(site, setting):
+    variable = variable_of(setting)
+    assert variable in site.variables("a"), "give the new setting a value in Site.values"
+
+    def missing(variables, _directory):
+        del variables[variable]
+
+    def empty(variables, _directory):
+        variables[variable] = ""
+
+    def misspelled(variables, _directory):
+        variables[variable[:-1]] = variables.pop(variable)
+
+    def empty_argument(_variables, _directory):
+        return {setting: ""}
+
+    for fault in (missing, empty, misspelled, empty_argument):
+        await site.try_fault(fault, setting)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", FILE_KEYS)
+async def test_restart_with_a_bad_key_in_the_file_keeps_protection_or_says_so(site, key):
+    is_table = key == "[tls]"
+    line = re.compile(r"^\[tls[].][^[]*" if is_table else rf"^(# )?{key} = (.*)$", re.MULTILINE)
+
+    found = line.search(next(iter(site.files.values())))
+    is_set = found and not found[0].startswith("#")
+
+    def edit(replacement):
+        def fault(variables, directory):
+            # Otherwise the variables would replace the table.
+            for variable in [each for each in variables if each.startswith("PAXOS_TLS_")]:
+                del variables[variable]
+            path = directory / "cluster.toml"
+            path.write_text(line.sub(replacement, path.read_text()))
+
+        return fault
+
+    for replacement in ("",) if is_table else ("", f'{key} = ""', rf"{key[:-1]} = \2"):
+        if is_set or (found and replacement):
+            await site.try_fault(edit(replacement), key)
