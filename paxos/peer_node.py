@@ -382,10 +382,12 @@ class _MemberSupervisor:
         return self._rules.locate(latest, voter, stored_url)
 
     def status(self) -> Mapping[str, Any]:
+        placement = self._settings.placement
         return {
             "waiting": self._driver.reason,
             "conflict": self._conflict[0],
-            "is_pinned": bool(self._settings.placement.cluster),
+            "is_pinned": bool(placement.cluster),
+            "peers": len(placement.peers) - (not placement.is_listed),
         }
 
     def _not_ready_reason(self) -> str:

@@ -32,6 +32,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not connected to all voters. Start or replace the missing voter before another one fails."
+      - alert: PaxosTooFewVoters
+        expr: max by (job) (paxos_failures_tolerated) < max by (job) (paxos_failures_promised)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster tolerates fewer failures than its peer list should. Start the missing peers, or shorten the list."
       - alert: PaxosReplicaBehind
         expr: max by (job) (paxos_decided_slot) - on (job) group_right () paxos_applied_slot > 10000
         for: 5m
@@ -101,6 +107,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive lacks recent writes of {{ $labels.instance }}. Run `paxos status` to see the cause."
+      - alert: PaxosArchiveFailing
+        expr: paxos_archive_failing == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write or verify the archive. Run `paxos status` to see the cause, and `paxos backup` meanwhile."
+      - alert: PaxosArchiveHasGaps
+        expr: max by (job) (paxos_archive_gaps) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive cannot restore some times. Run `paxos status` to see them, and then `paxos archive accept-gaps`."
+      - alert: PaxosArchiveGrows
+        expr: paxos_archive_cleanup_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot expire or merge archived files. Run `paxos status` to see the cause."
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}

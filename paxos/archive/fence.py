@@ -29,15 +29,15 @@ from paxos.core.errors import PaxosError
 UPDATE_ATTEMPTS_MAX = 5
 """A conditional put fails if another task or member has updated the record meanwhile."""
 
-_TAKE_OVER = "`paxos archive take-over`"
+TAKE_OVER = "`paxos archive take-over`"
 _FOREIGN_TEXT = (
     "belongs to another deployment of this cluster, so this one writes nothing there. If this is a"
     " copy, stop it, or give it its own archive with `paxos policy --archive`. If the cluster has"
-    f" moved, or its disks were restored, stop any other deployment and run {_TAKE_OVER}"
+    f" moved, or its disks were restored, stop any other deployment and run {TAKE_OVER}"
 )
 _MISSING_TEXT = (
     "has disappeared. Mount its volume on every node, or correct the endpoint. If it is lost for"
-    f" good, start it again with {_TAKE_OVER}"
+    f" good, start it again with {TAKE_OVER}"
 )
 
 
@@ -108,6 +108,8 @@ class Fence:
         elif view.now >= self._next_read_at:
             yield from self._read()
         else:
+            if self.record.gaps:  # an operator may accept them at any time
+                yield from self.confirm()
             return
         self._next_read_at = self._host.view().now + intervals.CHECK_INTERVAL_S
 
@@ -144,7 +146,7 @@ class Fence:
                 yield from self._create(must_exist)
                 found = yield from call(self._archive.read_owner)
         except HistoryCorrupt:
-            yield from self._refuse(f"has a corrupt owner record. Replace it with {_TAKE_OVER}")
+            yield from self._refuse(f"has a corrupt owner record. Replace it with {TAKE_OVER}")
         self.responded_at = self._host.view().now
         if found is None:
             raise ArchiveUnreachable(f"{self._archive.location} has lost a write")

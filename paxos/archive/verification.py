@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from paxos.archive.coverage import log_chain
@@ -12,6 +12,7 @@ from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo
 from paxos.archive.host import Host
 from paxos.archive.steps import Steps, call
+from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.ids import Slot
 
 SCRUB_FILES_MAX, SCRUB_BYTES_MAX = 10, 4 * 1024 * 1024
@@ -80,8 +81,10 @@ class Scrubber:
         self._next_round_at = now + size / SCRUB_BYTES_PER_S
 
 
-def find_corrupt(archive: ClusterArchive, files: Iterable[FileInfo]) -> dict[FileInfo, str]:
-    """Read what a restore of the latest state would read. Return why each bad file is unusable.
+def find_corrupt(
+    check: Callable[[FileInfo], object], files: Iterable[FileInfo]
+) -> dict[FileInfo, str]:
+    """Check what a restore of the latest state would read. Return why each bad file is unusable.
 
     Like a restore, this falls back to other files that cover the same slots. It blocks.
     """
@@ -89,9 +92,9 @@ def find_corrupt(archive: ClusterArchive, files: Iterable[FileInfo]) -> dict[Fil
 
     def read(file: FileInfo) -> None:
         try:
-            archive.verify(file)
+            check(file)
             intact.add(file)
-        except HistoryCorrupt as error:
+        except (HistoryCorrupt, SnapshotInvalid) as error:
             corrupt[file] = str(error)
 
     with ThreadPoolExecutor(DOWNLOADS_IN_FLIGHT_MAX) as pool:

@@ -202,6 +202,7 @@ COMMAND_GROUPS = {
             "paxos.cli.data.backup:restore",
             "Bootstrap a new cluster from an archive or a backup file.",
         ),
+        "archive": ("paxos.cli.data.archive:archive", "Take over the archive, or accept its gaps."),
         "recover": (
             "paxos.cli.data.recover:recover",
             "Bootstrap a new cluster after permanent loss of quorum.",

@@ -28,6 +28,7 @@ from prometheus_client.registry import Collector
 
 from paxos.core.config import Part
 from paxos.core.messages import Status
+from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.release import version
 from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
 from paxos.runtime.stalls import CAUSES as STALL_CAUSES
@@ -47,6 +48,8 @@ GAUGES = {
     "paxos_configuration_version": "Version of the latest decided configuration.",
     "paxos_voters": "Number of voters in the latest configuration.",
     "paxos_voters_connected": "Number of voters connected to the node, including itself.",
+    "paxos_failures_tolerated": "Number of voters that the latest configuration can lose.",
+    "paxos_failures_promised": "Failures that the node's peer list, if any, should tolerate.",
     "paxos_client_connections": "Number of open client connections.",
     "paxos_client_sessions": "Number of client sessions in the session table.",
     "paxos_pending_bytes": "Size of the commands that the leader has received but not decided.",
@@ -58,6 +61,9 @@ GAUGES = {
     "paxos_differing_nodes": "Number of nodes whose results diverged from this node's.",
     "paxos_certificate_end_timestamp_seconds": "Expiry time of the node's TLS certificate, if any.",
     "paxos_archive_lag_seconds": "Age of the oldest write that the archive, if any, may lack.",
+    "paxos_archive_failing": "1 if archiving has stopped, or the archive cannot be restored.",
+    "paxos_archive_cleanup_failing": "1 if archiving works, but files are not expired or merged.",
+    "paxos_archive_gaps": "Gaps in the archive's retention period that nobody has accepted.",
 }
 """The help text of each gauge.
 
@@ -261,6 +267,8 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
         "paxos_configuration_version": configuration.version,
         "paxos_voters": len(voters),
         "paxos_voters_connected": len(voters & {replica.node, *runtime.peers}),
+        "paxos_failures_tolerated": tolerated_failures(configuration.quorums),
+        "paxos_failures_promised": promised_failures(runtime.formation),
         "paxos_client_connections": runtime.connections,
         "paxos_client_sessions": replica.sessions,
         "paxos_pending_bytes": replica.pending_bytes,
@@ -272,8 +280,11 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
     }
     if runtime.initial_role is not Part.WITNESS:
         gauges["paxos_applied_slot"] = replica.applied_through
-    if runtime.archive is not None:
-        gauges["paxos_archive_lag_seconds"] = runtime.archive["lag_s"]
+    if (archive := runtime.archive) is not None:
+        gauges["paxos_archive_lag_seconds"] = archive["lag_s"]
+        gauges["paxos_archive_failing"] = archive["is_failing"]
+        gauges["paxos_archive_cleanup_failing"] = bool(archive["error"]) > archive["is_failing"]
+        gauges["paxos_archive_gaps"] = len(archive["gaps"])
     if runtime.url in listener_credentials:
         gauges["paxos_certificate_end_timestamp_seconds"] = listener_credentials[
             runtime.url

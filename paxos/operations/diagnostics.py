@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Any, NamedTuple
 
+from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
 from paxos.net.handshake import (
     FOREIGN_CLUSTER_TEXT,
@@ -16,6 +17,7 @@ from paxos.net.handshake import (
     ROLLBACK_PREFIX,
     WAITING_PREFIX,
 )
+from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.policy import check_policy
 from paxos.operations.status import NodeResponse, describe_divergence
@@ -64,6 +66,7 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
     """
     diagnostics = [
         *_check_cluster(document, responses),
+        *_check_fault_tolerance(document),
         *_check_limits(document),
         *_check_versions(document),
         *_check_archive(document),
@@ -144,6 +147,24 @@ def _check_cluster(
         yield _diagnose_unreachable(response, role)
 
 
+def _check_fault_tolerance(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    """Report a cluster that tolerates fewer failures than a peer list suggests."""
+    listing = max(document["nodes"], key=lambda n: promised_failures(n["formation"]), default=None)
+    if not (listing and (promised := promised_failures(listing["formation"]))):
+        return
+    quorums = configuration_from_fields(document["configuration"]).configuration.quorums
+    if (tolerated := tolerated_failures(quorums)) < promised:
+        voters = len(quorums.voters)
+        yield Diagnostic(
+            f"node {listing['node']} lists {listing['formation']['peers']} peers, which should"
+            f" tolerate {promised} failure{'s' * (promised > 1)}, but with {voters}"
+            f" voter{'s' * (voters > 1)} the cluster tolerates {tolerated or 'none'}",
+            "start the missing peers, which vote 10 s after they have joined, or run `paxos member"
+            " promote`. If the cluster is meant to be smaller, shorten PAXOS_PEERS",
+            is_urgent=True,
+        )
+
+
 def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
     feature = (document["configuration"] or {}).get("feature")
@@ -218,7 +239,7 @@ def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
 
 
 def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
-    """Report an archive that lags, and nodes whose settings for it differ."""
+    """Report an archive that lags or has gaps, and nodes whose settings for it differ."""
     archive = document.get("archive")
     if not archive:
         return
@@ -227,6 +248,18 @@ def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             f"the archive lacks the writes of the last {archive['lag_s']:.0f} s",
             "fix the cause that the nodes report; until then, use `paxos backup`",
             is_urgent=True,
+        )
+    for since, until in archive.get("gaps", ()):
+        yield Diagnostic(
+            f"the archive cannot restore the times between {since} and {until}",
+            "find the cause in the nodes' logs, then run `paxos archive accept-gaps`",
+            is_urgent=True,
+        )
+    if archive.get("has_conditional_puts") is False:
+        yield Diagnostic(
+            "the archive's store ignores conditional puts, so two deployments that start together"
+            " could both write to it",
+            "use a store that enforces If-Match and If-None-Match",
         )
     for node in document["nodes"]:
         own = node["archive"] or {}
@@ -322,11 +355,12 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield Diagnostic(reason) if document["leader"] else split_remedy(reason)
     archive = document.get("archive") or {}
     if archive.get("error"):
+        is_failing = archive.get("is_failing", True)
         yield Diagnostic(
-            f"archiving fails: {archive['error']}", "writes continue; see docs/backup.md"
+            f"{'archiving' if is_failing else 'cleaning up the archive'} fails: {archive['error']}",
+            "writes continue; see docs/backup.md",
+            is_urgent=is_failing,
         )
-    for since, until in archive.get("gaps", ()):
-        yield Diagnostic(f"the archive cannot restore the times between {since} and {until}")
     yield from starmap(Diagnostic, check_policy(document))
     if document["disk_full"]:
         yield Diagnostic(

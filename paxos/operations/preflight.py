@@ -11,6 +11,7 @@ import os
 import re
 import resource
 import shutil
+import socket
 import statistics
 import tempfile
 import time
@@ -128,6 +129,21 @@ def check_open_files(clients_max: int) -> PreflightResult:
         " unit",
     )
     return PreflightResult("open files", f"{limit} allowed", (diagnostic,) * (limit < required_fds))
+
+
+def check_port(subject: str, host: str, port: int) -> PreflightResult:
+    """Check that a node that is not running could listen on an address."""
+    try:
+        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        socket.create_server(address, family=family).close()
+    except OSError as error:
+        problem = Diagnostic(
+            f"the node could not listen on {host}:{port}: {error.strerror or error}",
+            "stop the process that has the port, or choose another. If the address is not this"
+            " machine's, set PAXOS_LISTEN",
+        )
+        return PreflightResult(subject, "not available", (problem,))
+    return PreflightResult(subject, f"{host}:{port} is free")
 
 
 def check_disk(subject: str, directory: Path) -> PreflightResult:

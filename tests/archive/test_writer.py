@@ -290,10 +290,10 @@ def test_corrupt_snapshot_is_found_and_replaced():
     cluster.run(5)
     (snapshot,) = cluster.archive.list_snapshots()
     corrupt(cluster, snapshot)
-    assert list(find_corrupt(cluster.archive, cluster.archive.list_files())) == [snapshot]
+    assert list(find_corrupt(cluster.archive.verify, cluster.archive.list_files())) == [snapshot]
     cluster.run(65)
     assert [f["file"] for e, f in cluster.nodes[0].events if "corrupt" in e] == [snapshot.key]
-    assert not find_corrupt(cluster.archive, cluster.archive.list_files())
+    assert not find_corrupt(cluster.archive.verify, cluster.archive.list_files())
     assert not cluster.nodes[0].status["error"]
 
 

@@ -36,6 +36,11 @@ HEALTHY = {
     "paxos_damaged_places": "0+0",
     "paxos_snapshot_failed": "0+0",
     "paxos_archive_lag_seconds": "3+0",
+    "paxos_archive_failing": "0+0",
+    "paxos_archive_cleanup_failing": "0+0",
+    "paxos_archive_gaps": "0+0",
+    "paxos_failures_tolerated": "1+0",
+    "paxos_failures_promised": "1+0",
     "paxos_certificate_end_timestamp_seconds": f"{90 * DAY_S}+0",
     "paxos_pending_bytes": "1000+0",
 }
@@ -74,6 +79,10 @@ FAULTS = {
     "corruption": ("a", {"paxos_damaged_places": "1+0"}, ["DataDamaged"]),
     "snapshots": ("a", {"paxos_snapshot_failed": "1+0"}, ["SnapshotsFail"]),
     "archive": ("abc", {"paxos_archive_lag_seconds": "0+60"}, ["ArchiveBehind"]),
+    "failing archive": ("a", {"paxos_archive_failing": "1+0"}, ["ArchiveFailing"]),
+    "growing archive": ("a", {"paxos_archive_cleanup_failing": "1+0"}, ["ArchiveGrows"]),
+    "gap": ("abc", {"paxos_archive_gaps": "1+0"}, ["ArchiveHasGaps"]),
+    "one voter": ("abc", {"paxos_failures_tolerated": "0+0"}, ["TooFewVoters"]),
     "certificate": (
         "a",
         {"paxos_certificate_end_timestamp_seconds": f"{29 * DAY_S}+0"},

@@ -142,7 +142,8 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.setitem(listener_credentials, running.url, shown)
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
         with monkeypatch.context() as patch:
-            patch.setattr(running, "archiver", SimpleNamespace(status=lambda _: {"lag_s": 0.0}))
+            archive = {"lag_s": 0.0, "error": "", "is_failing": False, "gaps": []}
+            patch.setattr(running, "archiver", SimpleNamespace(status=lambda _: archive))
             text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9

@@ -9,10 +9,13 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 
+from paxos.archive.preflight import check_restorable, check_writable
 from paxos.cli.connect import fetch_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -24,7 +27,8 @@ from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
-from paxos.formation.settings import read_settings, resolve_data_path
+from paxos.formation.settings import NodeSettings, read_settings, resolve_data_path
+from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
@@ -45,19 +49,26 @@ EXAMPLES = [
 def doctor(target: Target) -> None:
     """Check this machine and the cluster for problems.
 
-    Checks disks, clocks, open file limits, addresses and certificates on this machine, and the
-    health of the reachable replicas. Run it on each machine, with the node's variables.
-    Addresses and certificates are checked once the node has run. It changes nothing.
+    Checks disks, clocks, open file limits, ports, addresses and certificates on this machine, and
+    the health of the reachable replicas. Run it on each machine, with the node's variables.
+    Addresses and certificates are checked once the node has run. It reads back what a restore
+    from the archive needs, and changes nothing.
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
-    A stopped cluster is not one; `paxos status --check` detects outages.
+    A stopped cluster is one, except before the first start of this machine's node.
     """
     responses = run(partial(fetch_statuses, target, use_full_timeout=True))
     checks = [] if target.file is None else _check_host(target.file, responses)
     options = click.get_current_context().params
-    if not (options["endpoints"] or options["config_file"]):
-        checks += _check_environment(target)
-    checks += run(_check_cluster, target, responses)
+    is_local = not (options["endpoints"] or options["config_file"])
+    if is_local:
+        checks += _check_environment(target, responses)
+    directories = _local_directories(target.file) if target.file else []
+    has_node = bool(directories or (is_local and os.environ.get("PAXOS_DATA", "").strip()))
+    is_new = has_node and not any((each / EVENTS_FILE_NAME).exists() for each in directories)
+    checks += run(_check_cluster, target, responses, is_new)
+    if has_node:  # another machine need not have access to the archive
+        checks += _read_archive(target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
     if target.json:
         print_json({"checks": [_json_fields(check) for check in checks]})
@@ -72,6 +83,10 @@ def doctor(target: Target) -> None:
         raise CommandError(Exit.REFUSED, f"{count} found")
 
 
+def _local_directories(cluster: ClusterFile) -> list[Path]:
+    return [path for e in cluster.entries if (path := cluster.data_directory(e.id)).is_dir()]
+
+
 def _format_verdict(check: PreflightResult) -> str:
     return StyledCell("warn", ERROR_STYLE) if check.diagnostics else "ok"
 
@@ -81,7 +96,9 @@ def _json_fields(check: PreflightResult) -> dict[str, Any]:
     return {"what": check.subject, "found": check.summary, "findings": diagnostics}
 
 
-def _check_environment(target: Target) -> Iterator[PreflightResult]:
+def _check_environment(
+    target: Target, responses: Sequence[NodeResponse]
+) -> Iterator[PreflightResult]:
     """Check the node that the variables describe. It has no cluster file before its first start."""
     data = os.environ.get("PAXOS_DATA", "").strip()
     if target.file is None and not data:
@@ -91,11 +108,35 @@ def _check_environment(target: Target) -> Iterator[PreflightResult]:
         yield preflight.check_disk("disk", resolve_data_path(data))
     if data and os.environ.get("PAXOS_URL"):
         try:
-            # Only a warning: an application may read the variable itself.
-            for variable, intended in read_settings().misspelled.items():
-                warn(f"{variable} is not a setting", hint=f"Did you mean {intended}?")
+            settings = read_settings()
         except ConfigurationInvalid as error:
             yield PreflightResult("variables", "invalid", (Diagnostic(str(error)),))
+            return
+        # Only a warning: an application may read the variable itself.
+        for variable, intended in settings.misspelled.items():
+            warn(f"{variable} is not a setting", hint=f"Did you mean {intended}?")
+        own = [each for each in responses if settings.placement.is_at(each.url)]
+        if not any(each.document or _is_stuck(each) for each in own):
+            yield from _check_before_start(settings)
+
+
+def _is_stuck(response: NodeResponse) -> bool:
+    return WAITING_PREFIX in response.reason or FOREIGN_CLUSTER_TEXT in response.reason
+
+
+def _check_before_start(settings: NodeSettings) -> Iterator[PreflightResult]:
+    """Check what a running node would report by itself."""
+    for subject, url in (("port", settings.listen), ("monitoring port", f"//{settings.http}")):
+        if (parts := urlsplit(url)).port:
+            yield preflight.check_port(subject, parts.hostname or "localhost", parts.port)
+    if settings.archive is not None:
+        yield check_writable(settings.archive.location)
+
+
+def _read_archive(target: Target, responses: Sequence[NodeResponse]) -> Iterator[PreflightResult]:
+    document = cluster_document(target.cluster, responses)
+    if document["archive"]:
+        yield check_restorable(document["archive"]["location"], document["cluster_id"])
 
 
 def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
@@ -135,17 +176,18 @@ def _check_certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterat
             yield PreflightResult(f"certificate of node {node}", "unusable", (diagnostic,))
 
 
-async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[PreflightResult]:
+async def _check_cluster(
+    target: Target, responses: list[NodeResponse], is_new: bool
+) -> list[PreflightResult]:
     documents = [response.document for response in responses if response.document is not None]
     if not documents:
-        stuck = [
-            each
-            for each in responses
-            if WAITING_PREFIX in each.reason or FOREIGN_CLUSTER_TEXT in each.reason
-        ]
-        if not stuck:
-            warn("no replica responded, so the cluster was not checked")
-            return []
+        if not (stuck := list(filter(_is_stuck, responses))):
+            text = "no replica responded, so the cluster was not checked"
+            if is_new:
+                warn(text)
+                return []
+            problem = Diagnostic(text, "start the nodes, or check the URLs; see `paxos status`")
+            return [PreflightResult("replicas", f"0 of {len(responses)} responded", (problem,))]
         findings = tuple(Diagnostic(each.reason) for each in stuck)
         return [PreflightResult("replicas", "none serves this cluster", findings)]
     document = cluster_document(target.cluster, responses)

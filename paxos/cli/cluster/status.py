@@ -63,9 +63,10 @@ EXAMPLES = [
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if there is no leader, a voter is down, a peer is in another cluster, "
-    "a disk or quota is full, the archive lags by a minute, or an edge cannot follow its cluster "
-    "or upload.",
+    help="Exit with status 1 if there is no leader, a voter is down, the cluster tolerates fewer "
+    "failures than its peer list should, a peer is in another cluster, a disk or quota is full, "
+    "the archive fails, lags by a minute or has a gap, or an edge cannot follow its cluster or "
+    "upload.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.

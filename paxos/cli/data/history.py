@@ -6,6 +6,7 @@ import base64
 import dataclasses
 import math
 from collections import deque
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, time
@@ -31,6 +32,7 @@ from paxos.archive.points import RestoreRequest
 from paxos.archive.restore import replay_archive
 from paxos.archive.sources import open_archive, open_source, split_location
 from paxos.archive.timeline import Timeline
+from paxos.archive.verification import find_corrupt
 from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
 from paxos.cli.data.backup import translate_corruption_errors
 from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
@@ -144,8 +146,25 @@ def print_history(
                 else:
                     print_line(call_with_stack(str, command))
         else:
+            _skip_corrupt_files(timeline)
             _print_ranges(timeline, as_json)
+            if all(each.last < timeline.last for each in history.ranges):
+                error = timeline.unreachable(timeline.last, "its latest state cannot be restored")
+                raise HistoryCorrupt(str(error))
         _warn_of_skipped_files(timeline)
+
+
+def _skip_corrupt_files(timeline: Timeline) -> None:
+    """Read back what a restore of the latest state needs."""
+
+    def check(file: FileInfo) -> None:
+        if file.is_snapshot:
+            deque(timeline.source.open_snapshot(file).parts(), maxlen=0)
+        else:
+            timeline.source.read_log(file)
+
+    for file, reason in sorted(find_corrupt(check, timeline.files).items()):
+        timeline.skip(file, HistoryCorrupt(reason))
 
 
 def _print_ranges(timeline: Timeline, as_json: bool) -> None:

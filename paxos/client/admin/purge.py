@@ -162,12 +162,14 @@ def _pending_reason(discovery: DiscoveryResult, member: Member, slot: Slot) -> s
 
 
 def _archive_expiry(discovery: DiscoveryResult) -> dict[str, datetime | None]:
-    """Every node uploads, so one that works is enough. Any may have the longest retention."""
+    """Only the leader reliably deletes files. Any node may have the longest retention."""
     now = datetime.now(UTC).replace(microsecond=0)
     archives = [each["archive"] for each in discovery.documents.values() if each.get("archive")]
+    leaders = (d.get("archive") for d in discovery.documents.values() if d["role"] == "leader")
+    failing = [each["location"] for each in leaders if each and each["error"]]
     expiry: dict[str, datetime | None] = dict.fromkeys(each["location"] for each in archives)
     for each in sorted(archives, key=lambda each: each["retention_s"]):
-        if not each["error"]:
+        if not each["error"] and each["location"] not in failing:
             retention = timedelta(seconds=each["retention_s"])
             expiry[each["location"]] = now + retention + ARCHIVE_EXPIRY_MARGIN
     return expiry

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -133,7 +134,26 @@ def test_doctor_validates_the_variables_unless_it_is_given_a_cluster(tmp_path, m
     seen = paxos("doctor")
     assert seen.exit_code == 1 and "PAXOS_LISTEN" in seen.stderr
     remote = paxos("doctor", "--endpoints", "tcp://127.0.0.1:7001", "--json")
-    assert (remote.exit_code, json_lines(remote)) == (0, [{"checks": []}])
+    checks = [each["what"] for each in json_lines(remote)[0]["checks"]]
+    assert (remote.exit_code, checks) == (1, ["replicas"])
+
+
+@pytest.mark.usefixtures("stopped_peers")
+def test_doctor_reports_a_busy_port_and_an_unwritable_archive(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("PAXOS_DATA", str(tmp_path / "a"))
+
+    def problems(archive):
+        monkeypatch.setenv("PAXOS_ARCHIVE", str(tmp_path / archive))
+        checks = json_lines(paxos("doctor", "--json"))[0]["checks"]
+        return {each["what"] for each in checks if each["findings"]} - {"disk", "open files"}
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        for name in ("PAXOS_URL", "PAXOS_PEERS"):
+            monkeypatch.setenv(name, f"tcp://127.0.0.1:{server.getsockname()[1]}")
+        assert problems("file/archive") == {"port", "archive access"}
+    assert problems("new/archive") == set()
+    assert list(tmp_path.iterdir()) == [tmp_path / "file"]
 
 
 def test_disk_check_needs_no_permission_in_the_parent_directory(tmp_path, monkeypatch):

@@ -1,0 +1,58 @@
+"""The checks of an archive that ``paxos doctor`` makes with its own credentials. They block."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import tempfile
+from pathlib import Path
+
+from paxos.archive.coverage import restorable_ranges
+from paxos.archive.errors import ArchiveUnreachable
+from paxos.archive.files import ClusterArchive
+from paxos.archive.settings import S3_PREFIX, parse_archive
+from paxos.archive.store import open_store
+from paxos.archive.verification import find_corrupt
+from paxos.core.errors import ConfigurationInvalid
+from paxos.operations.diagnostics import Diagnostic
+from paxos.operations.preflight import PreflightResult
+
+_ACCESS_REMEDY = "nodes must list, get, put and delete there; run this as the node's user"
+
+
+def check_writable(location: str) -> PreflightResult:
+    """Write and delete a file. This creates no directory, which may be a missing mount point."""
+    try:
+        if location.startswith(S3_PREFIX):
+            store, key = open_store(location, is_patient=False), f"doctor-{secrets.token_hex(4)}"
+            store.directories()
+            store.write(key, [b"paxos doctor\n"])
+            b"".join(store.read(key))
+            store.delete([key])
+        else:
+            existing = next(filter(os.path.lexists, (Path(location), *Path(location).parents)))
+            tempfile.TemporaryFile(dir=existing).close()
+    except (ArchiveUnreachable, OSError) as error:
+        problem = Diagnostic(f"cannot use {location}: {error}", _ACCESS_REMEDY)
+        return PreflightResult("archive access", "denied", (problem,))
+    return PreflightResult("archive access", f"{location} is writable")
+
+
+def check_restorable(location: str, cluster: str) -> PreflightResult:
+    """Read back everything that a restore of the latest state needs."""
+    try:
+        parse_archive(location)  # checks that obstore is installed
+        store = open_store(f"{location}/{cluster}", is_patient=False)
+        archive = ClusterArchive(location, cluster, store)
+        files = archive.list_files()
+        corrupt = find_corrupt(archive.verify, files)
+    except (ArchiveUnreachable, ConfigurationInvalid) as error:
+        problem = Diagnostic(f"cannot read it: {error}", _ACCESS_REMEDY)
+        return PreflightResult("archive contents", "unreadable", (problem,))
+    remedy = "run `paxos backup` now. A running cluster that notices it uploads a new snapshot"
+    problems = [Diagnostic(f"{file.key}: {why}", remedy) for file, why in sorted(corrupt.items())]
+    ranges = restorable_ranges(each for each in files if each not in corrupt)
+    if files and (not ranges or ranges[-1].last < files[-1].last):
+        problems.append(Diagnostic("the latest state cannot be restored", remedy))
+    summary = f"can restore {ranges[-1]}" if ranges else "nothing can be restored yet"
+    return PreflightResult("archive contents", summary, tuple(problems))

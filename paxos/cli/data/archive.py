@@ -1,0 +1,113 @@
+"""``paxos archive``: an operator's decisions about the archive of a running cluster."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from paxos.archive import admin, intervals
+from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.fence import TAKE_OVER
+from paxos.archive.files import ClusterArchive
+from paxos.archive.settings import parse_archive
+from paxos.archive.store import open_store
+from paxos.cli.connect import fetch_statuses, run
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
+from paxos.cli.options import Target, client_options
+from paxos.cli.output import print_json, print_line
+from paxos.input.quantities import timestamp_text
+from paxos.operations.status import cluster_document
+
+_TAKE_OVER_EXAMPLES = [("resume archiving after the cluster has moved", "paxos archive take-over")]
+_ACCEPT_EXAMPLES = [("let `status --check` pass after an outage", "paxos archive accept-gaps")]
+_ACCESS_HINT = "Run this on a node's machine, as its user and with its variables."
+
+
+@click.group(cls=GroupWithExamples, examples=[*_TAKE_OVER_EXAMPLES, *_ACCEPT_EXAMPLES])
+def archive() -> None:
+    """Take over the archive, or accept its gaps.
+
+    Both commands write to the archive themselves, so run them with a node's credentials for it.
+    """
+
+
+@archive.command("take-over", cls=CommandWithExamples, examples=_TAKE_OVER_EXAMPLES)
+@client_options
+def take_over(target: Target) -> None:
+    """Make this cluster the only one that writes its archive.
+
+    A cluster that has moved as a whole looks like a copy, and stops archiving until you run this.
+    So does one whose archive has disappeared; this starts the archive again. Never run it on a
+    copy: the original would stop archiving, and a restore would return the copy's data.
+    """
+    files = _open(target)
+    status = _wait_until(target, lambda s: s["error"] or s["has_conditional_puts"] is not None)
+    if TAKE_OVER in status["error"]:
+        key = int(status["next_key"])
+        _change(lambda: admin.take_over(files, key))
+        _wait_until(target, lambda s: TAKE_OVER not in s["error"])
+    elif status["is_failing"]:
+        raise CommandError(Exit.REFUSED, f"archiving fails for another reason: {status['error']}")
+    if target.json:
+        print_json({"location": files.location})
+    else:
+        print_line(f"this cluster owns {files.location}")
+
+
+@archive.command("accept-gaps", cls=CommandWithExamples, examples=_ACCEPT_EXAMPLES)
+@client_options
+def accept_gaps(target: Target) -> None:
+    """Stop reporting the times that the archive is now known to lack.
+
+    A gap fails `paxos status --check` until it expires or you accept it. Those times still cannot
+    be restored, and a later gap is reported again.
+    """
+    files = _open(target)
+    gaps = [[*map(timestamp_text, gap)] for gap in _change(lambda: admin.accept_gaps(files))]
+    _wait_until(target, lambda status: not any(gap in status["gaps"] for gap in gaps))
+    if target.json:
+        print_json({"location": files.location, "gaps": gaps})
+    else:
+        for line in [f"accepted the gap from {a} to {b}" for a, b in gaps] or ["there is no gap"]:
+            print_line(line)
+
+
+def _fetch(target: Target) -> tuple[str, dict[str, Any]]:
+    """Return the cluster's ID, and the archive's status on its leader."""
+    document = cluster_document(target.cluster, run(fetch_statuses, target))
+    leader = next((each for each in document["nodes"] if each["role"] == "leader"), None)
+    if leader is None:
+        raise CommandError(Exit.UNREACHABLE, "no leader responded", "See `paxos status`.")
+    if "next_key" not in (leader["archive"] or {}):
+        hint = "Set PAXOS_ARCHIVE, and run this release on every node."
+        raise CommandError(Exit.REFUSED, "the leader has no archive with an owner", hint)
+    return document["cluster_id"], leader["archive"]
+
+
+def _open(target: Target) -> ClusterArchive:
+    cluster, status = _fetch(target)
+    location = parse_archive(status["location"]).location  # checks that obstore is installed
+    store = open_store(f"{location}/{cluster}", is_patient=False)
+    return ClusterArchive(location, cluster, store)
+
+
+def _change(change: Callable[[], Any]) -> Any:
+    try:
+        return change()
+    except HistoryUnavailable as error:
+        raise CommandError(Exit.UNREACHABLE, str(error), _ACCESS_HINT) from error
+
+
+def _wait_until(target: Target, condition: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+    deadline = time.monotonic() + target.timeout_s
+    while not condition(status := _fetch(target)[1]):
+        if time.monotonic() > deadline:
+            raise CommandError(
+                Exit.REFUSED, "the leader's view of the archive has not changed", _ACCESS_HINT
+            )
+        time.sleep(intervals.POLL_INTERVAL_S)
+    return status

@@ -1,0 +1,90 @@
+"""What an operator's commands say about an archive, and how they repair it."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+
+import paxos
+from paxos import cluster
+from paxos.archive import intervals
+from paxos.monitoring.metrics import PrometheusCollector
+from tests.archive.clusters import add, add_files, archived, create, files_of, running, status
+from tests.cli.replicas import json_lines
+from tests.cli.replicas import paxos as run_command
+from tests.waiting import until
+
+
+async def command(made, *words):
+    return await trio.to_thread.run_sync(run_command, *words, "--config", str(made.path))
+
+
+def flip_bit(archive, made, file):
+    path = archive / made.cluster / file.key
+    data = bytearray(path.read_bytes())
+    data[-30] ^= 1
+    path.write_bytes(data)
+
+
+def gauge(node, name):
+    lines = PrometheusCollector(None).text(node.metrics()).decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+
+async def test_moved_cluster_fails_the_check_until_it_takes_over_the_archive(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+    shutil.copytree(tmp_path / "c", tmp_path / "moved")
+    moved = cluster.load(tmp_path / "moved/cluster.toml")
+    async with running(moved, archive) as (node,):
+        await add(node, "ann", 2)
+        await until(lambda: status(node)["error"])
+        checked = await command(moved, "status", "--check")
+        assert checked.exit_code == 1 and "paxos archive take-over" in checked.stderr
+        assert gauge(node, "paxos_archive_failing") == 1
+        taken = await command(moved, "archive", "take-over")
+        assert taken.exit_code == 0, taken.output
+        await archived(node)
+        assert (await command(moved, "status", "--check")).exit_code == 0
+        assert gauge(node, "paxos_archive_failing") == 0
+    assert paxos.open_history(archive).state("bank").money == {"ann": 3}
+
+
+@pytest.mark.slow
+async def test_corrupt_file_becomes_a_gap_that_fails_the_check_until_it_is_accepted(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1, 2, 3, 4])
+        flip_bit(archive, made, files_of(made, archive).list_log()[-3])
+        await until(lambda: status(node)["gaps"] and not status(node)["error"])
+    async with running(made, archive) as (node,):
+        await until(lambda: gauge(node, "paxos_archive_gaps"))
+        checked = await command(made, "status", "--check")
+        assert checked.exit_code == 1 and "paxos archive accept-gaps" in checked.stderr
+        accepted = await command(made, "archive", "accept-gaps", "--json")
+        assert len(json_lines(accepted)[0]["gaps"]) == 1
+        await archived(node)
+        assert (await command(made, "status", "--check")).exit_code == 0
+    assert paxos.open_history(archive).state("bank").money == {"ann": 10}
+
+
+async def test_doctor_and_inspect_read_back_what_a_restore_needs(tmp_path, monkeypatch):
+    monkeypatch.setattr(intervals, "CHECK_INTERVAL_S", 1000)
+    monkeypatch.setattr(intervals, "AUDIT_INTERVAL_S", 1000)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+        await until(lambda: status(node)["verified_s"] is not None)
+        await add_files(node, [2, 3])
+        assert "archive contents:" not in (await command(made, "doctor")).stderr
+        flip_bit(archive, made, file := files_of(made, archive).list_log()[-2])
+        seen = await command(made, "doctor")
+        assert seen.exit_code == 1 and file.key in seen.stderr
+        assert "the latest state cannot be restored" in seen.stderr
+    inspected = run_command("inspect", str(archive))
+    assert inspected.exit_code != 0 and file.key in inspected.stderr
+    stopped = await command(made, "doctor")
+    assert stopped.exit_code == 1 and "0 of 1 responded" in stopped.stdout
