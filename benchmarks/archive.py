@@ -43,8 +43,10 @@ def wait_for_archive(cluster: Cluster) -> None:
 
     def is_idle() -> bool:
         archives = [node["archive"] for node in cluster.statuses() if node["archive"]]
-        if errors := [each["error"] for each in archives if each["error"]]:
-            raise ClusterFailed(errors[0])
+        # An archive that waits for a snapshot reports that, but only needs time.
+        errors = [each["error"] for each in archives if "until a snapshot" not in each["error"]]
+        if error := next(filter(None, errors), ""):
+            raise ClusterFailed(error)
         return not any(each["lag_s"] for each in archives)
 
     wait_until(120, is_idle, "current archive")
