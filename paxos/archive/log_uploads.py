@@ -15,9 +15,11 @@ from paxos.archive import intervals
 from paxos.archive.backlog import Backlog
 from paxos.archive.fence import Fence
 from paxos.archive.files import ClusterArchive
-from paxos.archive.format import FileInfo, describe_entries, encode_entries
+from paxos.archive.format import FileInfo, Header, describe_entries, encode_entries
 from paxos.archive.host import Host
+from paxos.archive.merging import Merger
 from paxos.archive.steps import Steps, call
+from paxos.core.config import FEATURE_ARCHIVE_WRITER
 from paxos.core.ids import Slot
 
 
@@ -28,6 +30,7 @@ class LogUploads:
         backlog: The slots that the archive may lack.
         archived: The first and last slot of the latest run of slots that the archive has.
         has_compared: Whether the node has listed the archive, and compared it with its own slots.
+        merger: Merges the files later.
         required_slot: The archive needs a snapshot at or after this slot.
     """
 
@@ -41,7 +44,7 @@ class LogUploads:
     ) -> None:
         self._archive, self._host, self._fence = archive, host, fence
         self._cluster_file, self._announce = cluster_file, announce
-        self.backlog = Backlog()
+        self.backlog, self.merger = Backlog(), Merger(archive, fence, host)
         self.archived: tuple[Slot, Slot] = (0, 0)
         self.has_compared = False
         # A deploy may have changed the code without a new version, so this code may be unable to
@@ -99,6 +102,8 @@ class LogUploads:
         yield from self._fence.confirm()
         yield from call(self._archive.write, file, body, self._cluster_file, previous, digest)
         self._remove([file])
+        if self._host.view().feature >= FEATURE_ARCHIVE_WRITER:
+            self.merger.remember(file, (Header("", self._cluster_file, previous, digest), entries))
         self._announce()
         if self._uploaded_at is None:
             self.required_slot = max(self.required_slot, file.first - 1)

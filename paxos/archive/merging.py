@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from paxos.archive import intervals
-from paxos.archive.backlog import FILE_BYTES_MAX
+from paxos.archive.backlog import ENTRY_OVERHEAD_BYTES, FILE_BYTES_MAX
 from paxos.archive.errors import FileDeleted, HistoryCorrupt
 from paxos.archive.fence import Fence
 from paxos.archive.files import ClusterArchive
@@ -27,6 +27,15 @@ FULL_BYTES = FILE_BYTES_MAX // 2
 
 PARTS_MIN = 32
 """A run of files that may still grow is merged once it has this many. Each merge costs a put."""
+
+RECENT_BYTES_MAX = 16 * 1024 * 1024
+"""The memory for files that await their merge. Downloading them again would cost a request each."""
+
+Part = tuple[Header, list[Entry]]
+
+
+def _memory(part: Part) -> int:
+    return sum(len(entry.value.commands) + ENTRY_OVERHEAD_BYTES for entry in part[1])
 
 
 def find_redundant(files: Iterable[FileInfo]) -> dict[FileInfo, list[FileInfo]]:
@@ -81,6 +90,22 @@ class Merger:
         self._archive, self._fence, self._host = archive, fence, host
         self._ends: set[Slot] = set()  # where the settings or the history have turned out to change
         self._seen_at: dict[str, float] = {}  # for each file that contains others
+        self._recent: dict[str, Part] = {}  # oldest first
+        self._recent_bytes = 0
+
+    def remember(self, file: FileInfo, part: Part) -> None:
+        """Keep the contents of a file that this node has uploaded, if it is small."""
+        self._take(file.key)
+        if (size := _memory(part)) < FULL_BYTES:
+            self._recent[file.key] = part
+            self._recent_bytes += size
+        while self._recent_bytes > RECENT_BYTES_MAX:
+            self._take(next(iter(self._recent)))
+
+    def _take(self, key: str) -> Part | None:
+        if part := self._recent.pop(key, None):
+            self._recent_bytes -= _memory(part)
+        return part
 
     def merge(self, files: Sequence[FileInfo]) -> Steps[None]:
         """Delete the redundant ones among the archive's intact ``files``, and merge small ones."""
@@ -101,10 +126,12 @@ class Merger:
                 yield from self._merge_run(run)
 
     def _merge_run(self, run: Sequence[FileInfo]) -> Steps[None]:
-        parts: list[tuple[Header, list[Entry]]] = []
+        parts: list[Part] = []
         for file in run:
             try:
-                header, entries = yield from call(self._archive.read_exact_log, file)
+                header, entries = self._take(file.key) or (
+                    yield from call(self._archive.read_exact_log, file)
+                )
             except FileDeleted:
                 break
             except HistoryCorrupt as error:
@@ -117,7 +144,7 @@ class Merger:
             parts.append((header, entries))
         yield from self._write(parts)
 
-    def _write(self, parts: Sequence[tuple[Header, list[Entry]]]) -> Steps[None]:
+    def _write(self, parts: Sequence[Part]) -> Steps[None]:
         if len(parts) > 1:
             yield from self._fence.confirm()
             file = yield from call(_write_merged, self._archive, parts)
@@ -125,7 +152,7 @@ class Merger:
             yield from mark_intact(self._fence, file)
 
 
-def _continues(before: tuple[Header, list[Entry]], header: Header, entries: list[Entry]) -> bool:
+def _continues(before: Part, header: Header, entries: list[Entry]) -> bool:
     """Whether a file has the settings of the one before, which a restore reads, and its history."""
     last = before[1][-1]
     overlap = last.slot + 1 - entries[0].slot
@@ -134,7 +161,7 @@ def _continues(before: tuple[Header, list[Entry]], header: Header, entries: list
     return is_same_history and header.cluster_file == before[0].cluster_file
 
 
-def _write_merged(archive: ClusterArchive, parts: Sequence[tuple[Header, list[Entry]]]) -> FileInfo:
+def _write_merged(archive: ClusterArchive, parts: Sequence[Part]) -> FileInfo:
     merged: list[Entry] = []
     digests: dict[Slot, str] = {}
     for header, entries in parts:

@@ -14,7 +14,7 @@ from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo
 from paxos.archive.host import Host
 from paxos.archive.log_uploads import LogUploads
-from paxos.archive.merging import FULL_BYTES, Merger
+from paxos.archive.merging import FULL_BYTES
 from paxos.archive.owner import OwnerRecord
 from paxos.archive.snapshot_uploads import SnapshotUploads
 from paxos.archive.steps import Steps, call
@@ -49,7 +49,6 @@ class Upkeep:
     ) -> None:
         self._archive, self._host, self._fence = archive, host, fence
         self._uploads, self._checks, self._retention_us = uploads, checks, retention_us
-        self._merger = Merger(archive, fence, host)
         self._snapshot_scrubber = Scrubber(archive, fence, host)
         self._log_scrubber = Scrubber(archive, fence, host)
         # A random start lets a cluster that restarts often still reach every file.
@@ -84,7 +83,7 @@ class Upkeep:
         yield from self._snapshot_scrubber.scrub(snapshots)
         self._verified_base = snapshots[0] if snapshots else None
         for file in log:
-            # A merge reads the smaller files, and a second request for each would cost too much.
+            # Smaller files are read back once they are merged, which takes fewer requests.
             if file.size >= FULL_BYTES and file.last > self._verified_through:
                 yield from verify(*tools, file)
                 self._verified_through = file.last
@@ -118,7 +117,7 @@ class Upkeep:
     def merge(self) -> Steps[None]:
         """Merge the files that the last audit has listed."""
         if self._is_active and (files := self._unmerged) is not None:
-            yield from self._merger.merge(files)
+            yield from self._uploads.merger.merge(files)
             if self._unmerged is files:
                 self._unmerged = None
 

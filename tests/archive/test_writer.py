@@ -88,7 +88,7 @@ def test_one_write_a_second_costs_a_third_of_a_listing_by_every_node():
     requests = cluster.store.requests
     cost = requests["PUT"] + requests["LIST"] + requests["GET"] * 0.08
     assert cost / seconds <= (302_000 + 867_000) / (7 * 86_400) / 3
-    assert len(cluster.store.objects) < 400
+    assert len(cluster.store.objects) < 400 and requests["GET"] < requests["PUT"]
     assert_healthy(cluster)
 
 
