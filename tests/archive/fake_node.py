@@ -62,10 +62,10 @@ class FakeCluster:
         """Let time pass, with one write a second unless ``commands`` is empty."""
         polls = round(1 / intervals.POLL_INTERVAL_S)
         for _ in range(seconds):
-            if commands:
-                self.decide(commands)
             for poll in range(polls):
                 self.now = round(self.now + 1 / polls, 6)
+                if commands and poll == 0:
+                    self.decide(commands)
                 for node in self.nodes:
                     for task in node.writer.tasks if poll == 0 else ["log"]:
                         run(node.writer.attempt(task))
