@@ -103,24 +103,22 @@ def measure_restore(archive: str, entries: int, commands: int) -> tuple[float, f
         wait_until(120, files.list_snapshots, "snapshot in the archive")
         put(cluster, range(commands))
         wait_for_archive(cluster)
-        cluster.stop(1)
-
-        log = cluster.owned.directory / "n1.log"
-        log.write_text("")
-        os.environ["PAXOS_ARCHIVE"] = ""
-        began = time.monotonic()
-        cluster.serve(1)
-        wait_until(600, lambda: '"event":"ready"' in log.read_text(), "restart")
-        restart_s = time.monotonic() - began
         decided = cluster.wait_for_leader()["snapshot"]["through"] + commands // 100
         cluster.stop(1)
 
+        # The restore comes first, because a restart adds a snapshot of the end to the archive.
         began = time.monotonic()
         printed = cluster.paxos("restore", files.location, "restored", "--replicas", "1", "--json")
         restore_s = time.monotonic() - began
         if json.loads(printed)["through"] < decided:
             raise ClusterFailed(f"the restore stopped early: {printed}")
-        return restart_s, restore_s
+
+        log = cluster.owned.directory / "n1.log"
+        log.write_text("")
+        began = time.monotonic()
+        cluster.serve(1)
+        wait_until(600, lambda: '"event":"ready"' in log.read_text(), "restart")
+        return time.monotonic() - began, restore_s
 
 
 def main(arguments: Sequence[str] | None = None) -> bool:

@@ -6,7 +6,6 @@ import base64
 import dataclasses
 import math
 from collections import deque
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, time
