@@ -18,4 +18,16 @@ nodes. The properties are:
   neither brief nor stray.
 - A directory that has been used with TLS is never used without it.
 - If a quorum survives, the printed advice makes every host a member, and no other member remains.
+
+A quarter of the seeds have an archive, with the production code of its writer and of the choice
+among its clusters. All disks are lost, the bucket fails, old disks return, and a staging cluster
+shares the archive. The operator leaves settings in place or forgets them on a node, restores two
+nodes, and overrides the wait for silent peers. The properties are:
+
+- No restorable time within the retention is lost. No empty cluster, old predecessor or repeated
+  point takes the place of newer data.
+- A restore gives a state that the intended cluster has had, and never that of staging.
+- Two clusters of one lineage never both keep writing after they have met.
+- A staging cluster never retires production.
+- In the end, one setting restores a healthy cluster.
 """

@@ -6,12 +6,16 @@ knows only what its electors hold. The real leader's validation applies to membe
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import zlib
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
+from typing import NamedTuple
 
 from jepsen_like.formation_sim.disk import Log, Violation
+from paxos.archive.format import Entry
 from paxos.core.config import Configuration
 from paxos.core.consensus.membership import change_error
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.formation.messages import ClusterView
 
@@ -19,16 +23,39 @@ LogsByVoter = Mapping[Voter, Log]
 """The open logs of a cluster's nodes that can reach each other."""
 
 
+class State(NamedTuple):
+    """The last slot, its time in microseconds, and a checksum of all values through it."""
+
+    slot: int = 0
+    time: int = 0
+    digest: int = 0
+
+    def after(self, value: Value) -> State:
+        """Return the state after one more slot."""
+        return State(self.slot + 1, value.calendar or 0, zlib.crc32(value.commands, self.digest))
+
+
 class Cluster:
     """The decided history of one cluster.
 
+    Args:
+        initial: The bootstrap configuration.
+        start: The state that it was restored from, or the empty one.
+        clock: Returns the time of a decision, in microseconds.
+
     Attributes:
+        states: The state that goes with each item of ``history``.
+        entries: The decided slots.
+        has_archive: Whether a member has ever had the setting, which the cluster then remembers.
         history: The configuration after each decision, starting with the bootstrap configuration.
         leader: The current leader, if any.
         writes: The number of acknowledged writes.
     """
 
-    def __init__(self, initial: Configuration) -> None:
+    def __init__(self, initial: Configuration, start: State, clock: Callable[[], int]) -> None:
+        self.states, self._clock = [start], clock
+        self.entries: list[Entry] = []
+        self.has_archive = False
         self.history = [initial]
         self.leader: Voter | None = None
         self.writes = 0
@@ -99,6 +126,10 @@ class Cluster:
         if target is not self.latest:
             holders += _sample_quorum(target, running, rng)  # these settle the change
         self.history.append(target)
+        time = max(self._clock(), self.states[-1].time + 1)
+        value = Value(time, f"{self.leader} {time}".encode(), None, time)
+        self.states.append(self.states[-1].after(value))
+        self.entries.append(Entry(self.states[-1].slot, value))
         for voter in holders:
             running[voter].length = len(self.history) - 1
 

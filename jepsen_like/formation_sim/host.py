@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
 
+from jepsen_like.formation_sim.archive import Archiver
 from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount, Violation
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES
@@ -34,6 +35,8 @@ class Process:
         started_at: When it was started, in seconds.
         called_at: When a member of another cluster last called it, in seconds.
         answered_at: The step at which each URL gave the last answer that has arrived.
+        check: What it knows about its archive.
+        archiver: Its part in archiving, once its log is open.
     """
 
     def __init__(
@@ -51,6 +54,10 @@ class Process:
         self.called_at = float("-inf")
         self.answered_at: dict[str, int] = {}
         self._dialed: tuple[Configuration, dict[Voter, str]] | None = None
+        self.check = ArchiveCheck(host.restore)
+        if host.has_archive and not host.restore:
+            self.check.objection = "it is checking its archive"
+        self.archiver: Archiver | None = None
         self._open(now)
 
     @property
@@ -74,6 +81,10 @@ class Process:
             lower = (each for each in stored if each.node < self.voter.node)
             self._dialed = latest, {v: self.rules.locate(latest, v, stored[v]) for v in lower}
         return self._dialed[1]
+
+    def create_log(self, file: ClusterFile) -> None:
+        """Create the log of a restore."""
+        self._files.create_log(file, 1, file.node(1).data)
 
     def begin_round(self) -> None:
         """Make the checks that a node makes in each round of probes."""
@@ -106,16 +117,14 @@ class Process:
 
     def _open(self, now: float) -> None:
         directory, disk = self.directory, self._host.disk
-        self.log = None
+        self.log = self.archiver = None
         if directory.may_open and directory.node is not None:
             log = disk.logs[directory.file.node(directory.node).data]
             if log.is_corrupt:
                 directory.abandon_log(DataDamaged("corrupt"))
             else:
                 self.log = log
-        self.rules = (
-            directory.member_rules(now) if self.log else directory.rules(now, ArchiveCheck())
-        )
+        self.rules = directory.member_rules(now) if self.log else directory.rules(now, self.check)
         if self.cluster:
             disk.cluster_ids.add(self.cluster)
         directory.record_tls(self._tls)
@@ -132,6 +141,9 @@ class Host:
         placement: Its command line.
         disk: The mounted disk.
         has_tls_options: Whether its command line has a certificate.
+        has_archive: Whether its command line has the archive.
+        restore: Its ``restore`` setting.
+        is_staging: Whether it is meant for a staging cluster.
         is_stray: Whether it is a mistake, and not part of the deployment.
         process: The running process, if any.
         message: What it last printed: why it waits, or why it refuses to start.
@@ -143,6 +155,9 @@ class Host:
     placement: Placement
     disk: Disk
     has_tls_options: bool = False
+    has_archive: bool = False
+    restore: str = ""
+    is_staging: bool = False
     is_stray: bool = False
     process: Process | None = None
     message: str = ""

@@ -9,6 +9,7 @@ from jepsen_like.formation_sim.disk import Disk, Log, Violation
 from jepsen_like.formation_sim.host import Host
 from paxos.core.ids import Voter
 from paxos.formation.messages import BootstrapRecord
+from paxos.formation.retirement import RETIRED_FILE
 from paxos.formation.steps import Propose
 
 BRIEF_S = 8.0
@@ -40,8 +41,8 @@ class Invariants:
         if process is None or process.log is None:
             return
         name = process.cluster
-        if name not in self._clusters:
-            self._clusters[name] = Cluster(process.directory.file.configurations().latest)
+        if RETIRED_FILE in process.log.texts:
+            raise Violation("one writer", f"{host} opens a retired log")
         if process.log.is_copy:
             raise Violation("no copy joins", f"{host} runs on a copy as {process.voter}")
         if self._open_logs.setdefault((name, process.voter), process.log) is not process.log:
@@ -51,6 +52,10 @@ class Invariants:
     def on_running(self, voters: Iterable[Voter], step: int) -> None:
         """Record which nodes are connected."""
         self._connected_at |= dict.fromkeys(voters, step)
+
+    def on_offline_restore(self, cluster: str, disk: Disk) -> None:
+        """Record a cluster that a command has founded."""
+        self._founding_disks[cluster] = [disk]
 
     def on_bind(self, host: Host, record: BootstrapRecord, step: int, time_s: float) -> None:
         """Check that a node may choose this cluster."""

@@ -11,6 +11,7 @@ from jepsen_like.formation_sim.consensus import Cluster
 from jepsen_like.formation_sim.disk import Disk, Violation
 from jepsen_like.formation_sim.host import Host
 from jepsen_like.formation_sim.operator import MISTAKES, Operator
+from jepsen_like.formation_sim.restores import DISASTERS, RestoreOperator
 from jepsen_like.formation_sim.world import World
 from jepsen_like.outcome import Outcome
 from paxos.core.ids import Voter
@@ -24,6 +25,12 @@ STEP_S = 0.05
 ROUND_S = 2.0
 ADVICE_INTERVAL_ROUNDS = 6
 """The operator reads the messages this rarely, so that the nodes first get their own chance."""
+
+RESTORE_SEED_PERIOD = 4
+"""One of this many seeds has an archive, and disasters instead of the other faults."""
+
+MEETING_ROUNDS = 6
+"""Clusters that meet at all do so within this many calm rounds. As many more must stop one."""
 
 _DURABLE_WRITE_NAMES = (
     *("writing candidate", "creating a log", "writing cluster.toml", "renaming candidate"),
@@ -39,6 +46,13 @@ REQUIRED_EVENTS: Final = (
     *(*MISTAKES, "open", "copied", "record its new", "unlisted growth"),
     *("advice: member update", "advice: empty the directory", "advice: delete"),
     "a new cluster after every disk was lost",
+    *(*DISASTERS, "restore", "retire", "refuse", "archived files deleted", "restored for good"),
+    *(
+        "a restore waits",
+        "a restore is refused",
+        "a point is not repeated",
+        "advice: name a cluster",
+    ),
 )
 """The events that a range of seeds must reach."""
 
@@ -47,8 +61,11 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
     run = _SimulationRun(World(Random(seed), trace))
     try:
-        run.inject_faults()
-        run.heal()
+        if seed % RESTORE_SEED_PERIOD == 2:
+            run.survive_disasters()
+        else:
+            run.inject_faults()
+            run.heal()
     except Violation as violation:
         return Outcome(seed, violation.name, str(violation), run.world.hits)
     return Outcome(seed, "", "", run.world.hits)
@@ -60,7 +77,8 @@ def summary(hits: Counter[str]) -> str:
     return (
         f"{hits['write acknowledged']} writes, {crashes} crashes at durable writes,"
         f" {hits['wipe'] + hits['unmount']} wipes, {hits['take over the']} replacements,"
-        f" {sum(hits[each] for each in MISTAKES)} operator mistakes"
+        f" {sum(hits[each] for each in MISTAKES)} operator mistakes, {hits['restore']} restores,"
+        f" {hits['retire']} retired nodes"
     )
 
 
@@ -223,6 +241,56 @@ class _SimulationRun:
             world.invariants.removed = (host.placement.url, host.disk)
             world.record("removal", host)
         self._may_reconfigure = False
+
+    # --- restores ---------------------------------------------------------------------------------
+
+    def survive_disasters(self) -> None:
+        world, rng = self.world, self._rng
+        crash_rate, world.crash_rate = world.crash_rate / 2, 0.0
+        world.after_write, self._faults_max, self._may_reconfigure = lambda _: None, 0, False
+        world.invariants.new_node_ids_max = 1000
+        world.bucket.loss_rate = rng.choice((0.0, 0.0, 0.1))
+        for host in world.hosts:
+            host.has_archive = True
+        operator = RestoreOperator(world, self._run_fair_rounds)
+        self._run_fair_rounds(10)
+        for _ in range(rng.choice((1, 2, 3, 4))):
+            world.crash_rate = crash_rate
+            operator.cause(rng.choice(DISASTERS))
+            self._run_random_steps(rng.randrange(STEPS_PER_HOST // 2))
+            self._run_fair_rounds(rng.choice((0, 3)))
+            world.crash_rate = 0.0
+            for host in world.hosts:
+                host.is_partitioned = False
+            world.bucket.is_down &= rng.random() < 0.3
+            if rng.random() < 0.7:
+                self._check_meetings()
+        world.bucket.is_down = False
+        if not operator.restore_for_good():
+            return
+        for rounds in range(1, HEALING_ROUNDS_MAX):
+            self._run_fair_round()
+            if any(map(self._is_healthy, world.clusters)):
+                world.record("restored for good")
+                return
+            if rounds % ADVICE_INTERVAL_ROUNDS == 0:
+                operator.follow_advice()
+        raise Violation("healing", f"no restore: { ({str(h): h.message for h in world.hosts}) }")
+
+    def _check_meetings(self) -> None:
+        world = self.world
+        world.lineage.meetings.clear()
+        self._run_fair_rounds(MEETING_ROUNDS)
+        meetings = set(world.lineage.meetings)
+        self._run_fair_rounds(MEETING_ROUNDS - 1)
+        before = {name: each.writes for name, each in world.clusters.items()}
+        self._run_fair_round()
+        world.lineage.meetings = meetings
+        world.lineage.check_writers([n for n in before if world.clusters[n].writes > before[n]])
+
+    def _run_fair_rounds(self, count: int) -> None:
+        for _ in range(count):
+            self._run_fair_round()
 
     # --- healing ----------------------------------------------------------------------------------
 

@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 
-from jepsen_like.formation_sim.consensus import Cluster, LogsByVoter
+from jepsen_like.formation_sim.archive import LOCATION, Archiver, Bucket, replay
+from jepsen_like.formation_sim.consensus import Cluster, LogsByVoter, State
 from jepsen_like.formation_sim.disk import Crash, Disk
 from jepsen_like.formation_sim.host import Host, Process
 from jepsen_like.formation_sim.invariants import Invariants
+from jepsen_like.formation_sim.lineage_invariants import LineageInvariants
+from paxos.archive.catalog import ArchivedCluster
+from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.points import RestoreRequest, parse_restore_setting
+from paxos.cluster import ClusterFile, NodeEntry
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.messages import Archived
 from paxos.formation import messages
 from paxos.formation.member_rules import MemberRules
 from paxos.formation.messages import ClusterView
 from paxos.formation.placement import Placement
-from paxos.formation.steps import Bind, Propose, Wait
+from paxos.formation.records import record_from_file
+from paxos.formation.restoration import check_archive, choose_for_node
+from paxos.formation.steps import Bind, Propose, Restore, Retire, Step, Wait
 from paxos.formation.survey import Survey
 from paxos.storage.base import StorageError
+
+START_US = 2 * 10**15
+RETENTION_US = 100 * 10**6
 
 
 @dataclass(slots=True)
@@ -56,14 +68,17 @@ class World:
         self.clusters: dict[str, Cluster] = {}
         self.probes: list[Probe] = []
         self.proposals: list[tuple[str, Propose]] = []
+        self._founded: set[str] = set()
         self.crash_rate = 0.0
         self.after_write: Callable[[Host], None] = lambda _: None
+        self.bucket = Bucket(rng, RETENTION_US)
         self.invariants = Invariants(self.hosts, self.clusters)
+        self.lineage = LineageInvariants(self.clusters, self.bucket)
 
     @property
     def deployment(self) -> list[Host]:
         """The hosts that are meant to be members."""
-        return [each for each in self.hosts if not each.is_stray]
+        return [each for each in self.hosts if not (each.is_stray or each.is_staging)]
 
     def record(self, event: str, actor: object = "") -> None:
         """Count an event, and add it to the trace."""
@@ -75,6 +90,10 @@ class World:
         """Begin the next step."""
         self.now += 1
         self.time_s += seconds
+
+    def clock_us(self) -> int:
+        """Return the wall-clock time. It differs between two steps."""
+        return START_US + round(self.time_s * 10**6) + self.now
 
     def add_hosts(self, count: int, *, are_listed: bool = True) -> None:
         """Grow the deployment. The hosts that are already there keep their peer list."""
@@ -100,7 +119,7 @@ class World:
         try:
             if host.process is None:
                 host.process = Process(host, self._maybe_crash, self.rng, self.time_s)
-                self.invariants.on_start(host)
+                self._on_start(host, host.process)
             elif not host.process.has_exited:
                 self._run_formation_step(host, host.process)
         except Crash as crash:
@@ -110,10 +129,22 @@ class World:
             self.record("the node stops", f"{host} ({error})")
             host.process, host.message = None, str(error)
 
+    def _on_start(self, host: Host, process: Process) -> None:
+        if process.log is not None:
+            if (name := process.cluster) not in self.clusters:
+                initial = process.directory.file.configurations().latest
+                start = self.lineage.starts.get(name, State())
+                self.clusters[name] = Cluster(initial, start, self.clock_us)
+            self.clusters[name].has_archive |= host.has_archive
+        self.invariants.on_start(host)
+
     def _run_formation_step(self, host: Host, process: Process) -> None:
         process.begin_round()
+        self._use_archive(host, process)
         rules, view, now = process.rules, self._cluster_view(process), self.time_s
         step = rules.decide(now, view)
+        if isinstance(step, Restore):
+            step = self._restore_node(host, process)
         if isinstance(step, Propose | Wait):
             conflict = rules.conflict(now)[0] if isinstance(rules, MemberRules) else ""
             host.message = conflict or (step.reason if isinstance(step, Wait) else "")
@@ -131,9 +162,16 @@ class World:
             return
         self.record(type(step).__name__.lower(), host)
         if isinstance(step, Bind):
+            if not step.record.origin and step.record.cluster not in self._founded:
+                self._founded.add(step.record.cluster)
+                self.lineage.on_empty_cluster(
+                    [h for h in self.hosts if host.placement.lists(str(h))]
+                )
             self.invariants.on_bind(host, step.record, self.now, now)
+        elif isinstance(step, Retire):
+            self.lineage.on_retire(host, step.reason)
         process.execute(step, now)
-        self.invariants.on_start(host)
+        self._on_start(host, process)
         self.after_write(host)
 
     def running(self, cluster: str) -> LogsByVoter:
@@ -163,6 +201,61 @@ class World:
         running = self.running(process.cluster)
         return self.clusters[process.cluster].view(process.voter, process.log, running)
 
+    # --- the archive ------------------------------------------------------------------------------
+
+    def _use_archive(self, host: Host, process: Process) -> None:
+        if not process.cluster and host.has_archive and not host.restore:
+            check = process.check
+            check.objection, check.is_used = check_archive(LOCATION, self.bucket.store.directories)
+        if process.log is None or not (cluster := self.clusters[process.cluster]).has_archive:
+            return
+        if process.archiver is None:
+            file, log = process.directory.file, process.log
+            process.archiver = Archiver(
+                self.bucket, cluster, file, log, rng=self.rng, announce=self._announce
+            )
+        if process.archiver.tick(self.time_s, is_leader=cluster.leader == process.voter):
+            self.record("archived files deleted", host)
+
+    def _announce(self, sender: Archiver, message: Archived) -> None:
+        """Deliver an announcement. A writer ignores those of other clusters."""
+        archivers = [h.process.archiver for h in self.hosts if h.process and not h.is_partitioned]
+        for each in archivers if sender in archivers else ():
+            if each is not None and each is not sender:
+                each.writer.receive(message)
+
+    def _restore_node(self, host: Host, process: Process) -> Step:
+        request, placement = parse_restore_setting(host.restore), host.placement
+        entry = process.directory.prepare_restore()
+        try:
+            catalog = self.bucket.catalog()
+            chosen = choose_for_node(catalog, placement, request)
+            file = self.restore(host, chosen, catalog, request, entry=entry, urls=placement.peers)
+        except HistoryUnavailable as error:
+            self.record("a point is not repeated" if "before," in str(error) else "a restore waits")
+            return Wait(str(error))
+        process.create_log(file)
+        return Bind(record_from_file(file))
+
+    def restore(
+        self,
+        host: Host,
+        chosen: ArchivedCluster,
+        catalog: list[ArchivedCluster],
+        request: RestoreRequest,
+        *,
+        entry: NodeEntry,
+        urls: Sequence[str],
+    ) -> ClusterFile:
+        """Restore a state, check it, and return the file of the cluster that starts from it."""
+        self.tick(0.001)
+        file, state = replay(
+            chosen, catalog, request, entry=entry, urls=urls, now_us=self.clock_us(), rng=self.rng
+        )
+        self.record("restore", f"{host} ({file.cluster}: {file.lineage.describe_origin()})")
+        self.lineage.on_restore(host, file, state, request)
+        return file
+
     # --- the network ------------------------------------------------------------------------------
 
     def deliver(self, probe: Probe) -> None:
@@ -176,6 +269,13 @@ class World:
             self.hits["outdated answer"] += 1
         response = body if isinstance(body, str) else messages.decode_response(body)
         probe.rules.record_response(probe.url, probe.epoch, response)
+        if (
+            not isinstance(response, str)
+            and response.record
+            and response.view
+            and probe.process.log
+        ):
+            self.lineage.meetings.add((probe.process.cluster, response.record.cluster))
         probe.process.answered_at[probe.url] = probe.answered_at
 
     def _respond_to_probe(self, probe: Probe) -> bytes | str:

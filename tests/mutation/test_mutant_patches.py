@@ -52,7 +52,8 @@ def test_every_invariant_has_a_mutant() -> None:
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing"),
         *("no deleted log", "no copy joins", "only a named cluster", "fault tolerance"),
-        "no plaintext after TLS",
+        *("no plaintext after TLS", "no lost time", "no foreign data", "one writer"),
+        "staging stops nothing",
     }
     assert (
         found
