@@ -10,7 +10,7 @@ import gc
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -223,7 +223,7 @@ async def run_from_file(
     """
     # Imported lazily, because most CLI commands need only a client.
     from paxos.cluster.startup import open_validated_storage, record_machines
-    from paxos.formation import probes
+    from paxos.formation import probes, successor_watch
     from paxos.formation.records import record_from_file
     from paxos.logging.flight_recorder import FlightRecorder
     from paxos.policy.keeper import PolicyKeeper, local_settings
@@ -232,6 +232,10 @@ async def run_from_file(
 
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(cluster)
+    # With a peer list, the formation rules retire the node.
+    must_watch = peer_settings is None and options.storage is None and cluster.storage != "memory"
+    if must_watch:
+        successor_watch.require_not_retired(cluster, node)
     role = Part[cluster.node(node).part.upper()]
     url = cluster.listens(node, url)
     if role is Part.WITNESS and options.machines is None:
@@ -302,6 +306,9 @@ async def run_from_file(
         AsyncExitStack() as cleanup,
         node_runtime.run_node(setup) as replica,
         policy.running(open_archiver),
+        successor_watch.watch_for_successor(cluster, replica, transport_for)
+        if must_watch
+        else nullcontext(),
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
         yield replica

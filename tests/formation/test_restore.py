@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from contextlib import suppress
 
@@ -268,3 +269,26 @@ def test_restore_takes_a_volume_with_leftovers_but_not_a_running_nodes(
     hosts.run("a", *words)
     hosts.start("a")
     assert get(hosts, "a") == "first"
+
+
+def test_nodes_of_a_cluster_file_exit_when_they_meet_their_successor(hosts: Deployment) -> None:
+    old, new = hosts.root / "old", hosts.root / "new"
+    config = ("--config", str(old / "cluster.toml"))
+    hosts.run("a", "init", old, "--replicas", "3", "--base-port", str(hosts.port))
+
+    def start(names: str) -> None:
+        for name in names:
+            words = ["serve", *config, "--node", str("abc".index(name) + 1)]
+            hosts.launch(name, words, os.environ)
+
+    start("ab")
+    put(hosts, "a", "kept")
+    hosts.run("a", "backup", hosts.root / "backup", *config)
+    hosts.run("c", "restore", hosts.root / "backup", new, "--url", hosts.urls["c"])
+    hosts.launch("c", ["serve", "--config", str(new / "cluster.toml"), "--node", "1"], os.environ)
+    assert [hosts.exit_status(name) for name in "ab"] == [2, 2]
+    assert get(hosts, "c") == "kept"
+    hosts.kill("c")
+    start("a")
+    assert hosts.exit_status("a") == 2
+    assert "is retired" in hosts.log("a")
