@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from paxos.archive import admin
+from paxos.archive import admin, verification
 from paxos.archive.coverage import log_chain, restorable_ranges
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.format import describe_entries, encode_entries
@@ -447,7 +447,8 @@ def test_crash_at_any_request_of_a_merge_loses_no_slot():
         assert_healthy(cluster)
 
 
-def test_parts_outlive_a_corrupt_merged_file_and_replace_it():
+def test_parts_outlive_a_corrupt_merged_file_and_replace_it(monkeypatch):
+    monkeypatch.setattr(verification, "SCRUB_FILES_MAX", 0)  # the merge itself must notice
     cluster = started(1)
     cluster.run(100, WRITE)
     cluster.run(200)

@@ -148,8 +148,8 @@ def print_history(
             _skip_corrupt_files(timeline)
             _print_ranges(timeline, as_json)
             if all(each.last < timeline.last for each in history.ranges):
-                error = timeline.unreachable(timeline.last, "its latest state cannot be restored")
-                raise HistoryCorrupt(str(error))
+                cause = timeline.unreachable(timeline.last, "its latest state cannot be restored")
+                raise HistoryCorrupt(str(cause))
         _warn_of_skipped_files(timeline)
 
 
