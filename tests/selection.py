@@ -39,10 +39,7 @@ OTHER_SUBJECTS = {
     "tests/mutation": ("tests/mutants",),
     "tests/operations": (*DURABILITY, "paxos/cli/data"),
     "tests/paper": ("paxos/core/consensus",),
-    "tests/policy": (
-        *("paxos/formation/settings.py", "paxos/formation/variables.py", "paxos/security"),
-        *("paxos/runtime/options.py", "paxos/service.py", "paxos/cli/cluster/policy.py"),
-    ),
+    "tests/policy": ("paxos/formation/variables.py", "paxos/cli/cluster/policy.py"),
     "tests/replay": ("paxos/core/serving", "statemachines/typed"),
     "tests/runtime": ("paxos/core", "paxos/net"),
     "tests/suite": ("tests/forks.py", "tests/fork_server.py", "tests/namespace.py"),
