@@ -193,9 +193,9 @@ class CandidateRules(Survey):
         if archive.objection:
             is_final = is_due and archive.is_used
             return Refuse(archive.objection) if is_final else Wait(archive.objection)
-        for url in placement.peers:
-            if not placement.is_at(url) and (text := self._responses[address(url)].objection):
-                return Wait(f"{url} says: {text}")
+        for peer in self._responses.values():
+            if peer.objection and placement.lists(peer.url) and not placement.is_at(peer.url):
+                return Wait(f"{peer.url} says: {peer.objection}")
         if not is_due:
             action = "restore" if archive.restore else "form"
             return Wait(
