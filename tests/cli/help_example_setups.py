@@ -122,6 +122,13 @@ def other_peers(own: str) -> Step:
     return step
 
 
+def archiving_node(sandbox: Sandbox) -> None:
+    url = sandbox.variables["PAXOS_PEERS"] = sandbox.localize("tcp://127.0.0.1:7001")
+    node = sandbox.start(f"paxos serve --data a --url {url} --archive archive")
+    sandbox.run("paxos config put k v --timeout 60")
+    wait_until(lambda: any(Path("archive").rglob("*.log")), node.output)
+
+
 def incident_logs(_: Sandbox) -> None:
     Path("cluster").mkdir()
     write_logs(
@@ -209,6 +216,8 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"--node 2": (THREE, write(FPS), all_nodes_have_applied),
     r"explain 17\.42": (ONE, first_request),
     r"paxos incident": (incident_logs,),
+    r"quota --machine shop": (cluster(1, "--machine shop=examples.bank:machine"),),
+    r"paxos archive": (archiving_node,),
     r"paxos bench": (ONE, append("--duration 0.1 --warmup 0")),
     r"paxos restore|backup --verify": (ONE, write(FPS), "paxos backup monday.backup"),
     r"paxos recover": (THREE, write(FPS), Sandbox.stop_cluster, confirm_recovery),
