@@ -205,7 +205,7 @@ def test_replica_with_the_tls_variables_requires_a_certificate(containers, tmp_p
     command, variables = deployment()
     url = variables["PAXOS_URL"]
     host = url.removeprefix("tcp://").removesuffix(":7001")
-    containers.start(host, 1, command, variables | {"PAXOS_PEERS": ""})
+    containers.start(host, 1, command, variables | {"PAXOS_PEERS": url})
     containers.publish(host)
     containers.wait_ready(host)
     put = ("paxos", "config", "put", "key", "1")
