@@ -15,14 +15,15 @@ import trio
 from jepsen_like.edge_sim.lagging_replica import LaggingReplica
 from jepsen_like.sim.rng import stream
 from paxos.client.freshness import Answer
-from paxos.core.client.events import Done
+from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 from paxos.core.config import FEATURE
+from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
-from paxos.errors import OutcomeUnknown, RequestRefused
+from paxos.errors import OutcomeUnknown, RequestRefused, decode_request_error
 from paxos.security.settings import CredentialsInvalid
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy
@@ -227,8 +228,21 @@ class Edge(StateMachineHost):
         yield ClusterClient(self)
 
 
+def _to_error(outcome: Failed | Refused | Unknown) -> PaxosError:
+    """Return the exception that ``execute`` raises for ``outcome``, like ``paxos.Client.error``."""
+    if isinstance(outcome, Failed):
+        return decode_request_error(outcome.reason, outcome.slot)
+    return (RequestRefused if isinstance(outcome, Refused) else OutcomeUnknown)(outcome.reason)
+
+
+def _refuse_oversized(command: bytes) -> Refused:
+    return Refused(f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}")
+
+
 class LocalClient:
     """A client of an edge's own replica."""
+
+    error = staticmethod(_to_error)
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
@@ -258,12 +272,32 @@ class LocalClient:
             raise result
         return Answer(edge.slot, result)
 
+    async def submit_many(
+        self, _machine: str, commands: Sequence[bytes], **_: object
+    ) -> list[Outcome]:
+        """Apply commands in order, in one or more slots. The process may crash between them."""
+        edge, rng = self._edge, self._edge.run.rng
+        outcomes: list[Outcome] = []
+        while remaining := commands[len(outcomes) :]:
+            await trio.sleep(rng.random() * 0.05)
+            if "disk full" in edge.faults:
+                await trio.sleep(TIMEOUT_S)
+                return outcomes + [Refused("no replica led")] * len(remaining)
+            count = rng.choice([len(remaining), rng.randint(1, len(remaining))])
+            outcomes += [
+                Done(edge.slot, each) if isinstance(each, bytes) else Failed(edge.slot, str(each))
+                for each in edge.apply(remaining[:count])
+            ]
+        await trio.sleep(rng.random() * 0.05)
+        return outcomes
+
 
 class ClusterClient:
     """A client of the cluster, with no more guarantees than ``paxos.Client`` documents."""
 
     urls = ()
     cluster = "c" * 32
+    error = staticmethod(_to_error)
 
     def __init__(self, edge: Edge) -> None:
         self._edge, self._run, self._cluster = edge, edge.run, edge.cluster
@@ -271,13 +305,16 @@ class ClusterClient:
 
     async def _try_deliver(self) -> bool:
         """Carry one message. If it is lost, return False after the client's timeout."""
-        faults, rng = self._edge.faults, self._run.rng
-        await trio.sleep(rng.random() * 0.1)
-        is_lost = "lossy link" in faults and rng.random() < 0.15
-        if is_lost or faults & {"link down", "bad certificate"}:
+        await trio.sleep(self._run.rng.random() * 0.1)
+        if self._is_lost():
             await trio.sleep(TIMEOUT_S)
             return False
         return True
+
+    def _is_lost(self) -> bool:
+        faults = self._edge.faults
+        is_dropped = "lossy link" in faults and self._run.rng.random() < 0.15
+        return is_dropped or bool(faults & {"link down", "bad certificate"})
 
     async def read(
         self, _machine: str, query: bytes, *_: object, max_age: float | None = None, **__: object
@@ -310,9 +347,7 @@ class ClusterClient:
     async def execute(self, _machine: str, command: bytes) -> Answer:
         """Apply a command. After a timeout, it may have been applied, or may be applied later."""
         if len(command) > COMMAND_BYTES_MAX:
-            raise RequestRefused(
-                f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}"
-            )
+            raise self.error(_refuse_oversized(command))
         if not await self._try_deliver():
             if self._run.rng.random() < 0.5:
                 trio.lowlevel.spawn_system_task(self._apply_after_delay, command)
@@ -323,14 +358,61 @@ class ClusterClient:
             raise OutcomeUnknown("no answer before the deadline")
         return response
 
-    async def _apply_after_delay(self, command: bytes) -> None:
-        await trio.sleep(self._run.rng.random() * 30)
+    async def submit_many(
+        self, _machine: str, commands: Sequence[bytes], **_: object
+    ) -> list[Outcome]:
+        """Apply commands at most once each, in order unless a message is lost.
+
+        The commands travel in several messages, between which other clients' commands interleave.
+        Each message or its response may be lost, and a lost message may arrive later.
+        """
+        rng, site = self._run.rng, self._edge.site
+        outcomes: list[Outcome] = []
+        while remaining := commands[len(outcomes) :]:
+            message = remaining[: rng.choice([len(remaining), rng.randint(1, len(remaining))])]
+            await trio.sleep(rng.random() * 0.1)
+            if not self._is_lost():
+                outcomes += map(self._apply, message)
+                continue
+            if rng.random() < 0.5:
+                message = remaining  # the connection broke
+            if rng.random() < 0.25:
+                outcomes += [Refused("the leader is overloaded")] * len(message)
+                continue
+            if rng.random() < 0.5:
+                sent = [each for each in message if len(each) <= COMMAND_BYTES_MAX]
+                trio.lowlevel.spawn_system_task(self._apply_after_delay, *sent)
+            outcomes += [Unknown("no answer before the deadline")] * len(message)
+        await trio.sleep(rng.random() * 0.1)
+        if self._is_lost():
+            self._run.record(site, "answer lost")
+            start = rng.choice([0, rng.randint(0, len(outcomes))])
+            stop = rng.choice([len(outcomes), rng.randint(start, len(outcomes))])
+            for index in range(start, stop):
+                if not isinstance(outcomes[index], Refused):
+                    outcomes[index] = Unknown("no answer before the deadline")
+        if any(isinstance(each, Unknown) for each in outcomes):
+            await trio.sleep(TIMEOUT_S)
+        return [
+            _refuse_oversized(command) if len(command) > COMMAND_BYTES_MAX else outcome
+            for command, outcome in zip(commands, outcomes, strict=True)
+        ]
+
+    def _apply(self, command: bytes) -> Outcome:
+        if len(command) > COMMAND_BYTES_MAX:
+            return _refuse_oversized(command)
         try:
-            self._cluster.apply(command)
+            return Done(*self._cluster.apply(command))
         except CommandFailed as failure:
-            self._run.record(self._edge.site, "late command rejected", why=failure)
-        else:
-            self._run.record(self._edge.site, "command arrived late")
+            return Failed(self._cluster.slot, str(failure))
+
+    async def _apply_after_delay(self, *commands: bytes) -> None:
+        await trio.sleep(self._run.rng.random() * 30)
+        for outcome in map(self._apply, commands):
+            if isinstance(outcome, Done):
+                self._run.record(self._edge.site, "command arrived late")
+            else:
+                self._run.record(self._edge.site, "late command rejected", why=outcome.reason)
 
     def rest(self) -> None:
         """Do nothing: the model has no connections."""
