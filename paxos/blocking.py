@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from paxos import service
 from paxos.client.sync.client import Client, Config
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
     from paxos.embedding.node_thread import BlockingNode
 
-__all__ = ["Client", "Config", "open_client", "open_local", "open_node"]
+__all__ = ["Client", "Config", "open_client", "open_edge", "open_local", "open_node"]
 
 
 def open_client(
@@ -69,6 +69,20 @@ def open_client(
         **tls,
     )
     return Client(client_factory)
+
+
+def open_edge(
+    upstream: service.Target, data: str | os.PathLike[str], *, scope: Sequence[str], **options: Any
+) -> BlockingNode:
+    """Run an edge in a background thread. Use the result in ``with``, or call its ``close``.
+
+    The arguments and errors are those of ``paxos.open_edge``. The result's ``client`` is a
+    thread-safe client of the edge.
+    """
+    from paxos.edge import site  # lazy: programs with only a client do not need these
+    from paxos.embedding.node_thread import BlockingNode
+
+    return BlockingNode(partial(site.open_edge, upstream, data, scope=scope, **options))
 
 
 def open_local(

@@ -117,6 +117,8 @@ FEATURE_ARCHIVE_WRITER = 10
 """The feature level that adds the message ``Archived``, and merged files in the archive."""
 FEATURE_POLICY = 10
 """The feature level at which the cluster replicates its policy, and nodes need no grant for it."""
+FEATURE_SEND = 10
+"""The feature level at which edges have send queues, and typed machines keep their marks."""
 FEATURE = 10
 """The highest feature level that this release supports."""
 

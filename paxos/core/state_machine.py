@@ -138,6 +138,13 @@ SECRET_MARKER = b"\0secret"
 """Precedes a secret in a command or result. Logs and errors show nothing that follows it."""
 
 
+UNCOMPARED_PREFIX = b"\0\0\0\0uncompared"
+"""Starts a snapshot chunk that digests leave out. For built-in state machines.
+
+Such a chunk is restored like any other, but equal states may differ in it, as in an error text.
+"""
+
+
 class CommandFailed(PaxosError):
     """Raised by ``apply`` or ``query`` to reject a request with a message for the client.
 

@@ -27,6 +27,7 @@ from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, apply_locally,
 from paxos.edge.formats import detect_query_format, read_full_revisions
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
+from paxos.edge.sender import run_senders
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
@@ -118,7 +119,7 @@ class _RelayMismatch(Exception):
 
 
 class Follower:
-    """Keeps one edge's copy synchronized with its cluster, and runs its uploader and reporter.
+    """Keeps one edge's copy synchronized with its cluster, and runs everything that uploads.
 
     Args:
         cluster: Opens a client of the replicas.
@@ -264,6 +265,7 @@ class Follower:
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._upload, uploader)
+                nursery.start_soon(run_senders, writer, self._local_client, self._log, self._rng)
                 nursery.start_soon(_close_when_idle, writer)
                 nursery.start_soon(self._reporter.run, writer, lambda: self._change_event)
                 nursery.start_soon(self._follow, source, position, is_relayed)

@@ -47,6 +47,7 @@ from paxos.core.messages import (
     UrgentSubmit,
     Watch,
 )
+from paxos.edge.send_gate import SendGate
 from paxos.edge.upstream import ClientFactory
 from paxos.errors import RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
@@ -65,6 +66,9 @@ PROBE_INTERVAL_S = 1.0
 RETRY_DELAY_MS = 500
 """The delay after which a client should retry a rejected command."""
 
+QUEUE_RETRY_MS = 20
+"""The same delay for the first ``send``, which waits only for one write to the edge's log."""
+
 CERTIFICATE_RETRY_S = 5.0
 """The interval at which an unusable certificate is read again."""
 
@@ -74,6 +78,7 @@ UNACKED_REQUESTS_MAX = 10_000
 
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
+QUEUE_CLOSED_MESSAGE = "this edge has not opened its send queue; see its log"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 
@@ -109,10 +114,12 @@ class UpstreamForwarder:
     Args:
         node: The edge's node.
         local_machine: The name of the state machine that the node serves locally.
+        send_gate: Says whether the node can take commands for its send queues yet.
     """
 
-    def __init__(self, node: Node, local_machine: str) -> None:
+    def __init__(self, node: Node, local_machine: str, send_gate: SendGate) -> None:
         self._node = node
+        self._send_gate = send_gate
         # ACL requests and liveness checks are also local.
         self._local_machines = (local_machine, ACCESS, "")
         self._sessions: dict[SessionId, _Session] = {}  # least recently used first
@@ -178,6 +185,9 @@ class UpstreamForwarder:
             message.machine in self._local_machines
             or len(message.machine) > MACHINE_NAME_LENGTH_MAX
         ):
+            if isinstance(message, Submit) and not self._send_gate.admits(message.commands):
+                self._reject_for_retry(client, message, QUEUE_CLOSED_MESSAGE, QUEUE_RETRY_MS)
+                return b""
             # ``at_least`` may be a slot of the cluster, which the edge's log might never reach.
             if isinstance(message, Submit) or message.at_least <= self._node.applied_through:
                 return frame

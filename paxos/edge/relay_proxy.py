@@ -21,6 +21,7 @@ import trio
 from paxos import codec
 from paxos.core.messages import CancelWatch, Read, Watch
 from paxos.transport import TransportError
+from statemachines.common import send_format
 from transports import address
 from transports.address import Address
 from transports.framing import FrameDecoder, encode_frames
@@ -182,5 +183,6 @@ def _is_read(frame: bytes) -> bool:
     except codec.ProtocolError:
         return False
     if isinstance(message, Read | Watch):
-        return message.machine in _READABLE_MACHINES
+        is_for_send_queue = message.query.startswith(send_format.PREFIX)
+        return message.machine in _READABLE_MACHINES and not is_for_send_queue
     return isinstance(message, CancelWatch)

@@ -32,6 +32,7 @@ from paxos.edge.follower import CONFIG_MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
 from paxos.edge.scope import choose_site, normalize_scope, validate_scope
+from paxos.edge.send_gate import SendGate
 from paxos.edge.staleness import EdgeStalenessTracker
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
@@ -49,6 +50,9 @@ LISTEN = "tcp://127.0.0.1:7101"
 
 RATE = 256 * 1024
 """The default download rate limit, in bytes per second."""
+
+QUEUE_SIZE = 1024**3
+"""The default size limit of the send queues: two weeks of ten 60-byte commands per second."""
 
 _INTERNAL_URL = "memory://edge"
 """The internal URL of the local replica, which works before the edge accepts other clients."""
@@ -71,6 +75,7 @@ class _Settings:
     relay_listen: str
     http: str
     rate: int
+    queue_size: int
     rules: Rules
     on_result: Callable[[UploadResult], object]
     routes: UpstreamRoutes
@@ -88,6 +93,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     via: str = "",
     pass_on: str = "",
     rate: int = RATE,
+    queue_size: int = QUEUE_SIZE,
     rules: Mapping[str, Rule | str] = MappingProxyType({}),
     on_result: Callable[[UploadResult], object] | None = None,
     tell: Callable[[UploadResult], object] | None = None,
@@ -100,7 +106,9 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     space. The edge follows the cluster whenever the cluster is reachable.
 
     Clients can read, watch and write the keys in scope. Writes stay pending until they are
-    uploaded. Requests for other state machines, such as the task log, are forwarded to the cluster.
+    uploaded, and so do the commands of ``typed.Client.send``. Any other request for another state
+    machine, such as the task log, is forwarded to the cluster.
+
     The yielded node's ``client`` attribute is a client of the edge. In an asyncio program, the edge
     runs in a background thread.
 
@@ -119,6 +127,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             received from the relay is verified against the cluster.
         pass_on: The URL on which this edge acts as a relay for other edges.
         rate: The download rate limit for catching up, in bytes per second.
+        queue_size: The size limit of the commands that ``typed.Client.send`` has stored, in bytes.
         rules: The conflict rule for each key prefix: ``"refuse"`` (the cluster wins; the default),
             ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
             the operation to apply. The longest matching prefix applies.
@@ -142,8 +151,13 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         raise ConfigurationInvalid(f"pass_on needs an edge that listens on tcp://, not on {listen}")
     if rate < 1:
         raise ConfigurationInvalid(f"rate={rate}: an edge needs at least 1 byte per second")
+    if type(queue_size) is not int or not 1 <= queue_size < 2**63:
+        raise ConfigurationInvalid(
+            f"queue_size={queue_size!r}: pass a number of bytes, such as 10**8"
+        )
     settings = _Settings(
-        Path(data), scope, site, listen, pass_on, http, rate, Rules(rules), on_result, routes
+        *(Path(data), scope, site, listen, pass_on, http),
+        *(rate, queue_size, Rules(rules), on_result, routes),
     )
     edge_factory = partial(_run_edge, settings)
     if trio.lowlevel.in_trio_task():
@@ -198,6 +212,7 @@ class _Edge:
         self._network = MemoryNetwork()
         self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
+        self._send_gate = SendGate(settings.queue_size, self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
 
@@ -251,6 +266,7 @@ class _Edge:
             on_result=settings.on_result,
         )
         nursery.start_soon(follower.run)
+        nursery.start_soon(self._open_send_gate)
         connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
         nursery.start_soon(self._forwarder.run, routes.cluster, connect)
         if not has_copy:
@@ -259,8 +275,14 @@ class _Edge:
         self._is_serving = True
         return follower
 
+    async def _open_send_gate(self) -> None:
+        # A client of its own, because a refused ``send`` pauses the other commands of its client.
+        await self._send_gate.run(
+            partial(service.open_client, [_INTERNAL_URL], transport_for=self._transport_for)
+        )
+
     def _configure_node(self, node: Node) -> None:
-        self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE)
+        self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE, self._send_gate)
         node.forward_to(self._forwarder)
         node.set_staleness_tracker(self._staleness_tracker)
         node.edge_status = self._status

@@ -13,6 +13,7 @@ from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
 from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.marks import SENT_COMMAND, SentCommand
 from statemachines.typed.requests import decode_request, decode_request_result, parse
 
 OUTPUT_CHARS_MAX = 400
@@ -69,10 +70,13 @@ def _describe_failure(data: bytes) -> str:
 
 
 def decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
-    """Decode a logged command, without its idempotency key."""
+    """Decode a logged command, without its idempotency key or its place in an edge's queue."""
     kind, fields, _ = parse(command)
-    request = KeyedCommand.parse(fields).command if kind == KEYED_COMMAND else command
-    return decode_request(request, machine._commands)
+    if kind == KEYED_COMMAND:
+        command = KeyedCommand.parse(fields).command
+    elif kind == SENT_COMMAND and isinstance(sent := SentCommand.parse(fields).command, bytes):
+        command = sent
+    return decode_request(command, machine._commands)
 
 
 def idempotency_key(command: bytes) -> str | None:

@@ -38,6 +38,7 @@ from msgpack import Packer, UnpackException, unpackb
 
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
+from paxos.core.serving.hooks import compared_chunks
 from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
 from paxos.storage.directory import TEMPORARY_SUFFIX
@@ -155,7 +156,7 @@ def truncate_result(result: bytes) -> bytes:
 def chunks_digest(chunks: Iterable[bytes], bytes_max: int | None = None) -> bytes:
     """Return the digest of a state machine's snapshot, or ``b""`` if it exceeds ``bytes_max``."""
     digest, size = blake2b(digest_size=16), 0
-    for chunk in chunks:
+    for chunk in compared_chunks(chunks):
         size += len(chunk)
         if bytes_max is not None and size > bytes_max:
             return b""

@@ -10,9 +10,12 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any
 
 from msgpack import Packer, Unpacker, UnpackException
+
+from paxos.core.state_machine import UNCOMPARED_PREFIX
 
 CHUNK_BYTES_MAX = 64 * 1024
 """The size of one chunk, including its checksum.
@@ -90,6 +93,34 @@ def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
                 )
     if not has_ended:
         raise SnapshotDamaged(f"the snapshot ends early, after chunk {chunk_number}")
+
+
+def encode_uncompared(records: Iterable[tuple[Any, ...]]) -> Iterator[bytes]:
+    """Encode records as chunks that digests leave out. They must be the last of a snapshot."""
+    return (UNCOMPARED_PREFIX + chunk for chunk in encode_chunks(records))
+
+
+class UncomparedSplitter:
+    """The ordinary chunks of a snapshot and the uncompared ones, which must be read in order."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
+        self._first_uncompared: bytes | None = None
+
+    def ordinary_chunks(self) -> Iterator[bytes]:
+        """Yield the chunks before the first uncompared one."""
+        for chunk in self._chunks:
+            if chunk.startswith(UNCOMPARED_PREFIX):
+                self._first_uncompared = chunk
+                return
+            yield chunk
+
+    def uncompared_records(self) -> Iterator[tuple[Any, ...]] | None:
+        """Return the records of ``encode_uncompared``, or None if the snapshot has none."""
+        if self._first_uncompared is None:
+            return None
+        chunks = chain([self._first_uncompared], self._chunks)
+        return read_records(chunk.removeprefix(UNCOMPARED_PREFIX) for chunk in chunks)
 
 
 def _unpack_chunk(unpacker: Unpacker, body: bytes, chunk_number: int) -> list[Any]:

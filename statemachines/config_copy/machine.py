@@ -25,6 +25,8 @@ uploader watches ``OUTBOX_HEAD`` for the oldest pending write, and records that 
 ``RECORD_OUTCOME``. A *mark* is the hash in a write's idempotency key, or the value of the cluster
 key that identifies the site's last upload.
 
+The edge's send queues are part of this state too, and have their own requests; see ``send_queues``.
+
 Requests and responses::
 
     APPLY_CHANGES, cluster ID, scope, after, through, items -> revision
@@ -39,17 +41,24 @@ Requests and responses::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, cast
 
+from paxos.core.config import FEATURE_SEND
 from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common import send_format
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
-from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.common.snapshot_records import (
+    SnapshotDamaged,
+    UncomparedSplitter,
+    encode_uncompared,
+)
 from statemachines.common.watch_index import WatchIndex
 from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
+from statemachines.config_copy.send_queues import SendQueues
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.deletions import DeletionLog
@@ -120,6 +129,9 @@ class ConfigCopy(EdgeConfig):
 
     Args:
         limits: The limits, which should match those of the cluster's configuration store.
+
+    Attributes:
+        send_queues: The commands that the site has sent to the cluster's typed state machines.
     """
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -137,6 +149,7 @@ class ConfigCopy(EdgeConfig):
         self._command_hash = b""  # the hash of the current command
         self._outbox = Outbox()
         self._overlays = OverlayCache()
+        self.send_queues = SendQueues()
         self._sync_handlers: dict[int, Callable[[Fields], Fields]] = {
             APPLY_CHANGES: self._apply_changes,
             APPLY_PARTS: self._apply_parts,
@@ -154,6 +167,8 @@ class ConfigCopy(EdgeConfig):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
+        if command.startswith(send_format.PREFIX) and at.feature >= FEATURE_SEND:
+            return self.send_queues.apply(command, at)
         # An edge keeps the feature level of its data directory, so the log itself enables format 2.
         # A write that an earlier release rejected is then also rejected when it is replayed.
         newest_format = FORMAT if self._first_complete_revision is None else FORMAT_ANY_KEY
@@ -180,6 +195,8 @@ class ConfigCopy(EdgeConfig):
 
     def query(self, query: bytes) -> bytes:
         """Run a query. Keys outside the scope cause an error, since their existence is unknown."""
+        if query.startswith(send_format.PREFIX):
+            return self.send_queues.query(query)
         fields = fmt.unpack_request(query)
         if fields[1] == EDGE_STATUS:
             metadata = (
@@ -193,6 +210,8 @@ class ConfigCopy(EdgeConfig):
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, with the same scope check as ``query``."""
+        if query.startswith(send_format.PREFIX):
+            return self.send_queues.watch(query)
         fields = fmt.unpack_request(query)
         if fields[1] == OUTBOX_HEAD:
             return self._poll_outbox_head()
@@ -523,6 +542,20 @@ class ConfigCopy(EdgeConfig):
                 deletions.add(self._store.revision, key)
 
     # --- snapshots --------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the copy, the outbox and then the send queues; see ``EdgeConfig.snapshot``."""
+        if self.send_queues.is_unused:
+            return super().snapshot()
+        # The queues are compressed, and the bytes depend on the version of zlib.
+        return chain(super().snapshot(), encode_uncompared(self.send_queues.records()))
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state with a snapshot; see ``EdgeConfig.restore``."""
+        splitter = UncomparedSplitter(chunks)
+        super().restore(splitter.ordinary_chunks())
+        records = splitter.uncompared_records()
+        self.send_queues = SendQueues() if records is None else SendQueues.from_records(records)
 
     def _snapshot_records(self) -> Iterator[Fields | bytes]:
         parts = list(self._staged_items)

@@ -35,6 +35,13 @@ from statemachines.typed.names import field
 from statemachines.typed.ranges import Page
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
 from statemachines.typed.schema import defaults_used, schema_of
+from statemachines.typed.sending import (
+    BlockingReceipt,
+    QueueFull,
+    Receipt,
+    Rejection,
+    ResultNotKept,
+)
 from statemachines.typed.serialization import (
     ITEMS_MAX,
     Mismatch,
@@ -52,6 +59,7 @@ __all__ = [
     "NOT_KNOWN",
     "BlockingClient",
     "BlockingMachineClient",
+    "BlockingReceipt",
     "BoundIndex",
     "Client",
     "Command",
@@ -60,7 +68,11 @@ __all__ = [
     "Machine",
     "Page",
     "Query",
+    "QueueFull",
+    "Receipt",
+    "Rejection",
     "RequestNotKnown",
+    "ResultNotKept",
     "ResultPurged",
     "SortedMap",
     "State",

@@ -14,6 +14,13 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid
+from statemachines.common.send_format import (
+    BATCH_COMMANDS_MAX,
+    EDGE_MACHINE,
+    Kind,
+    decode_response,
+    encode_request,
+)
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.idempotency import (
     KEY_REUSED_PREFIX,
@@ -35,6 +42,14 @@ from statemachines.typed.requests import (
     Watch,
     decode_request_result,
     encode,
+)
+from statemachines.typed.sending import (
+    BlockingReceipt,
+    Receipt,
+    Rejection,
+    decode_rejections,
+    dismissal_numbers,
+    queue_errors,
 )
 
 R = TypeVar("R")
@@ -88,7 +103,26 @@ class _ClientBase:
             raise TypeError(f"timeout requires {name}(), which {self._client!r} does not have")
         return getattr(self._client, name)
 
-    # For an async connection, these three return an awaitable.
+    def _dismissals(self, rejections: tuple[Rejection | int, ...]) -> list[bytes]:
+        numbers = dismissal_numbers(rejections)
+        starts = range(0, len(numbers), BATCH_COMMANDS_MAX)
+        parts = [numbers[start : start + BATCH_COMMANDS_MAX] for start in starts]
+        return [encode_request(Kind.DISMISS, self._machine, part) for part in parts]
+
+    # For an async connection, the following methods return an awaitable.
+
+    def _send(self, command: Request, timeout: float | None) -> Any:
+        if not isinstance(command, Command):
+            raise TypeError(f"send() takes an instance of a typed.Command, not {command!r}")
+        data = encode_request(Kind.SEND, self._machine, encode(command, Encoding.EXACT))
+        if timeout is None:
+            return self._client.execute(EDGE_MACHINE, data)
+        return self._require_timeout_method("submit")(EDGE_MACHINE, data, timeout=timeout)
+
+    def _read_rejections(self, known: list[Rejection]) -> Any:
+        after = known[-1].number if known else 0
+        query = encode_request(Kind.REJECTIONS, self._machine, after)
+        return self._client.query(EDGE_MACHINE, query)
 
     def _submit(self, timeout: float | None, data: bytes) -> Any:
         if timeout is None:
@@ -119,9 +153,7 @@ class _ClientBase:
         if kind is Command and encoding is Encoding.EXACT:
             self._is_cluster_upgraded = True
         try:
-            return decode_request_result(
-                request, reply[1] if isinstance(reply, tuple | list) else reply.data
-            )
+            return decode_request_result(request, _data_of(reply))
         except Mismatch as error:
             name = type(request).__name__
             raise AnswerInvalid(
@@ -186,6 +218,11 @@ class _ClientBase:
         ) from None
 
 
+def _data_of(reply: Any) -> bytes:
+    data: bytes = reply[1] if isinstance(reply, tuple | list) else reply.data
+    return data
+
+
 def _unknown_request_error(message: str, reason: str, failure: Exception) -> RequestNotKnown:
     error = RequestNotKnown(message, getattr(failure, "slot", 0))
     error.reason = reason
@@ -244,6 +281,41 @@ class Client(_ClientBase):
         send = self._sender(command, timeout, key, key_ttl)
         result: R = await self._call(command, Command, send, key)
         return result
+
+    async def send(self, command: Command[Any, R], *, timeout: float | None = None) -> Receipt[R]:
+        """Store a command at an edge, which uploads it exactly once and in order.
+
+        This returns once the command is on the edge's disk, whether or not the cluster is
+        reachable. ``at.now`` is the time of the upload, so give the command a time of its own.
+
+        Args:
+            command: The command.
+            timeout: How long to wait for the edge, in seconds. None uses the connection's default.
+
+        Raises:
+            QueueFull: The edge has no space left for it.
+            RequestInvalid: The client is not connected to an edge, or the command is too large.
+        """
+        with queue_errors():
+            reply = await self._send(command, timeout)
+        return Receipt(self._client, self._machine, command, _data_of(reply))
+
+    async def rejections(self) -> list[Rejection]:
+        """Return the sent commands that the cluster has rejected, and that nobody has dismissed."""
+        found: list[Rejection] = []
+        with queue_errors():
+            while page := decode_rejections(_data_of(await self._read_rejections(found))):
+                found += page
+        return found
+
+    async def dismiss(self, *rejections: Rejection | int) -> int:
+        """Delete rejections, or those with these numbers, at the edge. Return how many existed."""
+        with queue_errors():
+            replies = [
+                await self._client.execute(EDGE_MACHINE, command)
+                for command in self._dismissals(rejections)
+            ]
+        return sum(decode_response(_data_of(reply)) for reply in replies)
 
     async def read(
         self,
@@ -326,6 +398,29 @@ class BlockingClient(_ClientBase):
         send = self._sender(command, timeout, key, key_ttl)
         result: R = self._call(command, Command, send, key)
         return result
+
+    def send(self, command: Command[Any, R], *, timeout: float | None = None) -> BlockingReceipt[R]:
+        """Store a command at an edge, which uploads it exactly once; see ``Client.send``."""
+        with queue_errors():
+            reply = self._send(command, timeout)
+        return BlockingReceipt(self._client, self._machine, command, _data_of(reply))
+
+    def rejections(self) -> list[Rejection]:
+        """Return the sent commands that the cluster has rejected; see ``Client.rejections``."""
+        found: list[Rejection] = []
+        with queue_errors():
+            while page := decode_rejections(_data_of(self._read_rejections(found))):
+                found += page
+        return found
+
+    def dismiss(self, *rejections: Rejection | int) -> int:
+        """Delete rejections at the edge; see ``Client.dismiss``."""
+        with queue_errors():
+            replies = [
+                self._client.execute(EDGE_MACHINE, command)
+                for command in self._dismissals(rejections)
+            ]
+        return sum(decode_response(_data_of(reply)) for reply in replies)
 
     def read(
         self,

@@ -19,9 +19,11 @@ from paxos.core.config import (
     FEATURE_EFFECTS,
     FEATURE_KEY_QUOTA,
     FEATURE_OBJECT_STATE,
+    FEATURE_SEND,
     FEATURE_TYPED_RULES,
 )
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
+from paxos.core.serving.results import describe_failure
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
     MIGRATION_CHECK_BYTES,
@@ -51,6 +53,13 @@ from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.key_table import KEY_QUOTA, KeyUsage
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.level import LoweredLevel
+from statemachines.typed.marks import (
+    MARK_QUERY,
+    NEEDS_FAILED_PREFIX,
+    SENT_ACKNOWLEDGMENT,
+    SENT_COMMAND,
+    SentCommand,
+)
 from statemachines.typed.names import is_record
 from statemachines.typed.older_levels import LegacyCommand
 from statemachines.typed.outbox import OUTBOX_ASSIGNMENT, OUTBOX_REMOVAL, OUTBOX_WATCH
@@ -81,11 +90,14 @@ R = TypeVar("R")
 _DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
 _DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
 _RELAY_PERMISSIONS = (RequiredPermission("claim"),)
+_SKIP_PERMISSIONS = (RequiredPermission("write", None),)
 _BUILT_IN_LEVELS = {
     KEYED_COMMAND: FEATURE_OBJECT_STATE,
     OUTBOX_ASSIGNMENT: FEATURE_OBJECT_STATE,
     OUTBOX_REMOVAL: FEATURE_OBJECT_STATE,
     KEY_QUOTA: FEATURE_KEY_QUOTA,
+    SENT_COMMAND: FEATURE_SEND,
+    SENT_ACKNOWLEDGMENT: FEATURE_SEND,
 }
 """The commands that every typed machine has, and the feature level from which it has each."""
 _IDLE_WATCHES_MAX = 1024  # one for each different set of kinds that workers have
@@ -177,7 +189,7 @@ class Machine(Generic[S]):
             name, fields, is_format_2 = parse(command)
             if name in _BUILT_IN_LEVELS and self._level >= _BUILT_IN_LEVELS[name]:
                 if name != KEYED_COMMAND:
-                    return self._apply_built_in(name, fields)
+                    return self._apply_built_in(name, fields, at)
                 keyed, apply = _parse_keyed(fields), partial(Machine.apply, self)
                 digest = self._digest_for_key(keyed.command)
                 return self._tables.keys.apply_once(keyed, digest, at, apply, self._level)
@@ -201,7 +213,12 @@ class Machine(Generic[S]):
                     raise_tagged_error(error)
                 raise
 
-    def _apply_built_in(self, name: str, fields: Any) -> bytes:
+    def _apply_built_in(self, name: str, fields: Any, at: Stamp) -> bytes:
+        if name == SENT_COMMAND:
+            apply = partial(Machine.apply, self)
+            return self._tables.marks.apply_next(_parse_sent(fields), at, apply)
+        if name == SENT_ACKNOWLEDGMENT:
+            return self._tables.marks.acknowledge(fields)
         if name == OUTBOX_ASSIGNMENT:
             return self._tables.outbox.assign(fields)
         if name == OUTBOX_REMOVAL:
@@ -276,6 +293,7 @@ class Machine(Generic[S]):
     def _paxos_purge(self) -> None:
         """See ``paxos.core.serving.purge``."""
         self._tables.keys.purge()
+        self._tables.marks.purge()
 
     def _key_usage(self) -> KeyUsage:
         return self._tables.keys.usage(self._level)
@@ -321,7 +339,7 @@ class Machine(Generic[S]):
         Either may hold objects that a copy would share, or that an interruption would corrupt.
         """
         can_copy = type(self) is Machine and type(self._store) is ObjectStore
-        return (lambda: self._capture(self._tables.outbox.capture())) if can_copy else None
+        return (lambda: self._capture(self._tables.capture_for_queries())) if can_copy else None
 
     def _copy_for_rehearsal(self) -> Callable[[], Machine[S]]:
         return self._capture(self._tables.capture())
@@ -348,6 +366,8 @@ class Machine(Generic[S]):
             return response
         if name == KEY_QUOTA and classes is self._queries:
             return to_bytes(self._key_usage())
+        if name == MARK_QUERY and classes is self._queries and self._level >= FEATURE_SEND:
+            return self._tables.marks.query(fields)
         try:
             request = decode(name, fields, is_format_2, classes)
             codec = get_codec(type(request))
@@ -475,6 +495,10 @@ class Machine(Generic[S]):
             return _RELAY_PERMISSIONS
         if self._level >= FEATURE_KEY_QUOTA and _is_named(command, KEY_QUOTA):
             return (SET_QUOTA_PERMISSION,)
+        if self._level >= FEATURE_SEND and _is_named(command, SENT_COMMAND):
+            return self._sent_command_needs(_parse_sent(parse(command)[1]))
+        if self._level >= FEATURE_SEND and _is_named(command, SENT_ACKNOWLEDGMENT):
+            return ()
         if self._has_objects and _is_named(command, KEYED_COMMAND):
             command = _parse_keyed(parse(command)[1]).command
         with self._level_scope:
@@ -483,6 +507,19 @@ class Machine(Generic[S]):
             return _DEFAULT_COMMAND_PERMISSIONS
         permissions = partial(self._command_permissions, *parsed)
         return _require_format_2_feature(permissions) if parsed[2] else permissions()
+
+    def _sent_command_needs(self, sent: SentCommand) -> Iterable[RequiredPermission | Ownership]:
+        # Out of order, ``needs`` would see a state without the site's earlier commands.
+        self._tables.marks.require_next(sent)
+        if isinstance(sent.command, str):
+            return _SKIP_PERMISSIONS
+        try:
+            return list(self.command_needs(sent.command))
+        except (MemoryError, CommandUnreadable):
+            raise
+        except Exception as error:
+            # Unlike a denial, this rejects the command. The prefix tells the edge to go on.
+            raise CommandFailed(NEEDS_FAILED_PREFIX + describe_failure(error).decode()) from error
 
     def _command_permissions(self, name: str, fields: Any, is_format_2: bool) -> Iterable[Any]:
         with self._level_scope:
@@ -497,6 +534,8 @@ class Machine(Generic[S]):
         """Return the permissions that a query or watch requires."""
         if _is_named(query, OUTBOX_WATCH):
             return _RELAY_PERMISSIONS
+        if _is_named(query, MARK_QUERY):
+            return ()
         classes = self._generation.hooks.custom_acl_reads
         parsed = _parse_if_known(query, classes)
         request = None if parsed is None else _decode_or_none(partial(decode, *parsed, classes))
@@ -729,9 +768,21 @@ def _is_relay_command(data: bytes) -> bool:
 
 def _parse_keyed(fields: Any) -> KeyedCommand:
     keyed = KeyedCommand.parse(fields)
-    if any(_is_named(keyed.command, name) for name in _BUILT_IN_LEVELS):
+    if _is_built_in(keyed.command):
         raise CommandFailed(NOT_KNOWN)  # its permissions would not be checked
     return keyed
+
+
+def _parse_sent(fields: Any) -> SentCommand:
+    sent = SentCommand.parse(fields)
+    if isinstance(sent.command, bytes) and _is_built_in(sent.command):
+        raise CommandFailed(NOT_KNOWN)
+    return sent
+
+
+def _is_built_in(command: bytes) -> bool:
+    """Return whether a command is a built-in one. Their names start with a zero byte."""
+    return b"\0" in command[:32] and any(_is_named(command, name) for name in _BUILT_IN_LEVELS)
 
 
 def _parse_if_known(data: bytes, classes: Mapping[str, Any]) -> tuple[str, Any, bool] | None:

@@ -33,6 +33,8 @@ OUTBOX_REMOVAL: Final = "\0relayed"
 KIND_BYTES_MAX: Final = 64 * 1024 * 1024
 """The size of the tasks of one kind. A kind without a worker must not block other commands."""
 
+OUTBOX_FULL_PREFIX: Final = f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind"
+
 RESPONSE_TASKS_MAX: Final = 64
 RESPONSE_BYTES_MAX: Final = 256 * 1024
 """The limits of one response, which keep the command that relays a kind's tasks small."""
@@ -90,8 +92,8 @@ class Outbox:
         """Add a task to the running call, or raise ``CommandFailed`` if the outbox is full."""
         if self._sizes.get(kind, 0) + self._staged_bytes + entry.size > KIND_BYTES_MAX:
             raise CommandFailed(
-                f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind {kind} are waiting; start"
-                " a worker for it, or enqueue fewer in one command"
+                f"{OUTBOX_FULL_PREFIX} {kind} are waiting; start a worker for it, or enqueue fewer"
+                " in one command"
             )
         self.staged.append((kind, entry))
         self._staged_bytes += entry.size

@@ -92,9 +92,11 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_TYPED_RULES",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.config.FEATURE_SCHEDULER",
+            "paxos.core.config.FEATURE_SEND",
             "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",
             "paxos.core.serving.recursion",  # deep values convert alike at any stack depth
+            "paxos.core.serving.results.describe_failure",  # a mark keeps the text of a reply
             "paxos.core.state_machine",
             "paxos.core.client.urgency",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected

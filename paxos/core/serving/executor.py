@@ -685,7 +685,7 @@ class Executor:
             # Chunk boundaries are not part of the state, so they must not affect the digest.
             part = blake2b(digest_size=16)
             try:
-                for chunk in hooks.read_snapshot(machine):
+                for chunk in hooks.compared_chunks(hooks.read_snapshot(machine)):
                     bytes_left -= len(chunk)
                     if bytes_left < 0:
                         return b""

@@ -24,14 +24,16 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from itertools import filterfalse
 from math import ceil, inf
+from operator import methodcaller
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from paxos.core.config import FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, InvariantBroken, MachineIncompatible, PaxosError
 from paxos.core.serving.interrupts import find_interrupt
-from paxos.core.state_machine import CommandFailed, Numbered, Stamp, StateMachine
+from paxos.core.state_machine import UNCOMPARED_PREFIX, CommandFailed, Numbered, Stamp, StateMachine
 
 
 class HookFailed(Exception):
@@ -184,6 +186,11 @@ def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
     except BaseException as error:  # noqa: BLE001 - raised when it is read
         return _raising_iterator(as_exception(error))
     return _validate_chunks(chunks)
+
+
+def compared_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Return the chunks that a digest of a state covers."""
+    return filterfalse(methodcaller("startswith", UNCOMPARED_PREFIX), chunks)
 
 
 def _validate_chunks(chunks: Iterator[Any]) -> Iterator[bytes]:

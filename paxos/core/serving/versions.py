@@ -26,7 +26,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
-from paxos.core.serving.hooks import as_exception, raise_if_fatal, read_snapshot
+from paxos.core.serving.hooks import as_exception, compared_chunks, raise_if_fatal, read_snapshot
 from paxos.core.serving.roster import ROSTER_NAME, decode_roster, decode_roster_limits
 from paxos.core.state_machine import (
     MIGRATION_CHECK_BYTES,
@@ -108,7 +108,7 @@ class ResultHash:
 
     def read(self, chunks: Iterator[bytes], size: int) -> bool:
         """Hash about ``size`` more bytes, and return whether the digest is complete."""
-        for chunk in chunks:
+        for chunk in compared_chunks(chunks):
             self._hash.update(chunk[: self._bytes_left])
             if self._bytes_left is not None:
                 self._bytes_left -= len(chunk)

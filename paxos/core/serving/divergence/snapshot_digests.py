@@ -14,6 +14,7 @@ from paxos.core.config import FEATURE_VERSIONS, Governing
 from paxos.core.ids import Slot
 from paxos.core.serving.divergence.detector import SNAPSHOT_DIGESTS_MAX
 from paxos.core.snapshot import SESSIONS_SECTION, SnapshotHead, SnapshotPart
+from paxos.core.state_machine import UNCOMPARED_PREFIX
 
 
 def omits_error_texts(timeline: Iterable[Governing]) -> bool:
@@ -35,9 +36,9 @@ class SnapshotDigest:
         self.sessions = blake2b(digest_size=16)
 
     def hash_parts(self, parts: Iterable[SnapshotPart]) -> Iterator[SnapshotPart]:
-        """Yield the parts, and hash all but the session table."""
+        """Yield the parts, and hash all but the session table and the uncompared chunks."""
         for part in parts:
-            if part.section != SESSIONS_SECTION:
+            if part.section != SESSIONS_SECTION and not part.chunk.startswith(UNCOMPARED_PREFIX):
                 self._sections_hash.update(b"%b %d " % (part.section.encode(), len(part.chunk)))
                 self._sections_hash.update(part.chunk)
             yield part

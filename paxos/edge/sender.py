@@ -1,0 +1,357 @@
+"""The sender, which uploads an edge's send queues to the cluster's typed state machines.
+
+Each queue has one batch in flight. The cluster's mark makes any repetition harmless (see
+``statemachines.typed.marks``), so the sender keeps nothing that a crash could lose. Whenever it is
+in doubt, it reads the mark: on each new connection, and after each batch in which a command did not
+succeed. The mark says how far the cluster got, and has the outcomes whose replies were lost.
+
+The sender does not reconnect. The follower runs it while the cluster is reachable.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import takewhile
+from typing import Any, Final, NoReturn
+
+import trio
+
+from paxos.client.client import Client
+from paxos.core.client import events
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, request_name
+from paxos.edge.batch_size import BatchSize
+from paxos.edge.failures import FailureCause, apply_locally, classify_error
+from paxos.errors import RequestRefused
+from paxos.logging.setup import NodeLog
+from statemachines.common.send_format import (
+    BATCH_COMMANDS_MAX,
+    EDGE_MACHINE,
+    HISTORY_CONFLICTS,
+    ID_BYTES,
+    Head,
+    Hold,
+    HoldCause,
+    Kind,
+    Mark,
+    Outcome,
+    Upload,
+    Verdict,
+    decode_response,
+    encode_request,
+)
+from statemachines.config_copy.send_queue import UPLOADED_BY_COPY, entry_size
+from statemachines.typed import marks
+from statemachines.typed.requests import NOT_KNOWN
+
+RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
+"""The backoff of a held queue. It is long because even a refused attempt takes a log entry."""
+
+TIMEOUT_S: Final = 10.0
+SLOWEST_BYTES_PER_S: Final = 4000
+"""A batch gets ``TIMEOUT_S`` and its time at this rate, so a large command passes a slow link."""
+
+SETTLE_BYTES_MAX: Final = 512 * 1024
+"""The size limit of a result that the edge keeps, and about that of one ``SETTLE`` command."""
+
+UNACKNOWLEDGED_BYTES_MAX: Final = 4096
+"""What an idle site may leave in its mark. The next upload would acknowledge it at no cost."""
+
+_OUTCOME_OVERHEAD_BYTES = 100  # in the memory of a replica
+
+
+async def run_senders(
+    upstream: Client, local: Client, log: NodeLog, rng: random.Random
+) -> NoReturn:
+    """Upload every send queue, also those that are created later, until the connection fails."""
+    count = 0
+    async with trio.open_nursery() as nursery:
+        while True:
+            _, data = await local.watch_once(EDGE_MACHINE, encode_request(Kind.MACHINES, count))
+            for machine in decode_response(data)[count:]:
+                nursery.start_soon(Sender(upstream, local, machine, log, rng).run)
+                count += 1
+
+
+class Sender:
+    """Uploads the queue of one state machine.
+
+    Args:
+        upstream: A client of the cluster.
+        local: A client of the edge's local replica.
+        machine: The name of the state machine in the cluster.
+        log: Logs holds and rejections.
+        rng: The source of jitter and of IDs.
+    """
+
+    def __init__(
+        self, upstream: Client, local: Client, machine: str, log: NodeLog, rng: random.Random
+    ) -> None:
+        self._upstream = upstream
+        self._local = local
+        self._machine = machine
+        self._log = log
+        self._rng = rng
+        self._batch_size = BatchSize()
+        self._retry_s = RETRY_MIN_S
+        # The number of a command whose ``needs`` has failed, and that error. The replicas reject
+        # such a command before they reach its mark, so the next batch records the rejection.
+        self._failed_needs = 0, ""
+
+    async def run(self) -> NoReturn:
+        """Upload until cancelled, or until the connection fails."""
+        while True:
+            can_upload = await self._reconcile({}) is not None
+            while can_upload:
+                can_upload = await self._upload_batch()
+
+    # --- uploads ----------------------------------------------------------------------------------
+
+    async def _upload_batch(self) -> bool:
+        """Wait for pending commands, and upload some. Return False if the mark must be read."""
+        head_fields, rows = await self._watch(Kind.BATCH, self._batch_size.bytes_max)
+        head, batch = Head(*head_fields), [Upload(*row) for row in rows]
+        if batch[0].number == self._failed_needs[0]:
+            batch[0] = batch[0]._replace(refusal=self._failed_needs[1])
+        size = sum(entry_size(each.command) for each in batch)
+        started_at = trio.current_time()
+        replies = await self._upstream.submit_many(
+            self._machine, list(_wrap(head, batch)), timeout=TIMEOUT_S + size / SLOWEST_BYTES_PER_S
+        )
+        self._batch_size.record(size, trio.current_time() - started_at)
+        applied = [_to_outcome(each) for each in takewhile(_is_done, replies)]
+        await self._settle(batch[0].number, applied)
+        if len(applied) < len(batch):
+            replies_by_number = dict(enumerate(replies, batch[0].number))
+            if (position := await self._reconcile(replies_by_number)) is None:
+                return False
+            if (index := position.settled + 1 - batch[0].number) < len(batch):
+                await self._handle_unprocessed(position, batch[index], replies[index])
+            return True
+        await self._acknowledge_if_idle(head.queue_id, batch[-1].number, applied)
+        return True
+
+    async def _handle_unprocessed(self, head: Head, upload: Upload, reply: events.Outcome) -> None:
+        """Deal with the command of a batch at which the mark has stopped."""
+        if isinstance(reply, events.Done) or reply.reason == marks.NOT_NEXT:
+            return  # the command before it arrived late, so this one can simply be repeated
+        self._batch_size.shrink()
+        if reply.reason.startswith(marks.NEEDS_FAILED_PREFIX):
+            self._failed_needs = upload.number, reply.reason
+            return
+        hold = _describe_hold(self._upstream.error(reply), upload)
+        if upload.refusal:  # even skipping it is refused, so a decision does not end the wait
+            await self._hold(head, hold)
+            await trio.sleep(self._next_retry_s())
+        else:
+            await self._hold_and_wait(head, hold)
+
+    async def _settle(self, first: int, outcomes: Sequence[Outcome]) -> None:
+        """Store the outcomes of consecutive commands at the edge."""
+        for part in _split_outcomes(outcomes):
+            await self._apply(Kind.SETTLE, first, part)
+            first += len(part)
+            self._retry_s = RETRY_MIN_S
+        if count := sum(verdict in (Verdict.REJECTED, Verdict.UNKNOWN) for verdict, _ in outcomes):
+            self._log.warning(
+                "sent commands were rejected: see `paxos edge queue`",
+                machine=self._machine,
+                count=count,
+            )
+
+    async def _acknowledge_if_idle(
+        self, queue_id: bytes, last: int, outcomes: Sequence[Outcome]
+    ) -> None:
+        """Free the outcomes of a backlog's last batch, which the mark would otherwise keep."""
+        size = sum(_OUTCOME_OVERHEAD_BYTES + len(data) for _, data in outcomes)
+        if size > UNACKNOWLEDGED_BYTES_MAX and (await self._read_head()).last == last:
+            await self._upstream.execute(
+                self._machine, marks.acknowledgment_command(queue_id, last)
+            )
+
+    # --- the mark ---------------------------------------------------------------------------------
+
+    async def _reconcile(self, replies: Mapping[int, events.Outcome]) -> Head | None:
+        """Read the mark, and settle the commands up to it.
+
+        Args:
+            replies: What the cluster has replied for pending commands, by number.
+
+        Returns:
+            The position from which uploads can go on. None if the queue was held, and the mark must
+                be read again.
+        """
+        head = await self._read_head()
+        found = await self._read_mark(head)
+        if isinstance(found, Hold):
+            await self._wait_for_machine(head, found)
+            return None
+        mark, kept_outcomes = found
+        if (conflict := await self._query(Kind.COMPARE, mark)) is not None:
+            await self._hold(head, Hold(*conflict))
+            if await self._is_decided():
+                await self._apply(Kind.RESUME, mark, self._rng.randbytes(ID_BYTES))
+            else:
+                await self._watch(Kind.DECISION)
+            return None
+        if head.hold is not None and head.hold[0] in (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED):
+            await self._apply(Kind.HOLD, None)
+        numbers = range(head.settled + 1, mark.number + 1)
+        await self._settle(
+            numbers.start, [_best_outcome(kept_outcomes.get(n), replies.get(n)) for n in numbers]
+        )
+        return await self._read_head()
+
+    async def _read_mark(self, head: Head) -> tuple[Mark, dict[int, Outcome]] | Hold:
+        """Return the mark and its outcomes, or why the cluster cannot have one."""
+        started_at = trio.current_time()
+        try:
+            response = await self._upstream.read(
+                self._machine, marks.mark_query(head.queue_id, head.settled), timeout=6 * TIMEOUT_S
+            )
+        except CommandFailed as failure:
+            if classify_error(failure) is FailureCause.DENIED:
+                return Hold(HoldCause.DENIED.value, str(failure))
+            return _describe_unsupported(self._machine, str(failure))
+        self._batch_size.record_round_trip(trio.current_time() - started_at)
+        try:
+            return marks.decode_mark(response.data)
+        except (TypeError, ValueError):
+            return _describe_unsupported(self._machine, "")
+
+    async def _wait_for_machine(self, head: Head, hold: Hold) -> None:
+        """Wait before the next attempt at a state machine that does not answer for the mark."""
+        if head.settled == head.last:
+            await self._watch(Kind.BATCH, 0)
+        elif await self._hold_and_wait(head, hold):
+            await self._apply(Kind.SET_ASIDE)
+            if (await self._read_head()).settled == head.settled:  # only the cluster can skip these
+                await trio.sleep(self._next_retry_s())
+
+    # --- holds ------------------------------------------------------------------------------------
+
+    async def _hold(self, head: Head, hold: Hold) -> None:
+        if head.hold != hold:
+            await self._apply(Kind.HOLD, hold)
+        if (head.hold is None or head.hold[0] != hold.cause) and not await self._is_decided():
+            self._log.warning(
+                "sent commands are held: see `paxos edge queue`",
+                machine=self._machine,
+                cause=hold.cause,
+                why=hold.why,
+            )
+
+    async def _is_decided(self) -> bool:
+        return (await self._read_head()).is_decided
+
+    async def _hold_and_wait(self, head: Head, hold: Hold) -> bool:
+        """Record a hold, and wait for the next retry. Return True early if an operator decides."""
+        await self._hold(head, hold)
+        with trio.move_on_after(self._next_retry_s()):
+            await self._watch(Kind.DECISION)
+            return True
+        return False
+
+    def _next_retry_s(self) -> float:
+        delay, self._retry_s = self._retry_s, min(2 * self._retry_s, RETRY_MAX_S)
+        return delay * (0.5 + self._rng.random())
+
+    # --- requests to the edge's own replica -------------------------------------------------------
+
+    async def _read_head(self) -> Head:
+        return Head(*await self._query(Kind.HEAD))
+
+    async def _apply(self, kind: Kind, *fields: object) -> None:
+        await apply_locally(self._local, EDGE_MACHINE, encode_request(kind, self._machine, *fields))
+
+    async def _query(self, kind: Kind, *fields: object) -> Any:
+        query = encode_request(kind, self._machine, *fields)
+        return decode_response((await self._local.read(EDGE_MACHINE, query)).data)
+
+    async def _watch(self, kind: Kind, *fields: object) -> Any:
+        query = encode_request(kind, self._machine, *fields)
+        return decode_response((await self._local.watch_once(EDGE_MACHINE, query))[1])
+
+
+def _wrap(head: Head, batch: Sequence[Upload]) -> Iterator[bytes]:
+    """Yield the commands of a batch for the cluster, each tied to the one before it."""
+    previous_digest = head.digest
+    for number, digest, run_id, command, refusal in batch:
+        yield marks.SentCommand(
+            head.queue_id, number, previous_digest, digest, run_id, head.settled, refusal or command
+        ).encode()
+        previous_digest = digest
+
+
+def _is_done(reply: events.Outcome) -> bool:
+    return isinstance(reply, events.Done)
+
+
+def _to_outcome(reply: events.Outcome) -> Outcome:
+    assert isinstance(reply, events.Done)
+    return Verdict.APPLIED, reply.data
+
+
+def _best_outcome(kept: Outcome | None, reply: events.Outcome | None) -> Outcome:
+    """Return the outcome of a processed command. The mark may have only a part of the reply."""
+    if isinstance(reply, events.Done):
+        return _to_outcome(reply)
+    if kept is None:
+        return Verdict.UNKNOWN, UPLOADED_BY_COPY
+    verdict, data = kept
+    if verdict == Verdict.REJECTED and isinstance(reply, events.Failed):
+        reason = reply.reason.encode(errors="backslashreplace")
+        return verdict, reason if reason.startswith(data) else data
+    return kept
+
+
+def _split_outcomes(outcomes: Sequence[Outcome]) -> Iterator[list[Outcome]]:
+    """Divide outcomes into parts that fit one command of the edge's log."""
+    part: list[Outcome] = []
+    size = 0
+    for verdict, data in outcomes:
+        if len(data) <= SETTLE_BYTES_MAX:
+            part.append((verdict, data))
+        elif verdict == Verdict.APPLIED:
+            part.append((Verdict.RESULT_NOT_KEPT, b""))
+        else:
+            part.append((verdict, data[: marks.REASON_BYTES_MAX]))
+        size += len(part[-1][1])
+        if size >= SETTLE_BYTES_MAX or len(part) == BATCH_COMMANDS_MAX:
+            yield part
+            part, size = [], 0
+    if part:
+        yield part
+
+
+def _describe_hold(error: Exception, upload: Upload) -> Hold:
+    """Return the hold for a command that the cluster has not processed, or raise a link's error."""
+    name = request_name(upload.command).decode(errors="replace")
+    reason = str(getattr(error, "reason", error))
+    match classify_error(error):
+        case FailureCause.DENIED:
+            cause = HoldCause.DENIED
+        case FailureCause.QUOTA:
+            cause = HoldCause.QUOTA
+        case FailureCause.REJECTED if isinstance(error, RequestRefused):
+            cause = HoldCause.TOO_LARGE
+        case FailureCause.REJECTED:
+            cause = HoldCause.UNKNOWN_COMMAND
+            if reason.startswith(NOT_KNOWN):
+                reason = (
+                    f"the cluster's code does not know it{reason.removeprefix(NOT_KNOWN)}. Deploy"
+                    " code that lists this class in typed.Machine(...), with these fields"
+                )
+        case _:
+            raise error
+    return Hold(cause.value, f"command {upload.number} ({name}): {reason}", name)
+
+
+def _describe_unsupported(machine: str, reason: str) -> Hold:
+    if reason.startswith(UNKNOWN_MACHINE_PREFIX):
+        why = reason
+    elif reason.startswith(NOT_KNOWN):
+        why = "the cluster is below feature level 10: upgrade its nodes, and run `paxos upgrade`"
+    else:
+        why = f"{machine!r} is not a typed.Machine, so it cannot take sent commands"
+    return Hold(HoldCause.UNSUPPORTED.value, why)

@@ -1,0 +1,450 @@
+"""The queue of the commands that a site has sent to one state machine of the cluster.
+
+Commands are numbered from 1. Each has a *digest*, which covers it and every earlier one, and the ID
+of the *run* of the edge's process that accepted it. The cluster keeps a *mark* for the queue: the
+number and digest of the last command that it processed (see ``statemachines.typed.marks``). A
+command is *settled* once the edge has stored its outcome::
+
+    first kept        settled           last
+    |-- kept for a day --|---- pending ----|
+
+Normally the mark is at ``settled``, or among the pending commands if a reply was lost. Otherwise
+the two histories conflict, and the queue is held until an operator decides:
+
+- The mark is at an earlier command of this queue: the cluster was *restored*. The commands after
+  the mark can be sent again, which is why settled commands are kept.
+- The mark is at a command that this queue never had: the directory was *copied*, or restored from a
+  backup. Two copies cannot share a run after the copying, so the runs show where the histories
+  part, as terms do in Raft. The later commands can continue under a mark of their own.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple, NoReturn
+
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.send_format import (
+    BATCH_COMMANDS_MAX,
+    ERROR_PREFIX,
+    HISTORY_CONFLICTS,
+    ID_BYTES,
+    Action,
+    Head,
+    Hold,
+    HoldCause,
+    Mark,
+    Outcome,
+    QueueStatus,
+    StoredRejection,
+    Upload,
+    Verdict,
+)
+from statemachines.config_copy.block_list import BlockList
+from statemachines.typed.marks import RUNS_MAX
+
+RETENTION_US: Final = 24 * 3600 * 10**6
+"""How long a settled command and its outcome are kept, unless their space is needed."""
+
+REJECTION_OVERHEAD_BYTES: Final = 256
+"""What a rejection is charged beside its command and reason, which is about its memory."""
+
+REJECTIONS_PAGE_BYTES: Final = 1024 * 1024
+
+UPLOADED_BY_COPY: Final = (
+    b"another copy of this edge's data directory uploaded this command, and received its outcome;"
+    b" check the cluster's state before you send it again"
+)
+_OUTCOME_EXPIRED = b"the edge no longer has this command's outcome, and lists no rejection for it"
+
+_SETTLE_TIME_STEP_US = 60 * 10**6
+_DIGEST_BYTES = 8
+_ENTRY_HEADER = struct.Struct(f">q{_DIGEST_BYTES}s{ID_BYTES}s")  # the time, digest and run ID
+
+
+def entry_size(command: bytes) -> int:
+    """Return the bytes that a pending command counts toward the limit of the queues."""
+    return _ENTRY_HEADER.size + len(command)
+
+
+def refuse(reason: str) -> NoReturn:
+    """Fail a request for a send queue."""
+    raise CommandFailed(ERROR_PREFIX + reason)
+
+
+class _Entry(NamedTuple):
+    time: int
+    digest: bytes
+    run_id: bytes
+    command: bytes
+
+
+class _Decision(NamedTuple):
+    """An operator's action, for the holds of this cause and command name up to a number."""
+
+    action: str
+    cause: str
+    name: str
+    through: int
+
+
+class SendQueue:
+    """One queue. It is part of the edge's replicated state.
+
+    Args:
+        queue_id: The name of its mark in the cluster.
+
+    Attributes:
+        pending_bytes: The ``entry_size`` of all pending commands.
+        rejected_bytes: What the rejections are charged.
+    """
+
+    def __init__(self, queue_id: bytes) -> None:
+        self._queue_id = queue_id
+        # The commands up to this number were uploaded under an earlier ID. At most ``_settled``.
+        self._id_starts_after = 0
+        # It moves back only when an operator resends after a restore.
+        self._settled = 0
+        # The mark's digest as of ``_settled``. It is that command's digest, unless an operator has
+        # made the queue go on from another mark.
+        self._mark_digest = b""
+        # The pending commands, and the settled ones that are kept. Each has an ``_ENTRY_HEADER``.
+        self._entries = BlockList()
+        self._last_digest = b""
+        # The first outcome of each command that was ever settled: its verdict, and then its data.
+        self._outcomes = BlockList()
+        # The ID and first number of each run that sent a command, oldest first.
+        self._runs: list[tuple[bytes, int]] = []
+        # Pairs of a time and the value of ``_settled`` at that time, about one for each minute.
+        self._settle_times: deque[tuple[int, int]] = deque()
+        self._rejections: dict[int, StoredRejection] = {}  # in the order of their numbers
+        self._hold: Hold | None = None
+        self._decision: _Decision | None = None
+        self.pending_bytes = 0
+        self.rejected_bytes = 0
+
+    def _entry(self, number: int) -> _Entry:
+        data = self._entries[number]
+        time, digest, run_id = _ENTRY_HEADER.unpack_from(data)
+        return _Entry(time, digest, run_id, data[_ENTRY_HEADER.size :])
+
+    # --- for programs -----------------------------------------------------------------------------
+
+    def append(self, command: bytes, run_id: bytes, at: Stamp) -> tuple[int, bytes]:
+        """Add a command, and return its number and digest."""
+        # The time tells equal commands apart if a virtual machine was cloned with its memory.
+        source = b"%b%b%d %b" % (self._last_digest, run_id, at.calendar, command)
+        digest = self._last_digest = blake2b(source, digest_size=_DIGEST_BYTES).digest()
+        self._entries.append(_ENTRY_HEADER.pack(at.calendar, digest, run_id) + command)
+        self.pending_bytes += entry_size(command)
+        if not self._runs or self._runs[-1][0] != run_id:
+            self._runs.append((run_id, self._entries.last))
+        return self._entries.last, digest
+
+    def outcome(self, number: int, digest: bytes) -> Outcome | None:
+        """Return the outcome of the command of a receipt, or None if it has none yet."""
+        is_replaced = number in self._entries and self._entry(number).digest != digest
+        if number > self._entries.last or is_replaced:
+            refuse(f"this edge did not accept command {number}: its data directory was replaced")
+        return None if number > self._outcomes.last else self._known_outcome(number)
+
+    def _known_outcome(self, number: int) -> Outcome:
+        if (rejection := self._rejections.get(number)) is not None:
+            return rejection.verdict, rejection.reason.encode()
+        if number not in self._outcomes:
+            return Verdict.UNKNOWN, _OUTCOME_EXPIRED
+        data = self._outcomes[number]
+        return data[0], data[1:]
+
+    def rejections(self, after: int) -> list[StoredRejection]:
+        """Return one page of the rejections whose numbers are above ``after``."""
+        page, size = [], 0
+        for rejection in self._rejections.values():
+            if rejection.number > after:
+                page.append(rejection)
+                size += _rejection_size(rejection)
+                if size >= REJECTIONS_PAGE_BYTES:
+                    break
+        return page
+
+    def dismiss(self, numbers: Sequence[int] | None) -> int:
+        """Remove these rejections, or all. Return how many there were."""
+        before = len(self._rejections)
+        for number in list(self._rejections) if numbers is None else numbers:
+            if (rejection := self._rejections.pop(number, None)) is not None:
+                self.rejected_bytes -= _rejection_size(rejection)
+        return before - len(self._rejections)
+
+    def status(self, machine: str) -> QueueStatus:
+        """Return the summary that the edge reports."""
+        pending = self._entries.last - self._settled
+        oldest_time = self._entry(self._settled + 1).time if pending else None
+        return QueueStatus(
+            machine, pending, self.pending_bytes, oldest_time, len(self._rejections), self._hold
+        )
+
+    # --- uploads ----------------------------------------------------------------------------------
+
+    def head(self) -> Head:
+        """Return the position from which the next upload starts."""
+        position = self._queue_id, self._settled, self._mark_digest, self._entries.last
+        return Head(*position, self._hold, self.is_decided)
+
+    def batch(self, bytes_max: int) -> list[Upload]:
+        """Return the first pending commands: at least one if there is any."""
+        uploads: list[Upload] = []
+        for number in islice(range(self._settled + 1, self._entries.last + 1), BATCH_COMMANDS_MAX):
+            entry = self._entry(number)
+            bytes_max -= entry_size(entry.command)
+            if uploads and bytes_max < 0:
+                break
+            refusal = self._refusal(number)
+            uploads.append(Upload(number, entry.digest, entry.run_id, entry.command, refusal))
+        return uploads
+
+    def _refusal(self, number: int) -> str:
+        """Return why a pending command must not be applied, or ``""``."""
+        if number == self._settled + 1 and self._hold is not None and self.is_decided:
+            return f"skipped by an operator: {self._hold.why}"
+        if number > self._outcomes.last:
+            return ""
+        # It is sent again after a restore. The site was told of a rejection, and may have sent a
+        # corrected command since, so the first one must not succeed now.
+        verdict, data = self._known_outcome(number)
+        if verdict != Verdict.REJECTED:
+            return ""
+        return data.decode(errors="replace") or "rejected"
+
+    def settle(self, first: int, outcomes: Sequence[Outcome], at: Stamp) -> None:
+        """Store the cluster's outcomes of consecutive commands, except those that are known."""
+        last = first + len(outcomes) - 1
+        if first > self._settled + 1 or last > self._entries.last:
+            refuse(f"commands {first} to {last} are not the next ones")
+        if last <= self._settled:
+            return
+        for verdict, data in outcomes[self._settled + 1 - first :]:
+            self._mark_digest = self._settle_next(verdict, data).digest
+        self._hold = None
+        self._expire(at.time)
+
+    def _settle_next(self, verdict: int, data: bytes) -> _Entry:
+        number = self._settled = self._settled + 1
+        entry = self._entry(number)
+        self.pending_bytes -= entry_size(entry.command)
+        if number > self._outcomes.last:
+            self._outcomes.append(bytes([verdict]) + data)
+        elif self._known_outcome(number)[0] in (verdict, Verdict.REJECTED):
+            return entry  # it was sent again, and the site may have dismissed its rejection
+        if verdict in (Verdict.REJECTED, Verdict.UNKNOWN):
+            reason = data.decode(errors="replace")
+            self._add_rejection(StoredRejection(number, entry.time, entry.command, verdict, reason))
+        return entry
+
+    def _add_rejection(self, rejection: StoredRejection) -> None:
+        self.dismiss([rejection.number])
+        is_newest = rejection.number > next(reversed(self._rejections), 0)
+        self._rejections[rejection.number] = rejection
+        self.rejected_bytes += _rejection_size(rejection)
+        if not is_newest:
+            self._rejections = dict(sorted(self._rejections.items()))
+
+    # --- the space of settled commands ------------------------------------------------------------
+
+    @property
+    def size(self) -> int:
+        """The bytes of everything that the queue holds, before compression."""
+        return self._entries.size + self._outcomes.size + self.rejected_bytes
+
+    def _expire(self, time: int) -> None:
+        """Drop what was settled a day ago.
+
+        This runs only when the cluster has confirmed an upload. A site that is offline for weeks
+        therefore still has the last day before the outage, if it then finds a restored cluster.
+        """
+        times = self._settle_times
+        if not times or time >= times[-1][0] + _SETTLE_TIME_STEP_US:
+            times.append((time, self._settled))
+        expired_through = 0
+        while times[0][0] + RETENTION_US <= time:
+            expired_through = times.popleft()[1]
+        while self.drop_oldest(expired_through):
+            pass
+
+    def drop_oldest(self, through: int | None = None) -> bool:
+        """Drop one block of settled commands or outcomes. Return False if there is none."""
+        through = self._settled if through is None else min(through, self._settled)
+        if self._outcomes.drop_block(min(through, self._entries.first - 1)):
+            return True
+        if not self._entries.drop_block(through):
+            return self._outcomes.drop_block(through)  # they may be much larger than the commands
+        while len(self._runs) > RUNS_MAX and self._runs[RUNS_MAX][1] <= self._entries.first:
+            del self._runs[0]
+        return True
+
+    # --- holds ------------------------------------------------------------------------------------
+
+    def set_hold(self, hold: Hold | None) -> None:
+        """Record why the queue does not advance. A decision about another cause is void."""
+        self._hold = hold
+        if self._decision is not None and self._decision.cause in HISTORY_CONFLICTS:
+            self._decision = self._decision if self.is_decided else None
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether an operator's decision applies to the current hold."""
+        hold, decision = self._hold, self._decision
+        if hold is None or decision is None:
+            return False
+        if (decision.cause, decision.name) != (hold.cause, hold.name):
+            return False
+        return hold.cause in HISTORY_CONFLICTS or self._settled < decision.through
+
+    def decide(self, action: str) -> None:
+        """Record an operator's decision. The uploader carries it out, against the current mark."""
+        if self._hold is None:
+            refuse(f"the queue is not held, so there is nothing to {action}")
+        cause = self._hold.cause
+        if action == Action.RESEND and cause not in HISTORY_CONFLICTS:
+            refuse(f"the edge retries by itself, once this is corrected: {self._hold.why}")
+        if action == Action.SKIP and cause == HoldCause.COPIED:
+            refuse("the queue of a copied directory can only be resent; that repeats no command")
+        if action == Action.SKIP and cause == HoldCause.UNSUPPORTED and self._mark_digest:
+            refuse("this state machine has accepted commands before: deploy it again")
+        self._decision = _Decision(Action(action).value, cause, self._hold.name, self._entries.last)
+
+    def set_aside(self, at: Stamp) -> None:
+        """Reject the skipped commands of a state machine that the cluster does not have."""
+        if self._hold is None or self._hold.cause != HoldCause.UNSUPPORTED or not self.is_decided:
+            return
+        assert self._decision is not None
+        reason = self._refusal(self._settled + 1).encode()
+        while self._settled < self._decision.through:
+            self._settle_next(Verdict.REJECTED, reason)
+        self._hold = self._decision = None
+        self._expire(at.time)
+
+    # --- conflicts between the queue and its mark -------------------------------------------------
+
+    def compare(self, mark: Mark) -> Hold | None:
+        """Return the conflict between this queue and its mark, or None if uploads can go on."""
+        if mark.digest == self._mark_digest:
+            return None
+        is_kept = mark.number in self._entries
+        is_ours = self._last_shared(mark) == max(mark.number, self._id_starts_after)
+        if is_ours and (not is_kept or self._entry(mark.number).digest == mark.digest):
+            if mark.number > self._settled:
+                return None  # replies were lost
+            return Hold(HoldCause.RESTORED.value, self._describe_restore(mark))
+        return Hold(HoldCause.COPIED.value, self._describe_copy(mark))
+
+    def _last_shared(self, mark: Mark) -> int:
+        """Return a number after which the cluster has processed no command of this queue."""
+        our_ends = _last_numbers(self._runs, self._entries.last)
+        their_ends = _last_numbers(mark.runs, mark.number)
+        ends = [min(end, their_ends[run]) for run, end in our_ends.items() if run in their_ends]
+        if not ends and len(mark.runs) >= RUNS_MAX:  # the mark may have forgotten a shared run
+            ends = [min(mark.runs[0][1] - 1, self._entries.last)]
+        return max([self._id_starts_after, *ends])
+
+    @property
+    def _last_not_kept(self) -> int:
+        """The number of the last command that cannot be sent again."""
+        return max(self._entries.first, self._outcomes.first) - 1
+
+    def _describe_restore(self, mark: Mark) -> str:
+        shared = self._last_shared(mark)
+        return (
+            "the cluster was restored to an earlier time, and has lost"
+            f" {_format_range(shared, self._settled)} of this site. {self._describe_resend(shared)}"
+        )
+
+    def _describe_copy(self, mark: Mark) -> str:
+        shared = self._last_shared(mark)
+        text = (
+            "this edge's data directory was copied or restored from a backup: the cluster has"
+            f" commands after number {shared} that this directory did not send."
+        )
+        if shared > self._settled:
+            text += (
+                f" The other copy has uploaded {_format_range(self._settled, shared)}, which will"
+                " be listed with the rejections, and not sent again."
+            )
+        return f"{text} {self._describe_resend(shared, self._entries.last)}"
+
+    def _describe_resend(self, shared: int, last: int | None = None) -> str:
+        last = self._settled if last is None else last
+        kept_after = max(shared, self._last_not_kept)
+        text = f"The edge can send {_format_range(kept_after, last)} again, with no duplicates"
+        if kept_after > shared:
+            text += f"; it no longer has {_format_range(shared, kept_after)}"
+        return text
+
+    def resume(self, mark: Mark, new_queue_id: bytes) -> None:
+        """Carry out the decision about a conflict, if ``mark`` still has that conflict."""
+        conflict, decision = self.compare(mark), self._decision
+        if conflict is None or decision is None or conflict.cause != decision.cause:
+            return
+        shared = self._last_shared(mark)
+        while self._settled < shared:
+            self._settle_next(Verdict.UNKNOWN, UPLOADED_BY_COPY)
+        if decision.action == Action.RESEND:
+            self._rewind(max(shared, self._last_not_kept))
+        self._mark_digest = mark.digest
+        if conflict.cause == HoldCause.COPIED:
+            self._queue_id, self._id_starts_after = new_queue_id, self._settled
+            self._mark_digest = b""
+        self._hold = self._decision = None
+
+    def _rewind(self, settled: int) -> None:
+        """Make the commands after ``settled`` pending again."""
+        for number in range(settled + 1, self._settled + 1):
+            self.pending_bytes += len(self._entries[number])
+        self._settled = settled
+
+    # --- snapshots --------------------------------------------------------------------------------
+
+    def records(self) -> Iterator[tuple[Any, ...]]:
+        """Capture the queue as snapshot records. The first one says how many of each follow."""
+        header = (
+            *(self._queue_id, self._id_starts_after, self._settled, self._mark_digest),
+            *(self._last_digest, self.pending_bytes, self._hold, self._decision),
+            *(len(self._runs), len(self._settle_times), len(self._rejections)),
+        )
+        lists = [*self._runs, *self._settle_times, *self._rejections.values()]
+        return chain([header], lists, self._entries.records(), self._outcomes.records())
+
+    @classmethod
+    def from_records(cls, records: Iterator[tuple[Any, ...]]) -> SendQueue:
+        """Rebuild a queue from the output of ``records``, consuming only those records."""
+        queue_id, *position, hold, decision, run_count, time_count, rejection_count = next(records)
+        queue = cls(queue_id)
+        queue._id_starts_after, queue._settled, queue._mark_digest = position[:3]
+        queue._last_digest, queue.pending_bytes = position[3:]
+        queue._hold, queue._decision = hold and Hold(*hold), decision and _Decision(*decision)
+        queue._runs = list(islice(records, run_count))
+        queue._settle_times = deque(islice(records, time_count))
+        for record in islice(records, rejection_count):
+            queue._add_rejection(StoredRejection(*record))
+        queue._entries = BlockList.from_records(records)
+        queue._outcomes = BlockList.from_records(records)
+        return queue
+
+
+def _rejection_size(rejection: StoredRejection) -> int:
+    return REJECTION_OVERHEAD_BYTES + len(rejection.command) + len(rejection.reason)
+
+
+def _last_numbers(runs: Sequence[tuple[bytes, int]], last: int) -> dict[bytes, int]:
+    """Return the number of the last command of each run, given the last number of all."""
+    ends = [first - 1 for _, first in runs[1:]] + [last]
+    return {run_id: end for (run_id, _), end in zip(runs, ends, strict=False)}
+
+
+def _format_range(after: int, through: int) -> str:
+    if through - after > 1:
+        return f"commands {after + 1} to {through}"
+    return f"command {through}" if through > after else "no command"

@@ -1,0 +1,164 @@
+"""All send queues of one edge: the dispatch of their requests, and their shared size limit.
+
+``statemachines.common.send_format`` lists the requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any, Final
+
+from paxos.codec.packer import packer
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.fields import fail_malformed
+from statemachines.common.send_format import (
+    ID_BYTES,
+    QUEUE_FULL_PREFIX,
+    Action,
+    Hold,
+    Kind,
+    Mark,
+    QueueStatus,
+    decode_request,
+)
+from statemachines.config_copy.send_queue import SendQueue, entry_size, refuse
+
+COMMAND_BYTES_MAX: Final = 2 * 1024 * 1024 - 1024
+"""The size limit of a command. With its wrapper, it fits a cluster's default limit."""
+
+QUEUES_MAX: Final = 256
+"""The limit on the number of state machine names. Each queue has a task and a watch."""
+
+_MACHINE_NAME_LENGTH_MAX = 255
+
+
+class SendQueues:
+    """The queues by the name of their state machine. They are part of the edge's replicated state.
+
+    Pending commands and rejections never expire: a ``SEND`` is refused if they would exceed the
+    limit. Settled commands use the space that is left.
+    """
+
+    def __init__(self) -> None:
+        self._queues: dict[str, SendQueue] = {}
+        # Both come from ``START_RUN``, which each process applies before its first ``SEND``.
+        self._run_id = b""
+        self._bytes_max = 0
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether a snapshot needs no record of the queues."""
+        return not self._run_id
+
+    def _queue(self, machine: str) -> SendQueue:
+        if machine not in self._queues:
+            names = ", ".join(self._queues) or "none"
+            refuse(f"nothing was sent to {machine!r} at this edge; it has queues for: {names}")
+        return self._queues[machine]
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Apply a command."""
+        result: object = None
+        match decode_request(command):
+            case Kind.SEND, str(machine), bytes(data):
+                result = self._send(machine, data, at)
+            case Kind.SETTLE, str(machine), int(first), tuple(outcomes):
+                self._queue(machine).settle(first, outcomes, at)
+                self._free_space()
+            case Kind.START_RUN, bytes(run_id), int(bytes_max) if len(run_id) == ID_BYTES:
+                self._run_id, self._bytes_max = run_id, bytes_max
+            case Kind.DISMISS, str(machine), None | tuple() as numbers:
+                result = self._queues[machine].dismiss(numbers) if machine in self._queues else 0
+            case Kind.DECIDE, str(machine), Action.RESEND | Action.SKIP as action:
+                self._queue(machine).decide(action)
+            case Kind.HOLD, str(machine), None | (str(), str(), str()) as hold:
+                self._queue(machine).set_hold(None if hold is None else Hold(*hold))
+            case Kind.RESUME, str(machine), tuple(mark), bytes(queue_id):
+                self._queue(machine).resume(Mark(*mark), queue_id)
+            case Kind.SET_ASIDE, str(machine):
+                self._queue(machine).set_aside(at)
+            case _:
+                fail_malformed("not a command of a send queue")
+        return packer.pack(result)
+
+    def _send(self, machine: str, command: bytes, at: Stamp) -> tuple[int, bytes]:
+        if not self._run_id:
+            refuse("the edge has not started a run")
+        if len(command) > COMMAND_BYTES_MAX:
+            refuse(f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}; split it")
+        pending = sum(queue.pending_bytes for queue in self._queues.values())
+        rejected = sum(queue.rejected_bytes for queue in self._queues.values())
+        if pending + rejected + entry_size(command) > self._bytes_max:
+            raise CommandFailed(
+                f"{QUEUE_FULL_PREFIX}: pending commands take {pending} of its {self._bytes_max}"
+                f" bytes, and rejections {rejected}. Retry when the site has uploaded some, dismiss"
+                " the rejections, or raise queue_size (--queue-size)"
+            )
+        if machine not in self._queues:
+            if not 0 < len(machine) <= _MACHINE_NAME_LENGTH_MAX:
+                refuse(f"{machine!r} is not the name of a state machine")
+            if len(self._queues) >= QUEUES_MAX:
+                refuse(f"an edge can send to {QUEUES_MAX} state machines, and {machine!r} is new")
+            self._queues[machine] = SendQueue(self._run_id)
+        receipt = self._queues[machine].append(command, self._run_id, at)
+        self._free_space()
+        return receipt
+
+    def _free_space(self) -> None:
+        """Drop settled commands until everything fits the limit, or none are left."""
+        for queue in self._queues.values():
+            while sum(each.size for each in self._queues.values()) > self._bytes_max:
+                if not queue.drop_oldest():
+                    break
+
+    def query(self, query: bytes) -> bytes:
+        """Run a query."""
+        result: object
+        match decode_request(query):
+            case (Kind.STATUS,):
+                result = self.status()
+            case Kind.REJECTIONS, str(machine), int(after):
+                result = self._queues[machine].rejections(after) if machine in self._queues else ()
+            case Kind.HEAD, str(machine):
+                result = self._queue(machine).head()
+            case Kind.COMPARE, str(machine), tuple(mark):
+                result = self._queue(machine).compare(Mark(*mark))
+            case _:
+                fail_malformed("not a query of a send queue")
+        return packer.pack(result)
+
+    def status(self) -> list[QueueStatus]:
+        """Return the summary of each queue."""
+        return [queue.status(machine) for machine, queue in self._queues.items()]
+
+    def watch(self, query: bytes) -> bytes | None:
+        """Poll a watch."""
+        event: object
+        match decode_request(query):
+            case Kind.OUTCOME, str(machine), int(number), bytes(digest):
+                event = self._queue(machine).outcome(number, digest)
+            case Kind.BATCH, str(machine), int(bytes_max):
+                queue = self._queue(machine)
+                event = (queue.head(), batch) if (batch := queue.batch(bytes_max)) else None
+            case Kind.MACHINES, int(known_count):
+                event = list(self._queues) if len(self._queues) > known_count else None
+            case Kind.DECISION, str(machine):
+                event = self._queue(machine).is_decided or None
+            case _:
+                fail_malformed("not a watch of a send queue")
+        return None if event is None else packer.pack(event)
+
+    def records(self) -> Iterator[tuple[Any, ...]]:
+        """Capture the queues as snapshot records."""
+        queues = [chain([(machine,)], queue.records()) for machine, queue in self._queues.items()]
+        return chain([(self._run_id, self._bytes_max)], *queues)
+
+    @classmethod
+    def from_records(cls, records: Iterator[tuple[Any, ...]]) -> SendQueues:
+        """Rebuild the queues from the output of ``records``."""
+        queues = cls()
+        queues._run_id, queues._bytes_max = next(records)
+        for (machine,) in records:
+            queues._queues[machine] = SendQueue.from_records(records)
+        return queues

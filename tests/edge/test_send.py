@@ -1,0 +1,354 @@
+"""``send`` through real edges: outages, rejections, holds, deployments, copies and restores."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from dataclasses import dataclass, field
+
+import pytest
+from trio.testing import trio_test
+
+import paxos
+from paxos import cluster, typed
+from paxos.client.access import Access
+from paxos.core.acl import Grant
+from paxos.edge import follower, sender
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
+from paxos.edge.site import open_edge
+from paxos.edge.upstream import find_routes
+from paxos.testing.processes import free_base_port
+from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
+from tests.edge.loopback import ANY_PORT
+from tests.edge.shop import (
+    Cloud,
+    Refund,
+    Sales,
+    Sell,
+    Shop,
+    SoldOut,
+    decide,
+    drained,
+    held,
+    queue_status,
+    shop_at,
+    with_refunds,
+    without_refunds,
+)
+from tests.waiting import HANG_GUARD_S, until
+from transports import transport_for
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def fast_retries(monkeypatch):
+    for module in (sender, follower):
+        monkeypatch.setattr(module, "RETRY_MIN_S", 0.02)
+        monkeypatch.setattr(module, "RETRY_MAX_S", 0.2)
+
+
+@pytest.fixture
+def cloud(tmp_path):
+    return Cloud(tmp_path)
+
+
+async def sell(edge, *items):
+    return [await shop_at(edge).send(Sell(item)) for item in items]
+
+
+async def result_of(receipt):
+    return await receipt.result(timeout=HANG_GUARD_S)
+
+
+@pytest.mark.gate
+@trio_test
+async def test_commands_sent_offline_survive_a_restart_and_arrive_once_in_order(cloud):
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        await sell(edge, "a", "a")
+        await edge.client.take_snapshot(edge.url)
+        await sell(edge, "b")
+    async with cloud.edge() as edge:
+        (receipt,) = await sell(edge, "c")
+        with pytest.raises(paxos.OutcomeUnknown, match="Do not send it again"):
+            await receipt.result(timeout=0.01)
+        async with cloud.up() as node:
+            assert (receipt.number, await result_of(receipt)) == (4, 4)
+            assert await shop_at(node).read(Sales()) == ["a", "a", "b", "c"]
+
+
+@trio_test
+async def test_rejection_is_kept_with_its_reason_until_it_is_dismissed(cloud):
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        receipts = await sell(edge, "a", "gone lamp", "bug", "b")
+        async with cloud.up() as node:
+            with pytest.raises(SoldOut, match="no gone lamp left"):
+                await result_of(receipts[1])
+            with pytest.raises(paxos.CommandCrashed, match="KeyError"):
+                await result_of(receipts[2])
+            assert await result_of(receipts[3]) == 2
+            assert await shop_at(node).read(Sales()) == ["a", "b"]
+    async with cloud.edge() as edge:
+        first, second = await shop_at(edge).rejections()
+        assert (first.number, first.name, first.reason) == (2, "Sell", "no gone lamp left")
+        assert first.command(Refund, Sell) == Sell("gone lamp")
+        with pytest.raises(TypeError, match="is a Sell"):
+            first.command(Refund)
+        assert await shop_at(edge).dismiss(first, 99) == 1
+        assert await shop_at(edge).rejections() == [second]
+
+
+@trio_test
+async def test_unknown_class_holds_the_queue_until_it_is_deployed(cloud):
+    async with cloud.up() as node, cloud.edge() as edge:
+        await sell(edge, "a")
+        await shop_at(edge).send(Refund("a"))
+        await sell(edge, "b")
+        hold = await held(edge)
+        assert (hold.cause, hold.name) == ("unknown_command", "Refund")
+        assert await shop_at(node).read(Sales()) == ["a"]
+        with pytest.raises(paxos.CommandFailed, match="retries by itself"):
+            await decide(edge, "resend")
+    async with cloud.up(with_refunds) as node, cloud.edge() as edge:
+        await drained(edge)
+        assert await shop_at(node).read(Sales()) == ["a", "-a", "b"]
+
+
+@trio_test
+async def test_skip_rejects_the_queued_commands_of_the_held_class_but_no_later_one(cloud):
+    async with cloud.up() as node, cloud.edge() as edge:
+        for command in (Refund("x"), Sell("a"), Refund("y"), Sell("b")):
+            await shop_at(edge).send(command)
+        await held(edge)
+        await decide(edge, "skip")
+        await drained(edge)
+        assert await shop_at(node).read(Sales()) == ["a", "b"]
+        skipped = [each.command(Refund) for each in await shop_at(edge).rejections()]
+        assert skipped == [Refund("x"), Refund("y")]
+        await shop_at(edge).send(Refund("z"))
+        assert "command 5" in (await held(edge)).why
+
+
+@trio_test
+@pytest.mark.parametrize(("machine", "why"), [("shpo", "this cluster has"), ("tasks", "typed")])
+async def test_wrong_machine_name_holds_only_its_own_queue_and_can_be_skipped(cloud, machine, why):
+    async with cloud.up(), cloud.edge() as edge:
+        wrong = typed.Client(edge.client, machine)
+        await wrong.send(Sell("a"))
+        assert await result_of(*await sell(edge, "b")) == 1
+        assert why in (await held(edge, machine)).why
+        await decide(edge, "skip", machine)
+        await drained(edge, machine)
+        assert [each.command(Sell) for each in await wrong.rejections()] == [Sell("a")]
+
+
+@dataclass
+class Ledger(typed.State):
+    lines: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class SellInStore(typed.Command[Ledger, int], name="Sell"):
+    product: str = typed.field(name="item")
+    store: str = "unknown"
+
+    def apply(self, ledger, at):
+        ledger.lines.append(f"v{at.version} {self.product} {self.store}")
+        return len(ledger.lines)
+
+
+@dataclass(frozen=True)
+class Lines(typed.Query[Ledger, list[str]]):
+    def answer(self, ledger):
+        return ledger.lines
+
+
+@trio_test
+async def test_command_that_waited_through_two_deployments_runs_the_code_in_force(cloud):
+    def second():
+        migrate = lambda old, at: Ledger(list(old.sales))  # noqa: E731
+        classes = Ledger, SellInStore, Lines
+        return typed.Machine(*classes, version=2, previous=without_refunds(), migrate=migrate)
+
+    def third():
+        return typed.Machine(Ledger, SellInStore, Lines, version=3, previous=second())
+
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        await sell(edge, "a")
+    for version, machine in enumerate((second, third), 2):
+        async with cloud.up(machine) as node:
+            await wait_for_version(node, version)
+    async with cloud.up(third) as node, cloud.edge() as edge:
+        await drained(edge)
+        assert await shop_at(node).read(Lines()) == ["v3 a unknown"]
+
+
+async def wait_for_version(node, version):
+
+    await until(lambda: node.replica.executor.versions.version_of("shop") == version)
+
+
+@trio_test
+async def test_full_queue_refuses_send_and_takes_more_once_it_has_drained(cloud):
+    await cloud.create_edge()
+    async with cloud.edge(queue_size=2000) as edge:
+        await sell(edge, "a" * 1500)
+        with pytest.raises(typed.QueueFull, match="queue_size"):
+            await sell(edge, "b" * 1500)
+        async with cloud.up():
+            await drained(edge)
+            assert await result_of(*await sell(edge, "c" * 1500)) == 2
+
+
+@trio_test
+async def test_largest_command_that_an_edge_accepts_arrives(cloud):
+    async with cloud.up(), cloud.edge() as edge:
+        with pytest.raises(paxos.RequestInvalid, match="bytes"):
+            await sell(edge, "a" * (2 * 1024 * 1024 - 1000))
+        assert await result_of(*await sell(edge, "a" * (2 * 1024 * 1024 - 1100))) == 1
+
+
+@trio_test
+async def test_send_at_a_replica_says_to_use_an_edge(cloud):
+    async with cloud.up() as node:
+        with pytest.raises(paxos.RequestInvalid, match="only an edge"):
+            await sell(node, "a")
+        with pytest.raises(TypeError, match=r"typed\.Command"):
+            await shop_at(node).send(Sales())
+
+
+@trio_test
+async def test_copied_directory_is_held_and_resends_only_what_the_other_copy_lacks(cloud, tmp_path):
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        await sell(edge, "shared")
+    shutil.copytree(tmp_path / "site", tmp_path / "copy")
+    async with cloud.edge("copy") as copy:
+        await sell(copy, "same")
+    async with cloud.up() as node, cloud.edge() as edge:
+        await sell(edge, "same")
+        await drained(edge)
+        async with cloud.edge("copy") as copy:
+            hold = await held(copy)
+            assert hold.cause == "copied"
+            assert "can send command 2 again" in hold.why
+            await decide(copy, "resend")
+            await drained(copy)
+            (rejection,) = await shop_at(copy).rejections()
+            assert (rejection.command(Sell), rejection.is_certain) == (Sell("shared"), False)
+            for site in (edge, copy):
+                await result_of(*await sell(site, "later"))
+        assert await shop_at(node).read(Sales()) == ["shared", "same", "same", "later", "later"]
+
+
+@trio_test
+@pytest.mark.parametrize(("action", "sales"), [("resend", "abd"), ("skip", "ad")])
+async def test_restored_cluster_is_reported_and_gets_what_the_operator_decides(
+    cloud, tmp_path, action, sales
+):
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "a"))
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    async with cloud.up(), cloud.edge() as edge:
+        await sell(edge, "b", "gone")
+        await drained(edge)
+        await shop_at(edge).dismiss(3)
+    shutil.rmtree(tmp_path / "cloud")
+    (tmp_path / "earlier").rename(tmp_path / "cloud")
+    async with cloud.up() as node, cloud.edge() as edge:
+        hold = await held(edge)
+        assert hold.cause == "restored"
+        assert "can send commands 2 to 3 again" in hold.why
+        await sell(edge, "d")
+        await decide(edge, action)
+        await drained(edge)
+        assert await shop_at(node).read(Sales()) == list(sales)
+        assert await shop_at(edge).rejections() == []
+
+
+@dataclass(frozen=True)
+class Correct(typed.Command[Shop, None]):
+    index: int
+
+    def needs(self, shop):
+        return paxos.RequiredPermission("write", shop.sales[self.index])
+
+    def apply(self, shop, at):
+        shop.sales[self.index] += "!"
+
+
+def guarded_shop():
+    return typed.Machine(Shop, Sell, Correct, Sales)
+
+
+@trio_test
+async def test_denial_holds_the_queue_and_a_failing_needs_rejects_the_command(tmp_path):
+    machines = {
+        "config": "statemachines.edge_config:EdgeConfig",
+        "shop": f"{__name__}:guarded_shop",
+    }
+    secure = cluster.bootstrap_cluster(
+        tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1), secure=True
+    )
+    async with paxos.open_node(secure, 1) as node:
+        access = Access(node.client)
+        await access.grant(Grant("node 1", "administer"), Grant("admin", "write", "config", "site"))
+        await access.grant(Grant("admin", "read", "config", "site"))
+        async with open_edge(secure, tmp_path / "e", scope=["site/"], listen=ANY_PORT) as edge:
+            for command in (Sell("a"), Correct(7), Correct(0)):
+                await shop_at(edge).send(command)
+            assert (await held(edge)).cause == "denied"
+            await access.grant(Grant("admin", "write", "shop"))
+            await drained(edge)
+            (rejection,) = await shop_at(edge).rejections()
+            assert (rejection.number, "IndexError" in rejection.reason) == (2, True)
+        assert await shop_at(node).read(Sales()) == ["a!"]
+
+
+@trio_test
+async def test_edge_sends_through_a_relay_that_does_not_disclose_its_own_queue(cloud):
+    relay_url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    async with (
+        cloud.up(),
+        cloud.edge("relay", pass_on=relay_url) as relay,
+        cloud.edge(via=relay_url) as edge,
+    ):
+        assert await result_of(*await sell(edge, "a")) == 1
+        assert await result_of(*await sell(relay, "b")) == 2
+        async with find_routes([cloud.url], relay_url, transport_for).relay() as tunnel:
+            await tunnel.config.list("site/")
+            with pytest.raises(paxos.RequestRefused, match=LOCAL_COPY_ADDRESS.host):
+                await tunnel.read(EDGE_MACHINE, encode_request(Kind.STATUS), timeout=0.5)
+        assert (await queue_status(relay)).pending == 0
+
+
+def test_threads_and_asyncio_send_embedded_and_through_the_socket(cloud, tmp_path):
+    options = {"scope": ["site/"], "listen": ANY_PORT}
+
+    async def send_with_asyncio(url):
+        async with paxos.open_client(url) as client:
+            first = await result_of(await typed.Client(client, "shop").send(Sell("c")))
+        async with paxos.open_edge(cloud.url, tmp_path / "asyncio", **options) as edge:
+            return first, await result_of(*await sell(edge, "d"))
+
+    with (
+        paxos.blocking.open_node(
+            data=tmp_path / "cloud",
+            url=cloud.url,
+            peers=[cloud.url],
+            machines={"shop": without_refunds},
+            builtins=True,
+        ),
+        paxos.blocking.open_edge(cloud.url, tmp_path / "threads", **options) as edge,
+        paxos.blocking.open_client(edge.url) as client,
+    ):
+        embedded, remote = (typed.BlockingClient(each, "shop") for each in (edge.client, client))
+        assert embedded.send(Sell("a")).result(timeout=HANG_GUARD_S) == 1
+        assert remote.send(Sell("b")).result(timeout=HANG_GUARD_S) == 2
+        with pytest.raises(SoldOut):
+            remote.send(Sell("gone")).result(timeout=HANG_GUARD_S)
+        assert embedded.dismiss(*remote.rejections()) == 1
+        assert asyncio.run(send_with_asyncio(edge.url)) == (3, 4)
