@@ -135,7 +135,7 @@ def _check_restore_setting(settings: NodeSettings, factories: _Factories) -> Non
         logger().warning(
             "restore ignored",
             why="this node has data",
-            advice="unset PAXOS_RESTORE, or set it to latest, before all disks are lost again",
+            advice="unset PAXOS_RESTORE, or set it to latest: empty nodes will refuse this point",
         )
 
 

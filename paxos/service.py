@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import transports
 from paxos import cluster as cluster_file
-from paxos.archive.settings import ArchiveSettings, read_archive_setting
+from paxos.archive.settings import ArchiveSettings
 from paxos.client import client as trio_client
 from paxos.client.admin import discovery
 from paxos.client.entry_points import async_entry_point
@@ -280,7 +280,8 @@ async def run_from_file(
         from paxos.archive.uploader import run_uploader  # lazy: many nodes have no archive
 
         file = replace(cluster, machines=options.classes(cluster.machines))
-        return run_uploader(settings, file, replica, storage)
+        restore = peer_settings.restore if peer_settings else ""
+        return run_uploader(settings, file, replica, storage, restore)
 
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
@@ -375,8 +376,10 @@ async def serve(
         ConfigurationInvalid, StorageError, TransportError: As for ``open_node``.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
+    from paxos.formation.settings import read_file_node_archive  # lazy, like the runtime
+
     tune_gc()
-    settings = read_archive_setting(archive, cluster.data_directory(node))
+    settings = read_file_node_archive(archive, cluster.data_directory(node))
     async with run_from_file(cluster, node, StartOptions(), url=url, archive=settings) as replica:
         dedicate_process(replica, ready)
         try:

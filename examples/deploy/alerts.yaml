@@ -125,6 +125,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot expire or merge archived files. Run `paxos status` to see the cause."
+      - alert: PaxosProtectionLost
+        expr: paxos_policy_problems > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost a setting, or cannot obey the cluster's policy. Run `paxos status` to see which."
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}

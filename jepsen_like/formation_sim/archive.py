@@ -122,6 +122,7 @@ class Archiver:
         cluster: The node's cluster.
         file: Its cluster file.
         log: Its open log.
+        restore: The node's ``restore`` setting.
         rng: The source of its keys.
         announce: Sends a message to the connected members.
     """
@@ -133,6 +134,7 @@ class Archiver:
         file: ClusterFile,
         log: Log,
         *,
+        restore: str,
         rng: Random,
         announce: Callable[[Archiver, Archived], None],
     ) -> None:
@@ -142,7 +144,7 @@ class Archiver:
         text = "".join(line for line in dump(file).splitlines(True) if line[0] not in "#\n")
         keys = KeyRing(log.texts.get(_KEYS_FILE, ""), LOCATION, "place")
         archive = bucket.archive_of(file.cluster)
-        self.writer = ArchiveWriter(archive, bucket.retention_us, text, self, keys)
+        self.writer = ArchiveWriter(archive, bucket.retention_us, text, self, keys, restore=restore)
 
     def tick(self, now: float, *, is_leader: bool) -> bool:
         """Run each of the writer's tasks once. Return whether it has deleted a file."""

@@ -212,7 +212,13 @@ class World:
         if process.archiver is None:
             file, log = process.directory.file, process.log
             process.archiver = Archiver(
-                self.bucket, cluster, file, log, rng=self.rng, announce=self._announce
+                self.bucket,
+                cluster,
+                file,
+                log,
+                restore=host.restore,
+                rng=self.rng,
+                announce=self._announce,
             )
         if process.archiver.tick(self.time_s, is_leader=cluster.leader == process.voter):
             self.record("archived files deleted", host)

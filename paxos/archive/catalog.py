@@ -59,8 +59,7 @@ class ChoiceAmbiguous(HistoryUnavailable):
     """More than one of ``clusters`` could be meant. The message lists them."""
 
     def __init__(self, clusters: Sequence[ArchivedCluster], reason: str) -> None:
-        location = clusters[0].archive.location.rpartition("/")[0]
-        heading = f"{location} holds several clusters, and {reason}; name one:"
+        heading = f"{clusters[0].archive.root} holds several clusters, and {reason}; name one:"
         super().__init__("\n".join([heading, *map(str, clusters)]))
         self.clusters = clusters
 

@@ -59,11 +59,14 @@ class Fence:
         self, archive: ClusterArchive, host: Host, keys: KeyRing, announce: Callable[[], None]
     ) -> None:
         self._archive, self._host, self._keys, self._announce = archive, host, keys, announce
-        self._saved = keys.text
-        self.record, self.next_key = OwnerRecord(0), 0
-        self.responded_at = now = host.view().now
+        now = host.view().now
+        self.record = OwnerRecord(0)
+        self.next_key = 0
+        self.responded_at = now
         self.has_conditional_puts: bool | None = None
-        self._valid_until = self._next_rotation_at = now
+        self._saved = keys.text  # what the node's disk has
+        self._valid_until = now  # until then, the node writes without reading the record again
+        self._next_rotation_at = now
         # A follower first gives the leader time to create the record and announce its key.
         self._next_read_at = now + intervals.FOLLOWER_DELAY_S
 
@@ -138,7 +141,8 @@ class Fence:
         self._announce()
 
     def _read(self) -> Steps[tuple[OwnerRecord, str]]:
-        started_at, self._valid_until = self._host.view().now, 0.0
+        started_at = self._host.view().now
+        self._valid_until = 0.0  # if the read fails, the node must not write
         must_exist = self._keys.is_established  # another task may create it during the request
         try:
             found = yield from call(self._archive.read_owner)
@@ -154,7 +158,8 @@ class Fence:
         if record.is_fenced and record.key not in self._keys:
             yield from self._refuse(_FOREIGN_TEXT)
         self.learn(record.key, 0)
-        self.record, self._valid_until = record, started_at + intervals.OWNERSHIP_VALID_S
+        self.record, self._keys.current = record, record.key
+        self._valid_until = started_at + intervals.OWNERSHIP_VALID_S
         return found
 
     def _create(self, has_existed: bool) -> Steps[None]:

@@ -36,10 +36,15 @@ class ClusterArchive:
     Every method raises ``ArchiveUnreachable`` if a request fails. Those that read raise
     ``HistoryCorrupt`` for a file that is invalid or gone. ``store`` replaces the default
     store of that directory.
+
+    Attributes:
+        cluster: The cluster's ID.
+        root: The location of the whole archive.
+        location: That of the cluster's directory.
     """
 
     def __init__(self, location: str, cluster: str, store: Store | None = None) -> None:
-        self.cluster = cluster
+        self.cluster, self.root = cluster, location
         self.location = f"{location}/{cluster}"
         self._store = open_store(self.location) if store is None else store
         # The merged file that was read last. A reader needs it for many deleted files in a row.

@@ -28,6 +28,7 @@ class NodeView(NamedTuple):
         moment: The replicated time and the calendar at that slot.
         purge_slot: The slot of the latest purge.
         version_slot: The slot of the latest switch of a state machine's version.
+        revocation_slot: A slot at or after the latest revocation, or 0 if there is none.
         has_diverged: Whether its own results are wrong.
         has_diverged_peers: Whether a peer's results differ from its own.
         has_directory: Whether ``Host.save_keys`` survives a restart.
@@ -41,6 +42,7 @@ class NodeView(NamedTuple):
     moment: Moment
     purge_slot: Slot = 0
     version_slot: Slot = 0
+    revocation_slot: Slot = 0
     has_diverged: bool = False
     has_diverged_peers: bool = False
     has_directory: bool = True

@@ -50,7 +50,7 @@ class LogUploads:
         # A deploy may have changed the code without a new version, so this code may be unable to
         # replay what other processes archived.
         self.required_slot = host.view().applied_through
-        self._uploaded_at: float | None = None
+        self._uploaded_at: float | None = None  # when this process last wrote a log file
         self._has_written_last = False  # if so, a listing would show nothing new
 
     @property
@@ -75,16 +75,17 @@ class LogUploads:
         backlog, view = self.backlog, self._host.view
         through = view().applied_through
         delay_s = intervals.LEADER_DELAY_S if view().is_leader else intervals.FOLLOWER_DELAY_S
-        delay_s *= not is_stopping
+        if is_stopping:
+            delay_s = 0.0
         self.learn(*self.archived)  # an announcement may have overtaken its slots
         while not self.has_compared or backlog.is_due(view().now, delay_s):
             must_list = not (self._has_written_last and view().has_single_writer)
             self._has_written_last = False
             if backlog.is_due(view().now, delay_s):
                 yield from self._fence.confirm()
-            files = (
-                (yield from call(self._archive.list_log, backlog.after - 1)) if must_list else []
-            )
+            files: list[FileInfo] = []
+            if must_list:
+                files = yield from call(self._archive.list_log, backlog.after - 1)
             self._remove(files)
             self.has_compared = True
             if view().has_diverged:

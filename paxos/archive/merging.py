@@ -45,7 +45,8 @@ def find_redundant(files: Iterable[FileInfo]) -> dict[FileInfo, list[FileInfo]]:
     for file in sorted((f for f in files if f.first), key=lambda f: (f.first, -f.last)):
         if file.last > longest.last:
             contents[longest := file] = []
-        elif file[:2] != longest[:2]:  # otherwise it is from another history
+        # Two files with the same slots have different names only if their histories differ.
+        elif (file.first, file.last) != (longest.first, longest.last):
             contents[longest].append(file)
     return contents
 
@@ -89,9 +90,9 @@ class Merger:
     def __init__(self, archive: ClusterArchive, fence: Fence, host: Host) -> None:
         self._archive, self._fence, self._host = archive, fence, host
         self._ends: set[Slot] = set()  # where the settings or the history have turned out to change
-        self._seen_at: dict[str, float] = {}  # for each file that contains others
-        self._recent: dict[str, Part] = {}  # oldest first
-        self._recent_bytes = 0
+        self._seen_at: dict[str, float] = {}  # when each file that contains others was first seen
+        self._recent: dict[str, Part] = {}  # this node's own uploads by key, oldest first
+        self._recent_bytes = 0  # their memory
 
     def remember(self, file: FileInfo, part: Part) -> None:
         """Keep the contents of a file that this node has uploaded, if it is small."""

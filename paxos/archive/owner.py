@@ -31,6 +31,7 @@ class OwnerRecord(NamedTuple):
         corrupt: The keys of the files that have failed verification.
         gaps: The gaps that the last audit found, except the accepted ones.
         accepted_gaps: The gaps that an operator has accepted.
+        ignored_restores: The ``RestoreRequest.key`` of each setting that a node with data has had.
     """
 
     key: int
@@ -40,6 +41,7 @@ class OwnerRecord(NamedTuple):
     corrupt: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
     accepted_gaps: tuple[Gap, ...] = ()
+    ignored_restores: tuple[str, ...] = ()
 
 
 def encode_owner(record: OwnerRecord) -> bytes:
@@ -55,12 +57,18 @@ def decode_owner(data: bytes) -> OwnerRecord:
     """
     try:
         fields = json.loads(data)
-        key, is_fenced, slot, since, corrupt, *gaps = (fields[n] for n in OwnerRecord._fields)
-        found, accepted = (tuple((int(a), int(b)) for a, b in each) for each in gaps)
-        if not 0 < int(key) < 2**63:
+        if not 0 < (key := int(fields["key"])) < 2**63:
             raise ValueError(key)
-        names = tuple(map(str, corrupt))
-        return OwnerRecord(int(key), bool(is_fenced), int(slot), int(since), names, found, accepted)
+        return OwnerRecord(
+            key,
+            is_fenced=bool(fields["is_fenced"]),
+            first_slot=int(fields["first_slot"]),
+            since=int(fields["since"]),
+            corrupt=tuple(map(str, fields["corrupt"])),
+            gaps=tuple((int(start), int(end)) for start, end in fields["gaps"]),
+            accepted_gaps=tuple((int(start), int(end)) for start, end in fields["accepted_gaps"]),
+            ignored_restores=tuple(map(str, fields.get("ignored_restores", ()))),
+        )
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise HistoryCorrupt("its owner record is corrupt") from error
 
@@ -75,16 +83,18 @@ class KeyRing:
 
     Attributes:
         is_holder: Whether one of the keys has been in the archive's owner record.
+        current: The key that this process last read in that record, or 0. It is never dropped,
+            however many keys the node proposes in vain while puts fail.
     """
 
     def __init__(self, text: str, location: str, place: str) -> None:
+        rings = _decode_rings(text)
         self._name = (location, place)
-        try:
-            rings = {(a, p): (bool(e), [*map(int, keys)]) for a, p, e, keys in json.loads(text)}
-        except (TypeError, ValueError, OverflowError, RecursionError):
-            rings = {}  # the node needs the key from a peer or an operator, as a copy does
-        self.is_holder, self._keys = rings.pop(self._name, (False, []))
-        self._was_holder = any(held for (a, _), (held, _) in rings.items() if a == location)
+        self.is_holder, self._keys = rings.pop(self._name, (False, []))  # oldest key first
+        self.current = 0
+        self._was_holder_elsewhere = any(
+            is_holder for (archive, _), (is_holder, _) in rings.items() if archive == location
+        )
         self._others = [[*name, *ring] for name, ring in rings.items()][1 - RINGS_MAX :]
 
     def __contains__(self, key: int) -> bool:
@@ -93,14 +103,28 @@ class KeyRing:
     @property
     def is_established(self) -> bool:
         """Whether the archive is known to have had an owner record."""
-        return self.is_holder or self._was_holder
+        return self.is_holder or self._was_holder_elsewhere
 
     def add(self, key: int) -> None:
         """Remember a key. 0 is none."""
         if key and key not in self._keys:
-            self._keys = [*self._keys[1 - KEYS_MAX :], key]
+            keys = [*self._keys, key]  # a new list, because another thread may be reading ``text``
+            if len(keys) > KEYS_MAX:
+                keys.remove(next(each for each in keys if each != self.current))
+            self._keys = keys
 
     @property
     def text(self) -> str:
         """What to store."""
         return json.dumps([*self._others, [*self._name, self.is_holder, self._keys]])
+
+
+def _decode_rings(text: str) -> dict[tuple[str, str], tuple[bool, list[int]]]:
+    """Return ``is_holder`` and the keys, for each pair of archive and place."""
+    try:
+        return {
+            (location, place): (bool(is_holder), list(map(int, keys)))
+            for location, place, is_holder, keys in json.loads(text)
+        }
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        return {}  # the node needs the key from a peer or an operator, as a copy does

@@ -7,15 +7,18 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from paxos.archive.catalog import line_of
-from paxos.archive.errors import HistoryDiffers
+from paxos.archive.errors import HistoryCorrupt, HistoryDiffers, HistoryUnavailable
 from paxos.archive.points import RestoreRequest
 from paxos.archive.replay import Replay
 from paxos.archive.timeline import Timeline
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid, load_machine
+from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.ids import Slot
+from paxos.core.serving.policy import ARCHIVE, REVOKED, Policy, Rule
 from paxos.core.serving.roster import ROSTER_NAME
+from paxos.core.serving.sessions import SessionTable
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.operations.bootstrap import Ancestry, skip_numbers
 
@@ -60,8 +63,7 @@ def replay_archive(
         MachineInvalid: A state machine that the cluster then ran cannot be loaded.
     """
     source, slot = timeline.source, timeline.resolve(request.until)
-    # TLS may have been turned on since, and a restore never turns it off.
-    template = like or replace(source.settings_at(slot), tls=source.cluster.tls)
+    template = like or replace(source.settings_at(slot), tls=source.tls)
     wanted = {**(like.machines if like else {}), **classes}
     locations, missing = {**template.machines, **classes}, None
     if makers is None:
@@ -74,21 +76,66 @@ def replay_archive(
                 progress(entry.slot - start, slot - start)
     except HistoryDiffers as error:
         raise missing or error from None
+    if request.until is None and source.archived:
+        _require_current(source.archived.archive.root, replay)
     versions = replay.executor.versions
     if missing and ROSTER_NAME not in versions.active:
         raise missing  # only a roster shows that the cluster did not run it yet
     skip_numbers(versions.running)
     machines = {n: locations.get(n, "") for n in makers if n in versions.running or n in wanted}
     ancestry = ancestry_of(timeline, slot, request)
+    if source.tls is not None:
+        ancestry = ancestry._replace(revocations=_later_revocations(timeline, slot))
     return RestoredState(replay, replace(template, machines=machines), ancestry)
 
 
 def ancestry_of(timeline: Timeline, slot: Slot, request: RestoreRequest) -> Ancestry:
     """Return what the archive knows about the origin of a cluster that starts at ``slot``."""
     source = timeline.source
-    line = line_of(source.archived, source.catalog) if source.archived else []
-    lineages = [each.lineage for each in line]
+    lineages = [each.lineage for each in source.line]
     return Ancestry(source.cluster, slot == timeline.last, lineages, request.key)
+
+
+def _require_current(location: str, replay: Replay) -> None:
+    """Refuse to take the end of an archive for the latest state if the cluster has left it."""
+    policy = replay.executor.policy
+    if Rule(ARCHIVE, location) in policy.overridden:
+        change = f"was moved to {policy.archive}" if policy.archive else "was turned off"
+        raise HistoryUnavailable(
+            f"the archive {change}, so {location} lacks the writes after {replay.position}."
+            f" {'Restore from the new location. ' if policy.archive else ''}To accept their loss,"
+            " give that slot as the point to restore"
+        )
+
+
+def _later_revocations(timeline: Timeline, slot: Slot) -> frozenset[Rule]:
+    """Return the revocations in the newest snapshots that follow ``slot``, also of successors.
+
+    A stolen key stays stolen when the data goes back. A snapshot follows each revocation.
+    """
+    source = timeline.source
+    rules: set[Rule] = set()
+    for cluster in source.line:
+        if cluster.lineage.rank < source.cluster.lineage.rank:
+            continue
+        after = slot if cluster is source.archived else 0
+        snapshots = [each for each in cluster.files if each.is_snapshot and each.last > after]
+        for file in sorted(snapshots, reverse=True):
+            try:
+                rules |= _read_policy(cluster.archive.open_snapshot(file)).rules
+                break
+            except (HistoryCorrupt, SnapshotInvalid) as error:
+                timeline.skipped.append(f"{file.key}, which may have later revocations: {error}")
+    return frozenset(rule for rule in rules if rule.kind == REVOKED)
+
+
+def _read_policy(snapshot: Snapshot) -> Policy:
+    # A snapshot is verified only once all its parts have been read.
+    chunks = [part.chunk for part in snapshot.parts() if part.section == SESSIONS_SECTION]
+    table = SessionTable(1)
+    if chunks:
+        table.restore(chunks)
+    return table.policy
 
 
 def _find_makers(

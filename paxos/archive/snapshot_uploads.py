@@ -55,9 +55,10 @@ class SnapshotUploads:
         self.snapshots: list[FileInfo] = []
         self.log: list[FileInfo] = []
         self.damage, self.repairs = "", 0
-        self._next_check_at = self._next_list_at = 0.0
-        self._is_restorable = False
-        self._corrupt: tuple[str, ...] = ()  # at the last check
+        self._next_check_at = 0.0  # when a check is due even if nothing has happened
+        self._next_list_at = 0.0  # no check starts earlier, whatever has happened
+        self._is_restorable = False  # at the last check
+        self._corrupt: tuple[str, ...] = ()  # the files that the last check has left out
 
     @property
     def base(self) -> FileInfo:
@@ -71,20 +72,15 @@ class SnapshotUploads:
     def check(self) -> Steps[None]:
         """Check the archive if that is due. If this node is uploading, add a snapshot if needed."""
         uploads, backlog, view = self._uploads, self._uploads.backlog, self._host.view()
-        # What precedes a purge can expire only once a later snapshot has replaced it.
-        uploads.required_slot = max(uploads.required_slot, view.version_slot, view.purge_slot)
+        uploads.required_slot = max(
+            uploads.required_slot,
+            view.version_slot,  # later times then need only the new code
+            view.purge_slot,  # what precedes it expires only once a snapshot has replaced it
+            view.revocation_slot,  # a restore of an earlier time reads the revocations there
+        )
         if not uploads.is_uploading:
             self.damage, self._next_check_at = "", 0.0
-        is_due = backlog.missed_since is not None or (
-            uploads.is_uploading
-            and (
-                view.now >= self._next_check_at
-                or uploads.required_slot > self.base.last
-                or (backlog.after > 0 and not self._is_restorable)
-                or self._corrupt != self._fence.record.corrupt
-            )
-        )
-        if not (uploads.has_compared and is_due and view.now >= self._next_list_at):
+        if not self._is_check_due(view.now):
             return
         self._next_check_at = 0.0
         if uploads.is_uploading:
@@ -104,7 +100,21 @@ class SnapshotUploads:
         elif backlog.after >= reach:
             yield from self._upload(max(self.base.last + 1, uploads.required_slot))
 
+    def _is_check_due(self, now: float) -> bool:
+        uploads = self._uploads
+        if not uploads.has_compared or now < self._next_list_at:
+            return False
+        if uploads.backlog.missed_since is not None:
+            return True
+        return uploads.is_uploading and (
+            now >= self._next_check_at
+            or uploads.required_slot > self.base.last
+            or (uploads.backlog.after > 0 and not self._is_restorable)
+            or self._corrupt != self._fence.record.corrupt
+        )
+
     def _list(self) -> Steps[None]:
+        """Find the newest intact snapshot and the log after it, without listing the older log."""
         after = self.base.last if self._is_restorable else self._host.view().applied_through
         corrupt = self._fence.record.corrupt
         while True:
@@ -122,7 +132,8 @@ class SnapshotUploads:
         backlog, view = self._uploads.backlog, self._host.view()
         reach = restorable_ranges([self.base, *self.log])[0]
         is_restorable = reach.last >= max(needed, 1)
-        self.repairs += is_restorable and not self._is_restorable
+        if is_restorable and not self._is_restorable:
+            self.repairs += 1
         self._is_restorable, self.damage = is_restorable, ""
         if reach.last < needed:
             backlog.mark_missed(now)

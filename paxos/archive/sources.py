@@ -8,7 +8,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from paxos import cluster as cluster_file
-from paxos.archive.catalog import ArchivedCluster, choose_cluster, read_catalog, read_settings
+from paxos.archive.catalog import (
+    ArchivedCluster,
+    choose_cluster,
+    line_of,
+    read_catalog,
+    read_settings,
+)
 from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import Entry, FileInfo, Header, describe_entries, describe_snapshot
@@ -23,6 +29,7 @@ from paxos.core.snapshot import Snapshot
 from paxos.operations.backups import verify_backup
 from paxos.replay.history import read_history, snapshot_slot
 from paxos.replay.record import SlotResults
+from paxos.security.settings import TlsSettings
 from paxos.storage.directory import find_logs, read_identity
 from paxos.storage.disk import RealDisk
 from paxos.storage.read_only import open_snapshot
@@ -60,6 +67,17 @@ class Source:
     def others(self) -> list[ArchivedCluster]:
         """The other clusters of its archive."""
         return [each for each in self.catalog if each is not self.archived]
+
+    @property
+    def line(self) -> list[ArchivedCluster]:
+        """Its entry in ``catalog`` with its predecessors and successors, oldest first."""
+        return line_of(self.archived, self.catalog) if self.archived else []
+
+    @property
+    def tls(self) -> TlsSettings | None:
+        """The latest TLS settings of its line. A restore of an earlier time never turns TLS off."""
+        found = (each.settings.tls for each in reversed(self.line) if each.settings.requires_tls)
+        return next(found, self.cluster.tls)
 
     def settings_at(self, slot: Slot) -> ClusterFile:
         """Return the settings with which ``slot`` was archived. A later deploy may have others."""

@@ -55,12 +55,12 @@ class Upkeep:
         start = host.random_key() % (host.view().applied_through + 1)
         self._history_scrubber = Scrubber(archive, fence, host, start)
         self.verified_at: float | None = None
-        self._verified_base: FileInfo | None = None
-        self._verified_through: Slot = 0
-        self._expired_base: FileInfo | None = None
-        self._audited_damage: object = None
+        self._verified_base: FileInfo | None = None  # a newer snapshot is read back at once
+        self._verified_through: Slot = 0  # the large log files up to here have been read back
+        self._expired_base: FileInfo | None = None  # everything before it has been deleted
+        self._audited_damage: object = None  # what the last audit knew; a change repeats it
         self._next_audit_at = 0.0
-        self._unmerged: list[FileInfo] | None = None
+        self._unmerged: list[FileInfo] | None = None  # the last audit's files, until ``merge`` ran
 
     @property
     def cutoff(self) -> Moment:
@@ -127,13 +127,8 @@ class Upkeep:
         base = expiry_base(snapshots, cutoff)
         if not self._uploads.is_uploading or base is None or base == self._expired_base:
             return
-        yield from self._fence.update(
-            lambda r: (
-                r._replace(first_slot=base.last, since=base.latest)
-                if base.last > r.first_slot
-                else r
-            )
-        )
+        # First, or an audit would take the deleted files for a gap.
+        yield from self._fence.update(lambda record: _starting_at(record, base))
         try:
             yield from call(self._archive.expire, snapshots, cutoff)
         except HistoryCorrupt:
@@ -141,6 +136,12 @@ class Upkeep:
             yield from verify(self._archive, self._fence, self._host, base)
             raise
         self._expired_base = base
+
+
+def _starting_at(record: OwnerRecord, base: FileInfo) -> OwnerRecord:
+    if base.last <= record.first_slot:
+        return record
+    return record._replace(first_slot=base.last, since=base.latest)
 
 
 def _assess(

@@ -46,10 +46,10 @@ KEYS_FILE_NAME = "archive-keys"
 
 @asynccontextmanager
 async def run_uploader(
-    settings: ArchiveSettings, cluster: ClusterFile, node: Node, storage: Storage
+    settings: ArchiveSettings, cluster: ClusterFile, node: Node, storage: Storage, restore: str = ""
 ) -> AsyncIterator[None]:
-    """Archive a running node's slots for the duration of the context."""
-    uploader = Uploader(settings, cluster, node, storage)
+    """Archive a running node's slots for the duration of the context; see ``ArchiveWriter``."""
+    uploader = Uploader(settings, cluster, node, storage, restore)
     node.archiver = uploader
     try:
         with unwrap_groups():
@@ -93,18 +93,26 @@ class Uploader:
     """The node's ``Archiver``, and the ``Host`` of its ``writer``."""
 
     def __init__(
-        self, settings: ArchiveSettings, cluster: ClusterFile, node: Node, storage: Storage
+        self,
+        settings: ArchiveSettings,
+        cluster: ClusterFile,
+        node: Node,
+        storage: Storage,
+        restore: str,
     ) -> None:
         self._node, self._replica, self._storage = node, node.replica, storage
         self._directory = cluster.data_directory(node.id)
         self._log, self._clock = logger(node=node.id), trio.lowlevel.current_clock()
-        self._next_digest_at = self._next_request_at = 0.0
-        self._keys_path: Path | None = None
+        self._next_digest_at = 0.0  # see ``state_digest``
+        self._next_request_at = 0.0  # when it may ask the node for another snapshot
+        self._keys_path: Path | None = None  # None if the storage has no directory
         self._keys_lock = threading.Lock()
         store = open_store(f"{settings.location}/{cluster.cluster}", is_patient=False)
         archive = ClusterArchive(settings.location, cluster.cluster, store)
         keys, text = self._load_keys(settings.location), _header_settings(cluster)
-        self.writer = ArchiveWriter(archive, settings.retention_us, text, self, keys)
+        self.writer = ArchiveWriter(
+            archive, settings.retention_us, text, self, keys, restore=restore
+        )
         self.capture(trio.current_time())
 
     def _load_keys(self, location: str) -> KeyRing:
@@ -173,6 +181,7 @@ class Uploader:
             moment=executor.moment,
             purge_slot=executor.purge_slot,
             version_slot=executor.versions.changed_at,
+            revocation_slot=executor.policy.slot if executor.policy.has_revocations else 0,
             has_diverged=bool(snapshots.must_stop),
             has_diverged_peers=bool(snapshots.diverged_peers),
             has_directory=self._keys_path is not None,

@@ -66,15 +66,16 @@ class Scrubber:
 
     def __init__(self, archive: ClusterArchive, fence: Fence, host: Host, after: Slot = 0) -> None:
         self._archive, self._fence, self._host = archive, fence, host
-        self._cursor = FileInfo(after, 0, 0, 0, 0)
-        self._next_round_at = 0.0
+        self._cursor = FileInfo(after, 0, 0, 0, 0)  # the file that was verified last
+        self._next_round_at = 0.0  # when the last round has been paid for at ``SCRUB_BYTES_PER_S``
 
     def scrub(self, files: Sequence[FileInfo]) -> Steps[None]:
         """Verify the next of the sorted ``files``, unless earlier rounds have used up the rate."""
         if (now := self._host.view().now) < self._next_round_at:
             return
         size = 0
-        for file in sorted(files, key=lambda each: each <= self._cursor)[:SCRUB_FILES_MAX]:
+        from_cursor = sorted(files, key=lambda each: each <= self._cursor)  # it wraps around
+        for file in from_cursor[:SCRUB_FILES_MAX]:
             if size < SCRUB_BYTES_MAX:
                 yield from verify(self._archive, self._fence, self._host, file)
                 self._cursor, size = file, size + file.size

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from paxos.archive import intervals
@@ -17,7 +18,8 @@ from paxos.archive.fence import Fence
 from paxos.archive.files import ClusterArchive
 from paxos.archive.host import Host
 from paxos.archive.log_uploads import LogUploads
-from paxos.archive.owner import KeyRing
+from paxos.archive.owner import KeyRing, OwnerRecord
+from paxos.archive.points import LATEST, RestoreRequest, parse_restore_setting
 from paxos.archive.snapshot_uploads import CONFLICT_HINT, SnapshotUploads
 from paxos.archive.steps import Steps
 from paxos.archive.upkeep import Upkeep
@@ -29,6 +31,9 @@ from paxos.input.quantities import timestamp_text
 
 GAPS_REPORTED_MAX = 8
 """The status has only the latest gaps. ``paxos inspect`` shows all."""
+
+IGNORED_RESTORES_MAX = 100
+"""The owner record has only the latest settings. A node adds its own again."""
 
 _CLEANUP_TASKS = ("retention", "merging")
 """If only these fail, the archive grows, but it can still be restored."""
@@ -43,6 +48,7 @@ class ArchiveWriter:
         cluster_file: The node's settings, for the header of each file.
         host: The node.
         keys: The keys that the node has stored.
+        restore: The node's ``restore`` setting, if any. The node has data, and so ignores it.
 
     Attributes:
         backlog: The caller adds each applied slot to it.
@@ -58,8 +64,11 @@ class ArchiveWriter:
         cluster_file: str,
         host: Host,
         keys: KeyRing,
+        *,
+        restore: str = "",
     ) -> None:
-        self._location, self._retention_us = archive.location.rpartition("/")[0], retention_us
+        self._location, self._retention_us = archive.root, retention_us
+        self._ignored_restore = _restore_key(restore, archive.cluster)
         self._archive_id = zlib.crc32(archive.location.encode(errors="surrogateescape"))
         self._host = host
         self._fence = fence = Fence(archive, host, keys, self._announce)
@@ -70,7 +79,7 @@ class ArchiveWriter:
         self.tasks: dict[str, Callable[[], Steps[None]]] = {
             "owner": fence.maintain,
             "keys": self._share_keys,
-            "log": uploads.upload,
+            "log": self._upload,
             "snapshots": self.checks.check,
             "verification": upkeep.verify_latest,
             "audit": upkeep.audit,
@@ -92,8 +101,9 @@ class ArchiveWriter:
             reason = self.conflict = f"the archive holds another history: {error}. {CONFLICT_HINT}"
         except Exception as error:  # noqa: BLE001 - an archive must never stop its node
             reason = str(error) if isinstance(error, PaxosError) else repr(error)
-        had_error, self.errors[task] = bool(self.errors[task]), ""
-        if reason and (self.conflict or not (had_error or reason in self.errors.values())):
+        had_error = bool(self.errors[task])
+        is_logged = had_error or reason in self.errors.values()  # an outage fails every task
+        if reason and (self.conflict or not is_logged):
             self._host.log("error", "archiving failed", task=task, why=reason)
         self.errors[task] = reason
         if had_error and not any(self.errors.values()):
@@ -123,6 +133,14 @@ class ArchiveWriter:
         self._announce()
         yield from self._fence.save()
 
+    def _upload(self) -> Steps[None]:
+        """Upload the log, after recording a restore setting that would discard those slots."""
+        key, record = self._ignored_restore, self._fence.record
+        may_update = record.key or self._host.view().is_leader  # a follower may lack the key yet
+        if key and may_update and key not in record.ignored_restores:
+            yield from self._fence.update(partial(_with_ignored_restore, key=key))
+        yield from self._uploads.upload()
+
     def status(self, now: float) -> dict[str, Any]:
         """Return the ``archive`` field of the node's status."""
         fence, verified_at = self._fence, self._upkeep.verified_at
@@ -142,3 +160,14 @@ class ArchiveWriter:
             "has_conditional_puts": fence.has_conditional_puts,
             "next_key": str(fence.next_key or ""),
         }
+
+
+def _restore_key(setting: str, cluster: str) -> str:
+    """Return the key of a setting, or "" if it means this cluster's latest state."""
+    request = parse_restore_setting(setting or LATEST)
+    return "" if request == RestoreRequest(cluster) else request.key
+
+
+def _with_ignored_restore(record: OwnerRecord, key: str) -> OwnerRecord:
+    keys = tuple(dict.fromkeys([*record.ignored_restores, key]))
+    return record._replace(ignored_restores=keys[-IGNORED_RESTORES_MAX:])

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn, Unpack
 import transports
 from paxos import cluster as cluster_file
 from paxos import peer_node, service
-from paxos.archive.settings import ArchiveSettings, read_archive_setting
+from paxos.archive.settings import ArchiveSettings
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import MachineFactory
@@ -40,7 +40,7 @@ from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.direct import with_direct_transport
 from paxos.embedding.signals import watch_stop_signals
-from paxos.formation.settings import NodeSettings, read_settings
+from paxos.formation.settings import NodeSettings, read_file_node_archive, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.security.options import TlsOptions
@@ -225,7 +225,7 @@ def resolve_node_source(
     file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
     if archive is None and file.storage == "memory":
         archive = ""  # a test must not write to the archive that its environment names
-    settings = read_archive_setting(archive, file.data_directory(node))
+    settings = read_file_node_archive(archive, file.data_directory(node))
     return _ClusterFileNode(file, node, url, settings)
 
 

@@ -74,9 +74,9 @@ async def restore_node(
     def replay() -> Callable[[], ClusterFile]:
         catalog = sources.open_catalog(location, is_patient=False)  # the node says why it waits
         chosen = restoration.choose_for_node(catalog, placement, request)
-        if chosen.settings.requires_tls and local.tls is None:
-            raise HistoryUnavailable("that cluster uses TLS: give every node its PAXOS_TLS_CERT")
         timeline = Timeline(sources.source_of(chosen, catalog))
+        if local.tls is None and any(each.settings.requires_tls for each in timeline.source.line):
+            raise HistoryUnavailable("that cluster uses TLS: give every node its PAXOS_TLS_CERT")
         state = replay_archive(timeline, request, classes={}, makers=makers, progress=report)
         plan = BootstrapPlan(
             local.path.parent,
@@ -88,7 +88,10 @@ async def restore_node(
             makers=makers,
         )
         logger().info(
-            "archive replayed", source=chosen.archive.location, through=state.replay.position
+            "archive replayed",
+            source=chosen.archive.location,
+            through=state.replay.position,
+            corrupt_files=timeline.skipped,
         )
         return partial(create_restored_log, state.replay.snapshot(), plan, entry, local.tls)
 

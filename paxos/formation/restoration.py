@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from paxos.archive.catalog import ArchivedCluster, choose_cluster, line_of
-from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
+from paxos.archive.owner import OWNER_KEY
 from paxos.archive.points import LATEST, RestoreRequest, parse_point
 from paxos.core.errors import PaxosError
 from paxos.formation.messages import printable
@@ -42,20 +43,48 @@ def choose_for_node(
     """Return the cluster that an empty node restores. Nobody watches, so it never guesses.
 
     Raises:
-        HistoryUnavailable: There is none or several, or the request has been carried out before.
+        HistoryUnavailable: There is none or several, or the request is outdated.
     """
     if not clusters:
         raise HistoryUnavailable(
             "the archive has no files. Check PAXOS_ARCHIVE and its volume. To form a new, empty"
             " cluster instead, unset PAXOS_RESTORE"
         )
+    ours = [each for each in clusters if _is_ours(each, clusters, placement)]
+    if request.key and (use := _earlier_use(request.key, ours)):
+        override = "give another time or slot"
+        if not request.cluster:  # the same point, in a spelling that nobody has left set
+            chosen = _choose(clusters, placement, request).lineage.cluster
+            override = f"set PAXOS_RESTORE={chosen}/{request.until}"
+        raise HistoryUnavailable(
+            f"{use}. To keep its data, set PAXOS_RESTORE={LATEST}. To have the later writes"
+            f" discarded and that point restored, {override}"
+        )
+    return _choose(clusters, placement, request)
+
+
+def _earlier_use(key: str, clusters: Sequence[ArchivedCluster]) -> str:
+    """Return why a request stems from an earlier occasion than this loss of the disks, or ""."""
     for each in clusters:
         origin = each.lineage.origin
-        if origin and request.key in origin.points and _is_ours(each, clusters, placement):
+        if origin and key in origin.points:
+            return f"that point was restored before, into cluster {each.lineage.cluster}"
+    for each in clusters:
+        try:
+            found = each.archive.read_owner()
+        except HistoryCorrupt as error:
             raise HistoryUnavailable(
-                f"that point was restored before, and cluster {each.lineage.cluster} has newer"
-                f" data. Set PAXOS_RESTORE={LATEST}. To go back again, give another time or slot"
-            )
+                f"{each.archive.location}: {error}, so it is unknown whether the setting is left"
+                f" over. If it is not, delete the file {OWNER_KEY} there"
+            ) from error
+        if found and key in found[0].ignored_restores:
+            return f"the setting may be left over: cluster {each.lineage.cluster} has run with it"
+    return ""
+
+
+def _choose(
+    clusters: Sequence[ArchivedCluster], placement: Placement, request: RestoreRequest
+) -> ArchivedCluster:
     if request.cluster:
         clusters = [each for each in clusters if each.lineage.cluster == request.cluster]
     elif placement.cluster:

@@ -15,6 +15,7 @@ from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.placement import Placement
 from paxos.formation.variables import SETTINGS, find_misspelled, is_empty, variable_of
+from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
@@ -119,6 +120,24 @@ def is_new_node(data: Path) -> bool:
     Only such a node refuses doubtful settings. Any other must keep serving after a bad deployment.
     """
     return not os.path.exists(data / FILE_NAME)
+
+
+def read_file_node_archive(
+    archive: str | os.PathLike[str] | None, log: Path
+) -> ArchiveSettings | None:
+    """Validate the only setting of a node with a cluster file, whose log is in ``log``.
+
+    Raises:
+        ConfigurationInvalid: It is invalid, or the node is new and the variable is empty.
+    """
+    if archive is None and has_never_run(log):
+        reject_empty({"PAXOS_ARCHIVE": os.environ.get("PAXOS_ARCHIVE")})
+    return read_archive_setting(archive, log)
+
+
+def has_never_run(log: Path) -> bool:
+    """Like ``is_new_node``, for a log that a command such as ``paxos init`` has created."""
+    return log.is_dir() and not (log / EVENTS_FILE_NAME).exists()
 
 
 def reject_empty(values: Mapping[str, str | None]) -> None:

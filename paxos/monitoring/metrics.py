@@ -29,6 +29,7 @@ from prometheus_client.registry import Collector
 from paxos.core.config import Part
 from paxos.core.messages import Status
 from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
+from paxos.operations.policy import count_policy_problems
 from paxos.release import version
 from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
 from paxos.runtime.stalls import CAUSES as STALL_CAUSES
@@ -64,6 +65,7 @@ GAUGES = {
     "paxos_archive_failing": "1 if archiving has stopped, or the archive cannot be restored.",
     "paxos_archive_cleanup_failing": "1 if archiving works, but files are not expired or merged.",
     "paxos_archive_gaps": "Gaps in the archive's retention period that nobody has accepted.",
+    "paxos_policy_problems": "Lost, misspelled or unusable settings that weaken the protection.",
 }
 """The help text of each gauge.
 
@@ -285,6 +287,12 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
         gauges["paxos_archive_failing"] = archive["is_failing"]
         gauges["paxos_archive_cleanup_failing"] = bool(archive["error"]) > archive["is_failing"]
         gauges["paxos_archive_gaps"] = len(archive["gaps"])
+    if runtime.policy is not None:
+        gauges["paxos_policy_problems"] = count_policy_problems(
+            runtime.policy,
+            is_witness=runtime.initial_role is Part.WITNESS,
+            members=len(configuration.members),
+        )
     if runtime.url in listener_credentials:
         gauges["paxos_certificate_end_timestamp_seconds"] = listener_credentials[
             runtime.url

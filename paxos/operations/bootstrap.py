@@ -40,6 +40,7 @@ from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
 from paxos.core.serving import hooks, roster
+from paxos.core.serving.policy import Rule
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.serving.versions import VERSIONS_SECTION, ActiveVersion, VersionRegistry
 from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
@@ -70,12 +71,14 @@ class Ancestry(NamedTuple):
         is_current: Whether the state is its latest, and so has its latest members.
         line: The other known clusters of its line.
         point: The time or slot that the operator asked for, if any.
+        revocations: Those that it has made after the state.
     """
 
     parent: ClusterFile
     is_current: bool = True
     line: Sequence[Lineage] = ()
     point: str = ""
+    revocations: frozenset[Rule] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,7 +329,7 @@ def _initial_parts(
     else:
         machines = {name: plan.makers[name]() for name in cluster.machines}
     remaining, versions = sorted(machines), VersionRegistry(machines)
-    old_parts = _strip_sessions(state, plan.acl, cluster)
+    old_parts = _strip_sessions(state, plan, cluster)
     for section, parts in groupby(
         _register_machine_names(old_parts, machines), key=attrgetter("section")
     ):
@@ -411,8 +414,9 @@ def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
 
 
 def _strip_sessions(
-    state: Snapshot, acl: AccessControlList, cluster: ClusterFile
+    state: Snapshot, plan: BootstrapPlan, cluster: ClusterFile
 ) -> Iterator[SnapshotPart]:
+    acl = plan.acl
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:
             acl.restore(part.chunk for part in parts)
@@ -427,6 +431,9 @@ def _strip_sessions(
         table.restore(part.chunk for part in parts)
         is_successor = cluster.origin is not None and cluster.origin.is_successor
         table.clear(SESSION_IDS_SKIPPED, is_successor=is_successor)
+        if plan.ancestry and plan.ancestry.revocations:
+            policy = table.policy.tightened(plan.ancestry.revocations)
+            table.policy = replace(policy, slot=state.head.through)
         for chunk in table.chunks():
             yield SnapshotPart(SESSIONS_SECTION, chunk)
 

@@ -16,12 +16,25 @@ def check_policy(document: Mapping[str, Any]) -> Iterator[_Finding]:
 
     One is urgent if protection is lost, or if the settings promise more than the cluster does.
     """
-    if not (policy := document.get("policy")):
-        return
-    if document["part"] != "witness":
+    if policy := document.get("policy"):
+        is_witness = document["part"] == "witness"
+        members = len((document["configuration"] or {}).get("members", ()))
+        yield from _check_settings(policy, is_witness=is_witness, members=members)
+
+
+def count_policy_problems(policy: Mapping[str, Any], *, is_witness: bool, members: int) -> int:
+    """Return the number of urgent findings for the ``policy`` field of a node's status."""
+    findings = _check_settings(policy, is_witness=is_witness, members=members)
+    return sum(is_urgent for _, _, is_urgent in findings)
+
+
+def _check_settings(
+    policy: Mapping[str, Any], *, is_witness: bool, members: int
+) -> Iterator[_Finding]:
+    if not is_witness:
         yield from _check_archive_setting(policy)
     for name, effect in policy["lost"].items():
-        if name != "peers" or len(document["configuration"]["members"]) > 1:
+        if name != "peers" or members > 1:
             remedy = f"restart it with the setting, or accept that: `paxos policy --forget {name}`"
             yield f"it has lost the setting {name}, so {effect}", remedy, True
     for variable, intended in policy["misspelled"].items():

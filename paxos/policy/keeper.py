@@ -34,7 +34,7 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import NodeSettings
-from paxos.formation.variables import LOSSES, REPORTED_SETTINGS
+from paxos.formation.variables import LOSSES, REPORTED_SETTINGS, SETTINGS, find_misspelled
 from paxos.logging.setup import logger
 from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_memory
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
@@ -86,7 +86,12 @@ def local_settings(
         "http_values": file.serving.http_values == "hide",
     }
     names = frozenset(name for name in REPORTED_SETTINGS if is_set[name])
-    return LocalSettings(archive, names, peer_settings.misspelled if peer_settings else {})
+    misspelled: Mapping[str, str] = {}
+    if peer_settings:
+        misspelled = peer_settings.misspelled
+    elif archive is None and file.storage != "memory":  # its other settings are in the file
+        misspelled = find_misspelled({**dict.fromkeys(SETTINGS, ""), "archive": None}, "")
+    return LocalSettings(archive, names, misspelled)
 
 
 class PolicyKeeper:
@@ -109,14 +114,14 @@ class PolicyKeeper:
         self._is_on_disk = cluster.storage != "memory" and self._directory.is_dir()
         self._log = logger(node=node)
         self._node: Node
-        self._errors: dict[str, str] = {}
-        self._stored = self._read_memory()
+        self._errors: dict[str, str] = {}  # why the last attempt of each task failed, or ""
+        self._stored = self._read_memory()  # what the file has; it follows ``_memory``
         self._memory = replace(self._stored, settings=self._stored.settings | settings.names)
-        self._in_force = Policy()
-        self._revocations: Revocations = {}
+        self._in_force = Policy()  # derived from ``_memory``
+        self._revocations: Revocations = {}  # derived from ``_in_force``
         self._listed: Revocations = {}  # the revocation list, as last taken into account
-        self._changed = trio.Event()
-        self._next_write_at = 0.0
+        self._changed = trio.Event()  # set and replaced by each ``_update``
+        self._next_write_at = 0.0  # after a failed write, when to try again
         self._update(Policy())
 
     def _read_memory(self) -> PolicyMemory:

@@ -14,6 +14,7 @@ from pathlib import Path
 from paxos.core.serving.policy import (
     ARCHIVE,
     FORGOTTEN,
+    INHERITED,
     Policy,
     Rule,
     decode_policy,
@@ -49,12 +50,19 @@ class PolicyMemory:
         """Return the state after seeing a policy, with ``rules`` from the present settings."""
         known = self.replicated
         latest = policy if policy.slot > known.slot else known
-        has_archive = any(rule.kind == ARCHIVE for rule in rules)
-        earlier = {rule for rule in self.pending if not (has_archive and rule.kind == ARCHIVE)}
-        forgotten = {
-            r.value.split(" ")[0] for r in latest.rules - known.rules if r.kind == FORGOTTEN
-        }
-        return PolicyMemory(latest, latest.missing({*earlier, *rules}), self.settings - forgotten)
+        earlier = self.pending
+        if _has_archive(rules):  # the present setting replaces a location that is not replicated
+            earlier = frozenset(rule for rule in earlier if rule.kind != ARCHIVE)
+        pending = latest.missing({*earlier, *rules})
+        if not _has_archive(pending):
+            pending |= latest.missing(Rule(ARCHIVE, each) for each in latest.values(INHERITED))
+        added = latest.rules - known.rules
+        forgotten = {rule.value.split(" ")[0] for rule in added if rule.kind == FORGOTTEN}
+        return PolicyMemory(latest, pending, self.settings - forgotten)
+
+
+def _has_archive(rules: Collection[Rule]) -> bool:
+    return any(rule.kind == ARCHIVE for rule in rules)
 
 
 def decode_memory(data: bytes) -> PolicyMemory:

@@ -12,6 +12,7 @@ import trio
 import paxos
 from paxos import cluster, typed
 from paxos.archive.files import ClusterArchive
+from paxos.monitoring.metrics import PrometheusCollector
 from paxos.testing.processes import free_base_port
 from tests.archive import bank
 from tests.cli.replicas import paxos as run_command
@@ -97,3 +98,8 @@ def restored_money(source, directory: Path, *options: str) -> dict[str, int]:
 
 def _machine_options(options) -> list[str]:
     return list(options[options.index("--machine") :]) if "--machine" in options else []
+
+
+def gauge(node, name):
+    lines = PrometheusCollector(None).text(node.metrics()).decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))

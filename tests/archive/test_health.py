@@ -10,8 +10,16 @@ import trio
 import paxos
 from paxos import cluster
 from paxos.archive import intervals
-from paxos.monitoring.metrics import PrometheusCollector
-from tests.archive.clusters import add, add_files, archived, create, files_of, running, status
+from tests.archive.clusters import (
+    add,
+    add_files,
+    archived,
+    create,
+    files_of,
+    gauge,
+    running,
+    status,
+)
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_command
 from tests.waiting import until
@@ -26,11 +34,6 @@ def flip_bit(archive, made, file):
     data = bytearray(path.read_bytes())
     data[-30] ^= 1
     path.write_bytes(data)
-
-
-def gauge(node, name):
-    lines = PrometheusCollector(None).text(node.metrics()).decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
 async def test_moved_cluster_fails_the_check_until_it_takes_over_the_archive(tmp_path):

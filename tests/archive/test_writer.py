@@ -11,6 +11,7 @@ from paxos.archive import admin, verification
 from paxos.archive.coverage import log_chain, restorable_ranges
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.format import describe_entries, encode_entries
+from paxos.archive.owner import KEYS_MAX
 from paxos.archive.verification import find_corrupt
 from tests.archive.fake_node import CLUSTER, FakeCluster
 
@@ -207,6 +208,18 @@ def test_start_at_a_wrong_place_does_not_lose_the_key():
     restart(cluster, "x")
     cluster.run(3, WRITE)
     restart(cluster, "a")
+    assert_healthy(cluster)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_long_outage_of_puts_never_locks_the_cluster_out(size):
+    cluster = started(size)
+    for node in cluster.nodes:
+        node.store.before = refuse("PUT")
+    cluster.run(60 + 2 * KEYS_MAX)
+    for node in cluster.nodes:
+        node.store.before = refuse()
+    cluster.run(1, WRITE)
     assert_healthy(cluster)
 
 

@@ -39,6 +39,7 @@ HEALTHY = {
     "paxos_archive_failing": "0+0",
     "paxos_archive_cleanup_failing": "0+0",
     "paxos_archive_gaps": "0+0",
+    "paxos_policy_problems": "0+0",
     "paxos_failures_tolerated": "1+0",
     "paxos_failures_promised": "1+0",
     "paxos_certificate_end_timestamp_seconds": f"{90 * DAY_S}+0",
@@ -82,6 +83,7 @@ FAULTS = {
     "failing archive": ("a", {"paxos_archive_failing": "1+0"}, ["ArchiveFailing"]),
     "growing archive": ("a", {"paxos_archive_cleanup_failing": "1+0"}, ["ArchiveGrows"]),
     "gap": ("abc", {"paxos_archive_gaps": "1+0"}, ["ArchiveHasGaps"]),
+    "lost setting": ("a", {"paxos_policy_problems": "1+0"}, ["ProtectionLost"]),
     "one voter": ("abc", {"paxos_failures_tolerated": "0+0"}, ["TooFewVoters"]),
     "certificate": (
         "a",

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 import paxos
-from paxos.archive.sources import list_clusters
+from paxos.archive.sources import list_clusters, open_catalog
 from paxos.cluster import load
 from paxos.cluster.machines import MachineInvalid
 from tests.formation.deployment import TIMEOUT_S, Deployment
@@ -100,6 +100,49 @@ def test_point_that_stays_set_is_not_restored_again(hosts: Deployment, archive: 
     assert get(hosts, "a") == "newer"
 
 
+def assert_restore_waits(hosts: Deployment, name: str, *facts: str) -> None:
+    hosts.until(lambda: "cannot restore" in hosts.log(name) or '"ready"' in hosts.log(name))
+    assert '"ready"' not in hosts.log(name)
+    hosts.waits(name, *facts)
+
+
+def test_point_that_a_cluster_has_ignored_does_not_apply_to_a_later_loss(
+    hosts: Deployment, archive: str
+) -> None:
+    cluster = start_archived(hosts, "a")
+    slot = put_and_archive(hosts, "a", "old")
+    hosts.kill("a")
+    hosts.variables["PAXOS_RESTORE"] = str(slot)
+    hosts.start("a")
+    put_and_archive(hosts, "a", "newer")
+    hosts.wipe("a")
+    hosts.start("a")
+    assert_restore_waits(hosts, "a", "PAXOS_RESTORE=latest", f"PAXOS_RESTORE={cluster}/{slot}")
+    hosts.kill("a")
+    hosts.start("a", "--restore", f"{cluster}/{slot}")
+    assert get(hosts, "a") == "old"
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_archive_that_the_cluster_has_left_does_not_pass_for_its_latest_state(
+    hosts: Deployment, archive: str, is_moved: bool
+) -> None:
+    start_archived(hosts, "a")
+    moved = str(hosts.root / "moved")
+    hosts.run("a", "policy", *(("--archive", moved) if is_moved else ("--no-archive",)))
+    hosts.until(lambda: "archive_changed" in hosts.log("a"))
+    put(hosts, "a", "newer")
+    hosts.wipe("a")
+    slot, fact = paxos.open_history(archive).ranges[-1].last, moved if is_moved else "turned off"
+    offline = ("restore", archive, hosts.root / "b", "--url", hosts.urls["a"])
+    assert fact in hosts.run("a", *offline, status=2)
+    hosts.start("a", "--restore", "latest")
+    assert_restore_waits(hosts, "a", fact, f"slot {slot}")
+    hosts.kill("a")
+    hosts.start("a", "--restore", str(slot))
+    assert get(hosts, "a") == "first"
+
+
 def test_restore_survives_a_crash_after_each_durable_write(hosts: Deployment, archive: str) -> None:
     start_archived(hosts, "a")
     hosts.variables["PAXOS_RESTORE"] = "latest"
@@ -178,6 +221,19 @@ def test_restore_keeps_mutual_tls(hosts: Deployment, archive: str) -> None:
     for name in "ab":
         with paxos.blocking.open_client(hosts.urls[name], **admin) as client:
             assert client.config.get("key").value == "kept"
+
+
+def test_restore_to_before_tls_does_not_turn_it_off(hosts: Deployment, archive: str) -> None:
+    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+    start_archived(hosts, "a")
+    slot = put_and_archive(hosts, "a", "plain")
+    hosts.run("a", "cert", "init", "--shared", hosts.root / "ca")
+    hosts.wipe("a")
+    hosts.start("a", "--restore", "latest", "--tls-cert", str(hosts.root / "ca/tls/node-any.pem"))
+    hosts.until(lambda: len(open_catalog(archive)) == 2)
+    hosts.wipe("a")
+    hosts.start("a", "--restore", str(slot - 1))
+    assert_restore_waits(hosts, "a", "PAXOS_TLS_CERT")
 
 
 def test_old_nodes_that_return_retire_and_keep_their_data(hosts: Deployment, archive: str) -> None:

@@ -13,6 +13,8 @@ import trio
 import paxos
 import transports
 from paxos import cluster as cluster_file
+from paxos.archive.files import ClusterArchive
+from paxos.archive.sources import list_clusters
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.core.config import FEATURE_POLICY
@@ -23,6 +25,7 @@ from paxos.policy.memory import POLICY_FILE
 from paxos.security.authority import Authority
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
+from tests.archive.clusters import gauge
 from tests.cli.replicas import paxos as run_command
 from tests.policy.protection import archive_of, refusal, replicated, urgent, with_short_timeouts
 from tests.waiting import until
@@ -59,6 +62,13 @@ async def command(made, *words, status=0):
     transports.set_default_credentials(None)  # the nodes in this process have their own
     assert result.exit_code == status, result.output
     return result.output
+
+
+async def restored(source, directory, url, *options):
+    words = map(str, ("restore", source, directory, "--url", url, *options))
+    result = await trio.to_thread.run_sync(partial(run_command, *words))
+    assert result.exit_code == 0, result.output
+    return cluster_file.load(directory / "cluster.toml")
 
 
 def without_list(made):
@@ -141,6 +151,25 @@ async def test_archive_that_a_node_cannot_use_fails_the_check_but_not_the_node(t
     async with running(made) as (node,):
         await node.client.config.put("key", "value")
         assert "inside the data directory" in urgent(node)[0]
+        assert gauge(node, "paxos_policy_problems") == 1
+
+
+async def test_node_of_a_cluster_file_notices_an_empty_or_misspelled_archive(tmp_path, monkeypatch):
+    made = create(tmp_path)
+    monkeypatch.setenv("PAXOS_ARCHIVE", "")
+    with pytest.raises(paxos.ConfigurationInvalid, match="PAXOS_ARCHIVE is set but empty"):
+        async with running(made):
+            pass
+    assert "--archive is set but empty" in await trio.to_thread.run_sync(
+        lambda: run_command("serve", "--config", str(made.path), "--node=1", "--archive=").output
+    )
+    monkeypatch.delenv("PAXOS_ARCHIVE")
+    monkeypatch.setenv("PAXOS_ARCHIEVE", str(tmp_path / "archive"))
+    async with running(made) as (node,):
+        assert "PAXOS_ARCHIEVE" in urgent(node)[0]
+    monkeypatch.setenv("PAXOS_ARCHIVE", "")
+    async with running(made) as (node,):  # a member must outlast a bad deployment
+        await node.client.config.put("key", "value")
 
 
 async def test_node_remembers_its_settings_below_the_feature_level(tmp_path):
@@ -277,11 +306,35 @@ async def test_restored_cluster_keeps_the_revocations_and_as_a_successor_the_arc
         await replicated(nodes)
         await command(made, "backup", tmp_path / "backup")
     url = made.urls[1] if is_successor else f"tls://127.0.0.1:{free_base_port(1)}"
-    result = run_command("restore", str(tmp_path / "backup"), str(tmp_path / "new"), "--url", url)
-    assert result.exit_code == 0, result.output
-    async with running(cluster_file.load(tmp_path / "new/cluster.toml")) as (node,):
+    async with running(await restored(tmp_path / "backup", tmp_path / "new", url)) as (node,):
         assert node.status()["policy"]["revoked"] == 1
         assert archive_of(node) == ((str(tmp_path / "archive"), 7) if is_successor else None)
+
+
+async def test_successor_with_another_archive_writes_nothing_to_that_of_its_origin(tmp_path):
+    made, old, new = create(tmp_path), str(tmp_path / "old"), str(tmp_path / "new")
+    async with running(made, archive=f"{old}?retention=30d") as nodes:
+        await replicated(nodes)
+    staging = await restored(old, tmp_path / "staging", made.urls[1])
+    for archive in (new, None):
+        async with running(staging, archive=archive) as (node,):
+            assert archive_of(node) == (new, 30)
+            await replicated([node])
+    assert list_clusters(old) == [made.cluster]
+
+
+async def test_restore_to_before_a_revocation_keeps_it(tmp_path):
+    (made, eve), archive = create_secure(tmp_path), str(tmp_path / "archive")
+    async with running(made, archive=archive) as (node,):
+        await replicated([node])
+        slot = (await node.client.config.put("key", "value")).slot
+        eve.revoke()
+        await until(lambda: node.status()["policy"]["slot"] > slot)
+        files = ClusterArchive(archive, made.cluster)
+        await until(lambda: any(each.last > slot for each in files.list_snapshots()))
+    early = await restored(archive, tmp_path / "early", made.urls[1], "--until", slot)
+    async with running(early) as (node,):
+        assert node.status()["policy"]["revoked"] == 1
 
 
 # --- settings that only the node has ---
@@ -296,9 +349,10 @@ async def test_lost_setting_fails_the_check_until_it_is_forgotten(tmp_path):
         async with running(made) as (node,):
             await node.wait_leader()
             assert "http_values" in await command(made, "status", "--check", status=1)
+            assert gauge(node, "paxos_policy_problems") == 1
             await command(made, "policy", "--forget", "http_values")
         async with running(made) as (node,):
-            assert not urgent(node)
+            assert not urgent(node) and gauge(node, "paxos_policy_problems") == 0
 
 
 async def test_lost_variables_do_not_bring_back_earlier_certificates(tmp_path):

@@ -37,7 +37,7 @@ from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cluster.machines import MachineInvalid
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import unwrap_groups
-from paxos.formation.settings import is_new_node, read_settings, reject_empty
+from paxos.formation.settings import has_never_run, is_new_node, read_settings, reject_empty
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
@@ -256,6 +256,11 @@ def _runner_from_file(
         )
     cluster = read_cluster_file(Path(config_path))
     configure_tls_and_proxy(cluster, node)
+    try:
+        if has_never_run(cluster.data_directory(node)):
+            reject_empty({"--archive": archive})
+    except ConfigurationInvalid as error:
+        raise click.UsageError(str(error)) from error
 
     async def run() -> tuple[int, Removal]:
         return node, await service.serve(cluster, node, _print_ready, url, archive=archive)

@@ -26,6 +26,12 @@ COMMAND_PREFIX = b"policy\n"
 
 ARCHIVE = "archive"
 """The archive's location. A policy has at most one."""
+INHERITED = "inherited"
+"""The location of a predecessor's archive, until the restored cluster has one of its own.
+
+A node proposes it unless its setting names another. The predecessor's bucket may be lost, or this
+may be a staging cluster that has the URLs of production.
+"""
 RETENTION = "retention"
 """A retention period in microseconds. The longest one applies."""
 REVOKED = "revoked"
@@ -76,6 +82,11 @@ class Policy:
         """The retention period, or 0."""
         return max(map(int, self.values(RETENTION)), default=0)
 
+    @cached_property
+    def has_revocations(self) -> bool:
+        """Whether any certificate is revoked."""
+        return any(rule.kind == REVOKED for rule in self.rules)
+
     def missing(self, rules: Iterable[Rule]) -> frozenset[Rule]:
         """Return those of ``rules`` that a proposal would add."""
         new = frozenset(rules) - self.rules - self.overridden
@@ -84,12 +95,17 @@ class Policy:
 
     def tightened(self, rules: Iterable[Rule]) -> Policy:
         """Return the policy after a proposal."""
-        return replace(self, rules=self.rules | self.missing(rules))
+        result = self.rules | self.missing(rules)
+        if any(rule.kind == ARCHIVE for rule in result):
+            result = frozenset(rule for rule in result if rule.kind != INHERITED)
+        return replace(self, rules=result)
 
     def inherited(self, *, is_successor: bool) -> Policy:
         """Return the policy of a restored cluster. Only a successor continues the archive."""
-        kinds = (REVOKED, ARCHIVE, RETENTION) if is_successor else (REVOKED,)
-        rules = frozenset(rule for rule in self.rules if rule.kind in kinds)
+        kinds = {REVOKED: REVOKED}
+        if is_successor:
+            kinds |= {ARCHIVE: INHERITED, INHERITED: INHERITED, RETENTION: RETENTION}
+        rules = frozenset(Rule(kinds[kind], value) for kind, value in self.rules if kind in kinds)
         return Policy(rules, self.overridden if is_successor else frozenset(), self.slot)
 
     def after(self, command: bytes, slot: Slot) -> Policy:
@@ -166,6 +182,7 @@ def _parse(lines: bytes) -> dict[str, set[Rule]]:
         is_number = value.isascii() and value.isdigit() and len(value) <= _RETENTION_DIGITS_MAX
         is_valid = {
             ARCHIVE: bool(value),
+            INHERITED: verb != PROPOSE,
             RETENTION: is_number,
             REVOKED: True,
             FORGOTTEN: verb != PROPOSE,

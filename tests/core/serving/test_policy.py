@@ -17,6 +17,7 @@ from paxos.core.serving.policy import (
     ARCHIVE,
     COMMAND_PREFIX,
     FORGOTTEN,
+    INHERITED,
     POLICY_MACHINE,
     RETENTION,
     REVOKED,
@@ -105,7 +106,17 @@ def test_policy_has_a_size_limit(monkeypatch):
 def test_restored_cluster_inherits_the_archive_only_as_a_successor():
     policy = PROTECTED.after(policy_command(add=[Rule(FORGOTTEN, "peers 5")], remove=[NEW]), 6)
     assert policy.inherited(is_successor=False) == Policy(frozenset({EVE}), slot=6)
-    assert policy.inherited(is_successor=True) == Policy(PROTECTED.rules, frozenset({NEW}), 6)
+    successor = policy.inherited(is_successor=True)
+    rules = frozenset({Rule(INHERITED, OLD.value), MONTH, EVE})
+    assert successor == Policy(rules, frozenset({NEW}), 6)
+    assert successor.inherited(is_successor=True) == decode_policy(successor.encoded) == successor
+
+
+def test_inherited_archive_gives_way_to_the_first_proposal():
+    successor = PROTECTED.inherited(is_successor=True)
+    assert successor.after(policy_command(propose=[MONTH]), 6) == successor
+    assert successor.after(policy_command(propose=[NEW]), 6).rules == {NEW, MONTH, EVE}
+    assert (successor.has_revocations, Policy().has_revocations) == (True, False)
 
 
 def test_stored_form_never_changes():
