@@ -19,6 +19,7 @@ from paxos.archive.aws_settings import read_profile
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import parse_key
+from paxos.archive.sources import list_clusters
 from paxos.archive.store import CHUNK_BYTES, open_store
 from paxos.testing.processes import free_base_port
 from tests.archive.clusters import restore
@@ -191,6 +192,34 @@ def test_profile_signs_the_requests(proxy, location, profiles, monkeypatch):
     monkeypatch.setenv("AWS_METADATA_ENDPOINT", f"http://127.0.0.1:{proxy.server_port}")
     open_store(location).write("a/b", [b"data"])
     assert f"{KEY_ID}/" in proxy.requests[-1].headers["authorization"]
+
+
+def put_and_archive(hosts, location, key):
+    with paxos.blocking.open_client(hosts.listed(hosts.peers).split(","), timeout=60) as client:
+        slot = client.config.put(key, "kept").slot
+    archive = ClusterArchive(location, hosts.status("c")["cluster_id"])
+    hosts.until(lambda: archive.list_log(slot - 1))
+
+
+def stored_keys(hosts):
+    return set(paxos.open_history(hosts.listed(hosts.peers).split(",")).state("config"))
+
+
+@pytest.mark.slow
+def test_empty_nodes_wait_for_the_bucket_and_restore_from_it(proxy, location, hosts):
+    hosts.peers, hosts.variables = "abc", {"PAXOS_ARCHIVE": location}
+    hosts.start("abc")
+    old, _ = hosts.healthy("abc")
+    put_and_archive(hosts, location, "before")
+    hosts.wipe("abc")
+    proxy.interfere = lambda _: (403, b"<Error><Code>ExpiredToken</Code></Error>")
+    hosts.start("abc", "--restore", "latest")
+    hosts.waits("a", "cannot restore", location)
+    proxy.interfere = lambda _: None
+    new, _ = hosts.healthy("abc")
+    assert stored_keys(hosts) == {"before"}
+    put_and_archive(hosts, location, "after")
+    assert list_clusters(location) == sorted([old, new])
 
 
 @pytest.mark.nightly
