@@ -131,6 +131,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lost a setting, or cannot obey the cluster's policy. Run `paxos status` to see which."
+      - alert: PaxosEdgeCommandsHeld
+        expr: paxos_edge_send_held == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster does not take the commands that {{ $labels.instance }} has sent to {{ $labels.machine }}. Run `paxos edge queue` there."
+      - alert: PaxosEdgeCommandsRejected
+        expr: paxos_edge_send_rejected > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has rejected commands of {{ $labels.instance }}. Run `paxos edge queue` there to see and dismiss them."
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}

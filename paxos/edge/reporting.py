@@ -20,9 +20,11 @@ from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, classify_error
 from paxos.edge.formats import detect_query_format
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
+from paxos.fleet.backlog import Backlog
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from paxos.logging.setup import NodeLog
+from statemachines.common import send_format
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import (
     CopyPosition,
@@ -50,6 +52,12 @@ INTERVAL_MIN_S: Final = 60.0
 
 HEARTBEAT_INTERVAL_S: Final = 600.0
 """The longest interval between reports. It is long because each report uses up a revision."""
+
+BACKLOG_POLL_S: Final = 10.0
+"""The interval at which the reporter looks at the send queues."""
+
+BACKLOG_COMMANDS_MIN: Final = 100
+"""Fewer pending commands cause no report of their own. A busy site always has some in flight."""
 
 
 class Reporter:
@@ -87,6 +95,7 @@ class Reporter:
         # The last observed status; ``_status_changed_at`` is when it began.
         self._status = SyncStatus()
         self._status_changed_at = _now()
+        self._backlog = Backlog()  # as last observed
         self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
         # As of the last run, and since when.
         self._previous_status: tuple[SyncStatus, float] | None = None
@@ -104,8 +113,10 @@ class Reporter:
         last_revision = -1
         while True:
             changed = next_change()  # get the event before reading, so that no change is missed
+            await self._refresh_backlog()
             if last_revision == (await self._read_position()).revision and not self._is_report_due:
-                with trio.move_on_after(max(0.0, self._next_heartbeat_at - _now())):
+                until_heartbeat_s = max(0.0, self._next_heartbeat_at - _now())
+                with trio.move_on_after(min(BACKLOG_POLL_S, until_heartbeat_s)):
                     await changed.wait()
                 continue
             changed_at = _now()
@@ -118,10 +129,12 @@ class Reporter:
     async def report_stop(self, upstream: MachineClient) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""
         if self._last_report is not None:
+            await self._refresh_backlog()
             report = replace(
                 self._last_report,
                 received_ago_s=self._last_report.received_ago_s + _now() - self._reported_at,
                 stopped=True,
+                backlog=self._backlog,
             )
             await EdgeConfigClient(upstream, self._machine).put(self._key, report.encode(), JSON)
 
@@ -130,12 +143,14 @@ class Reporter:
         return (
             self._last_report is None
             or self._last_report.sync_status != self._status
+            or _is_news(self._last_report.backlog, self._backlog)
             or _now() >= self._next_heartbeat_at
         )
 
     async def _send_report(self, config: EdgeConfigClient) -> None:
         now = _now()
         through = await self._refresh_sync_status(now)
+        await self._refresh_backlog()
         scope, status_age_s = (await self._read_position()).scope, now - self._status_changed_at
         since = (
             self._previous_status[1]
@@ -151,6 +166,7 @@ class Reporter:
             HEARTBEAT_INTERVAL_S,
             since,
             covers_all_keys=self._covers_all_keys,
+            backlog=self._backlog,
         )
         self._next_report_at = now + INTERVAL_MIN_S
         try:
@@ -174,6 +190,13 @@ class Reporter:
         if item and report:
             self._previous_status = report.sync_status, report.received_at(item.time / 1e6)
             self._last_report = replace(report, since=self._previous_status[1])
+
+    async def _refresh_backlog(self) -> None:
+        query = send_format.encode_request(send_format.Kind.STATUS)
+        queues = send_format.decode_status(
+            (await self._local_client.read(self._machine, query)).data
+        )
+        self._backlog = Backlog.total(map(Backlog.of_queue, queues))
 
     async def _read_position(self) -> CopyPosition:
         return decode_status(
@@ -213,6 +236,13 @@ class Reporter:
                 status += compute_sync_status((name.key, name.revision) for name in names)
         assert revision is not None  # a scope is never empty
         return revision, status
+
+
+def _is_news(reported: Backlog, current: Backlog) -> bool:
+    if (reported.held, reported.rejected) != (current.held, current.rejected):
+        return True
+    is_notable = reported.pending > 0 or current.pending >= BACKLOG_COMMANDS_MIN or current.held
+    return bool(is_notable) and reported.pending != current.pending
 
 
 def _now() -> float:

@@ -8,6 +8,7 @@ client protocol, so programs and CLI commands can treat it like a replica.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -41,6 +42,7 @@ from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.storage.deferred_start import DeferredStartStorage
 from paxos.transport import Transport
+from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import CopyStatus, decode_status, status_query
 from transports import address
 from transports.memory import MemoryNetwork
@@ -304,7 +306,8 @@ class _Edge:
 
     def _status(self) -> dict[str, Any]:
         """Return the ``edge`` field of the node's status. Scripts rely on its names."""
-        copy = self._copy_status()
+        copy, machine = self._copy_status(), cast(ConfigCopy, self._machines[CONFIG_MACHINE])
+        now = time.time()
         return {
             "site": self._site,
             "scope": list(self._settings.scope),
@@ -313,5 +316,6 @@ class _Edge:
             "revision": copy.position.revision,
             "age_s": self._staleness_tracker.age_s(),
             "pending_writes": copy.pending_count,
+            "send_queues": [each.fields(now) for each in machine.send_queues.status()],
             **self._uplink.fields(),
         }

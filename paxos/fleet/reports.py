@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal, Self
 
+from paxos.fleet.backlog import Backlog
 from paxos.fleet.sync_status import SyncStatus
 from statemachines.edge_config.client import json_value
 
@@ -38,6 +39,7 @@ class EdgeReport:
         stopped: Whether the edge wrote this report while it was shutting down.
         covers_all_keys: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or
             earlier receives only the keys that are paths.
+        backlog: The commands that the site has sent, and that wait or were rejected.
     """
 
     sync_status: SyncStatus
@@ -49,6 +51,7 @@ class EdgeReport:
     since: float | None = None
     stopped: bool = False
     covers_all_keys: bool = True
+    backlog: Backlog = field(default_factory=Backlog)
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
@@ -73,6 +76,7 @@ class EdgeReport:
                 "since": self.since,
                 "stopped": self.stopped,
                 "any_key": self.covers_all_keys,
+                **({} if self.backlog == Backlog() else {"backlog": asdict(self.backlog)}),
             }
         )
 
@@ -96,6 +100,7 @@ class EdgeReport:
                 _optional_float(fields.get("since")),
                 fields.get("stopped") is True,
                 fields.get("any_key") is True,
+                Backlog.from_json(fields["backlog"]) if "backlog" in fields else Backlog(),
             )
         except (KeyError, TypeError, ValueError, OverflowError):
             return None

@@ -10,12 +10,13 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal, Protocol, TypeVar
 
 from paxos.core.client.events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
+from paxos.fleet.backlog import Backlog
 from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
@@ -37,12 +38,14 @@ from statemachines.recipes.protocols import RecipeClient
 
 T = TypeVar("T")
 
-State = Literal["bad", "lags", "offline", "drifts", "changing", "fine"]
+State = Literal["bad", "held", "lags", "offline", "rejected", "drifts", "changing", "fine"]
 """The status of a site. If several apply, the first in this list is used.
 
 - "bad": a program reports bad health.
+- "held": the cluster does not take the commands that the site has sent.
 - "lags": the site is out of sync, and not merely because of a recent change.
 - "offline": an edge of the site has stopped, or has missed two heartbeats.
+- "rejected": the cluster has rejected commands of the site, and nobody has dismissed them.
 - "drifts": a program is running with a value other than the configured one.
 - "changing": the site has not received a recent change yet.
 - "fine": none of the above.
@@ -50,8 +53,10 @@ State = Literal["bad", "lags", "offline", "drifts", "changing", "fine"]
 
 STATES_BY_SEVERITY: Final[tuple[State, ...]] = (
     "bad",
+    "held",
     "lags",
     "offline",
+    "rejected",
     "drifts",
     "changing",
     "fine",
@@ -107,6 +112,8 @@ class Site:
         told: The time of the latest report, in seconds since the Unix epoch.
         seen: The time of the latest report by the site's edge, in seconds since the Unix epoch.
             With several edges, the earliest such time. None if the site has no edge.
+        backlog: The sent commands that waited or were rejected at the site's edges, as of their
+            last reports.
     """
 
     name: str
@@ -121,6 +128,7 @@ class Site:
     runs: Mapping[str, Any]
     told: float
     seen: float | None = None
+    backlog: Backlog = field(default_factory=Backlog)
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,12 +324,15 @@ class _SiteEvaluator:
             lag = self._lag_state(report.sync_status, status)
             revision, desired = report.sync_status.revision, status.revision
             since, age = report.received_at(written_at), report.age
+        backlog = Backlog.total(report.backlog for report, _ in edge_reports)
         state_flags = {
             lag: True,
             "bad": bool(unhealthy_reports),
             "offline": any(
                 report.is_offline(self._now - written_at) for report, written_at in edge_reports
             ),
+            "held": bool(backlog.held),
+            "rejected": bool(backlog.rejected),
             "drifts": bool(drifts),
         }
         state = next(each for each in STATES_BY_SEVERITY if state_flags.get(each))
@@ -340,6 +351,7 @@ class _SiteEvaluator:
             runs=running,
             told=max(each.written_at for each in reports),
             seen=min((written_at for _, written_at in edge_reports), default=None),
+            backlog=backlog,
         )
 
     def _lag_state(self, actual: SyncStatus, desired: SyncStatus) -> State:
@@ -378,6 +390,7 @@ def site_to_json(site: Site) -> dict[str, Any]:
         "runs": dict(site.runs),
         "told": site.told,
         "seen": site.seen,
+        "backlog": asdict(site.backlog),
     }
 
 

@@ -14,6 +14,7 @@ import trio
 
 from paxos.core.ids import NodeId
 from paxos.exception_groups import unwrap_groups
+from paxos.fleet.backlog import describe_send_queue
 from paxos.logging.setup import NodeLog, logger
 from paxos.monitoring.http import HttpServer, Page
 from transports.address import parse
@@ -85,7 +86,7 @@ def _format_edge_status(edge: Mapping[str, Any]) -> str:
         f"uplink: {'up' if edge['connected'] else uplink_down_text}\n"
         f"staleness: {staleness}\n"
         f"pending writes: {edge['pending_writes']}{upload_refused_text}\n"
-    )
+    ) + "".join(f"{describe_send_queue(queue)}\n" for queue in edge["send_queues"])
 
 
 def not_ready_reason(metrics: NodeMetrics) -> str:

@@ -97,6 +97,15 @@ EDGE_GAUGES = {
 }
 """Gauges that only an edge has."""
 
+SEND_GAUGES = {
+    "paxos_edge_send_pending": "Number of sent commands that the cluster has not confirmed.",
+    "paxos_edge_send_pending_bytes": "What those commands count toward the edge's queue size.",
+    "paxos_edge_send_oldest_seconds": "Age of the oldest of those commands, or 0.",
+    "paxos_edge_send_rejected": "Number of rejected commands that nobody has dismissed.",
+    "paxos_edge_send_held": "1 if the cluster is reachable but does not take the commands.",
+}
+"""An edge's gauges with the label ``machine``, in the order of ``_send_queue_values``."""
+
 
 class PrometheusCollector(Collector):
     """Renders a node's metrics in the Prometheus text format.
@@ -141,6 +150,8 @@ class PrometheusCollector(Collector):
             yield GaugeMetricFamily(name, GAUGES[name], value)
         for name, value in _edge_gauges(runtime.edge).items():
             yield GaugeMetricFamily(name, EDGE_GAUGES[name], value)
+        if runtime.edge is not None:
+            yield from _usage_gauges(SEND_GAUGES, _send_queue_values(runtime.edge))
         yield from _usage_gauges(QUOTA_GAUGES, runtime.quotas)
         yield from _usage_gauges(KEY_GAUGES, runtime.idempotency_keys)
         yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", runtime.syncs)
@@ -235,13 +246,26 @@ def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:
 
 
 def _usage_gauges(
-    gauges: Mapping[str, str], usages: Mapping[str, tuple[int, ...]]
+    gauges: Mapping[str, str], usages: Mapping[str, tuple[float, ...]]
 ) -> Iterator[GaugeMetricFamily]:
     for position, (name, text) in enumerate(gauges.items()):
         gauge = GaugeMetricFamily(name, text, labels=["machine"])
         for machine, usage in usages.items():
             gauge.add_metric([machine], usage[position])
         yield gauge
+
+
+def _send_queue_values(edge: Mapping[str, Any]) -> dict[str, tuple[float, ...]]:
+    return {
+        queue["machine"]: (
+            queue["pending"],
+            queue["pending_bytes"],
+            queue["oldest_s"] or 0,
+            queue["rejected"],
+            queue["hold"] is not None,
+        )
+        for queue in edge["send_queues"]
+    }
 
 
 def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:

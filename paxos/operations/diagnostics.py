@@ -339,6 +339,33 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield Diagnostic(
             f"the cluster refuses its pending writes: {failure['why']}", is_urgent=True
         )
+    for queue in edge.get("send_queues", ()):  # an edge of release 0.8.0 has none
+        if queue["hold"]:
+            yield describe_send_hold(queue["machine"], queue["hold"])
+        if count := queue["rejected"]:
+            yield Diagnostic(
+                f"the cluster has rejected {count} of the commands sent to {queue['machine']}",
+                "Run `paxos edge queue` at the site to see them, and to dismiss them.",
+            )
+
+
+_SEND_HOLD_REMEDIES = {
+    "restored": "Send them again with `paxos edge queue --resend`, or go on without them with"
+    " `paxos edge queue --skip`.",
+    "copied": "If this edge should go on, run `paxos edge queue --resend`. Otherwise stop it.",
+}
+
+
+def describe_send_hold(machine: str, hold: Mapping[str, str]) -> Diagnostic:
+    """Return the diagnostic of a held send queue, from the ``hold`` field of its status."""
+    default_remedy = (
+        "The edge retries by itself. To go on without the command, run `paxos edge queue --skip`."
+    )
+    return Diagnostic(
+        f"the commands sent to {machine} are held: {hold['why']}",
+        _SEND_HOLD_REMEDIES.get(hold["cause"], default_remedy),
+        is_urgent=True,
+    )
 
 
 def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:

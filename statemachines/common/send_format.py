@@ -186,6 +186,18 @@ class QueueStatus(NamedTuple):
     rejected: int
     hold: tuple[str, str, str] | None
 
+    def fields(self, now: float) -> dict[str, Any]:
+        """Return the summary as JSON, at a Unix time. Scripts rely on the names."""
+        age_s = None if self.oldest_time is None else max(0.0, now - self.oldest_time / 1e6)
+        return {
+            "machine": self.machine,
+            "pending": self.pending,
+            "pending_bytes": self.pending_bytes,
+            "oldest_s": age_s,
+            "rejected": self.rejected,
+            "hold": self.hold and {"cause": self.hold[0], "why": self.hold[1]},
+        }
+
 
 def encode_request(kind: Kind, *fields: object) -> bytes:
     """Encode a command, query or watch."""
@@ -201,6 +213,11 @@ def decode_request(data: bytes) -> tuple[Any, ...]:
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         fail_malformed("not a request for a send queue")
     return fields
+
+
+def decode_status(data: bytes) -> list[QueueStatus]:
+    """Decode the response to ``Kind.STATUS``."""
+    return [QueueStatus(*row) for row in decode_response(data)]
 
 
 def decode_response(data: bytes) -> Any:

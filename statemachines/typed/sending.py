@@ -23,10 +23,11 @@ from statemachines.common.send_format import (
     decode_response,
     encode_request,
 )
+from statemachines.typed.defaults import DEFAULT_VALUE_MARKER
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.names import wire_name
 from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR, decode_rejection
-from statemachines.typed.requests import Command, decode_request, decode_request_result
+from statemachines.typed.requests import Command, decode_request, decode_request_result, parse
 
 R = TypeVar("R")
 C = TypeVar("C", bound=Command[Any, Any])
@@ -79,6 +80,24 @@ class Rejection:
                 " class that sent it"
             ) from None
         return command
+
+    def _describe_command(self) -> str:
+        """Return the command with its wire names, for an operator who has no classes."""
+        try:
+            _, fields, _ = parse(self._command)
+        except CommandFailed:
+            return repr(self._command)
+        return self.name + _describe_value(fields)
+
+
+def _describe_value(value: object) -> str:
+    if isinstance(value, dict):  # a record
+        names = {name: name.removeprefix(DEFAULT_VALUE_MARKER) for name in value}
+        pairs = (f"{name}={_describe_value(value[key])}" for key, name in names.items() if name)
+        return f"({', '.join(pairs)})"
+    if isinstance(value, tuple):
+        return f"[{', '.join(map(_describe_value, value))}]"
+    return repr(value) if isinstance(value, str) else str(value)
 
 
 def decode_rejections(response: bytes) -> list[Rejection]:

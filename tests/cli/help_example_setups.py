@@ -13,6 +13,7 @@ from examples.bank import Deposit
 from paxos import tasks
 from paxos.cluster import load
 from tests.cli.help_example_sandbox import Sandbox
+from tests.edge.shop import Sell
 from tests.jepsen_like.sim.incident_events import PAUSED_LEADER, write_logs
 from tests.waiting import wait_until
 
@@ -22,6 +23,7 @@ Step = Callable[[Sandbox], object] | str
 PEERS = "tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003"
 
 TASK_MODULE = """\
+import paxos
 from paxos import tasks
 
 @tasks.task
@@ -60,6 +62,13 @@ def first_request(sandbox: Sandbox) -> None:
 def worker(sandbox: Sandbox) -> None:
     running = sandbox.start("paxos worker --name edge-1 --kind edge --exec cat --json")
     wait_until(lambda: running.has_printed('"registered"'), running.output)
+
+
+def edge_with_a_queue(sandbox: Sandbox) -> None:
+    listen = sandbox.localize("tcp://127.0.0.1:7101")
+    edge = paxos.blocking.open_edge(sandbox.nodes[1].url, "edge", scope=["site-7/"], listen=listen)
+    sandbox.cleanup.callback(edge.close)
+    paxos.typed.BlockingClient(edge.client, "shop").send(Sell("lamp"))
 
 
 def finished_task(sandbox: Sandbox) -> None:
@@ -177,6 +186,7 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"serve --data a": (other_peers("a"),),
     r"serve --data b": (other_peers("b"),),
     r"serve --data c": (other_peers("c"),),
+    r"paxos edge queue": (ONE, edge_with_a_queue, append("--endpoints tcp://127.0.0.1:7101")),
     r"paxos edge": (ONE, append("--listen tcp://127.0.0.1:7101")),
     r"paxos gateway": (ONE, append("--listen 127.0.0.1:2379")),
     r"paxos worker": (ONE, task_module, append("--json")),

@@ -26,7 +26,9 @@ PARSED_ONLY = matching(r"^export |ws://a:|https://a:|--via tcp://10\.|conflicts 
 """A variable, servers that need other machines, and a command that prints nothing when ready."""
 
 SERVERS = [
-    line for line in matching(r"^paxos (serve|edge|gateway|worker)") if line not in PARSED_ONLY
+    line
+    for line in matching(r"^paxos (serve|edge(?! queue)|gateway|worker)")
+    if line not in PARSED_ONLY
 ]
 ENDLESS_WATCHES = matching(r"^paxos (config|task) watch(?! t-1|.* --events)")
 WAIT_FOR_A_WRITE = matching(r"^paxos config watch .*--events")

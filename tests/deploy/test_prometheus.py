@@ -52,7 +52,8 @@ def test_prometheus_serves_dashboard_queries_and_alerts_on_a_dead_replica(tmp_pa
         return process
 
     with ExitStack() as stack, httpx.Client(base_url=f"http://{web}", trust_env=False) as http:
-        replica = start(*paxos, "serve", "--config", "c/cluster.toml", "--node", "1")
+        serve = ("serve", "--config", "c/cluster.toml", "--node", "1", "--archive", "archive")
+        replica = start(*paxos, *serve)
         start(
             *("prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data"),
             f"--web.listen-address={web}",

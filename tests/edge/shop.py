@@ -13,8 +13,7 @@ from statemachines.common.send_format import (
     EDGE_MACHINE,
     Hold,
     Kind,
-    QueueStatus,
-    decode_response,
+    decode_status,
     encode_request,
 )
 from tests.edge.loopback import ANY_PORT
@@ -100,8 +99,7 @@ def shop_at(node):
 
 
 async def queue_status(edge, machine="shop"):
-    response = await edge.client.read(EDGE_MACHINE, encode_request(Kind.STATUS))
-    rows = map(QueueStatus._make, decode_response(response.data))
+    rows = decode_status((await edge.client.read(EDGE_MACHINE, encode_request(Kind.STATUS))).data)
     return next(row for row in rows if row.machine == machine)
 
 

@@ -16,7 +16,7 @@ from paxos.core.client.protocol import Client
 from paxos.core.errors import Interrupted
 from paxos.runtime import held_clients
 from paxos.testing.processes import free_base_port
-from tests.waiting import HANG_GUARD_S
+from tests.waiting import HANG_GUARD_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
@@ -102,6 +102,8 @@ def nodes(request, tmp_path):
         nodes = [stack.enter_context(each) for each in pool.map(start, range(3))]
         stack.callback(release.set)
         typed.BlockingClient(nodes[0].client, "m").submit(Add(), timeout=HANG_GUARD_S)
+        # The write needed only two nodes, and a node that is inside a command dials no peer.
+        wait_until(lambda: all(len(node.status()["peers"]) == 2 for node in nodes), "all connect")
         yield sorted(nodes, key=lambda node: not node.is_leader)
     while not signals.empty():
         signals.get()

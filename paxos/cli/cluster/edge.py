@@ -8,10 +8,13 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import trio
 
+from paxos.cli.cluster.edge_queue import EXAMPLES as QUEUE_EXAMPLES
+from paxos.cli.cluster.edge_queue import queue
 from paxos.cli.cluster.serve import (
     is_exposed_without_tls,
     log_options,
@@ -57,7 +60,23 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+class _EdgeCommand(CommandWithExamples):
+    """A command that runs an edge, unless its first argument is ``queue``."""
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
+        """Hand over to the subcommand. As a group, this would require its own options first."""
+        if args[:1] == ["queue"]:
+            return queue.make_context(f"{info_name} queue", args[1:], parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+
+@click.command(cls=_EdgeCommand, examples=[*EXAMPLES, *QUEUE_EXAMPLES])
 @click.option(
     "--upstream",
     required=True,
@@ -125,6 +144,14 @@ EXAMPLES = [
     help="Download rate limit, in bytes per second.",
 )
 @click.option(
+    "--queue-size",
+    callback=size_callback,
+    default="1GiB",
+    show_default=True,
+    metavar="SIZE",
+    help="Size limit of the commands that programs have sent and the cluster has not taken.",
+)
+@click.option(
     "--rule",
     "rules",
     multiple=True,
@@ -145,6 +172,7 @@ def edge(
     relay_listen: str,
     via: str,
     rate: int,
+    queue_size: int,
     rules: tuple[str, ...],
     log_format: log_setup.LogFormat,
     log_level: str,
@@ -153,8 +181,10 @@ def edge(
 
     Clients, including `paxos config get`, `list` and `watch`, connect to an edge as they would to a
     replica. The edge keeps serving while the cluster is unreachable, even after a restart, and
-    stores pending writes until they are uploaded. Requests from `paxos worker` and `paxos task` are
-    forwarded to the cluster.
+    stores pending writes and sent commands until they are uploaded. Requests from `paxos worker`
+    and `paxos task` are forwarded to the cluster.
+
+    `paxos edge queue` shows and manages the commands that programs have sent at a running edge.
 
     When the edge is ready, it prints one line of JSON to standard output, with the fields "event"
     ("ready"), "listen" (its URL), "scope" and "site". On SIGTERM or SIGINT, it exits with status 0
@@ -169,7 +199,7 @@ def edge(
     log_setup.configure(log_format, log_level)
     remedy = (
         f"Move {data} aside and restart the edge to download a new copy. The new copy will "
-        "not contain pending writes that were never uploaded."
+        "not contain pending writes and sent commands that were never uploaded."
     )
     with translate_node_errors(remedy, remedy):
         if "://" in upstream:
@@ -187,6 +217,7 @@ def edge(
             pass_on=relay_listen,
             via=via,
             rate=rate,
+            queue_size=queue_size,
             rules=_parse_rules(rules),
         )
         trio.run(_run_until_stopped, edge_factory, scopes, relay_listen)

@@ -31,6 +31,7 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.cli.styled_cell import StyledCell
+from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import WAITING_PREFIX
 from paxos.net.urls import format_url_errors
@@ -76,7 +77,8 @@ def status(target: Target, check: bool) -> None:
     replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
     hash of the state). Members that joined after the cluster file was written are included.
     The versions of typed and versioned state machines follow the table. For an edge, the table
-    shows its uplink, an upper bound on the staleness of its copy, and its pending writes.
+    shows its uplink, an upper bound on the staleness of its copy, and its pending writes and
+    sent commands.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.
@@ -129,6 +131,9 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
         warn(f"this command: {cert_warning}", ERROR_STYLE)
     if all(node["edge"] for node in document["nodes"]):
         print_table(EDGE_COLUMNS, [_edge_row(node) for node in document["nodes"]])
+        for node in document["nodes"]:
+            for queue in node["edge"].get("send_queues", ()):
+                print_line(describe_send_queue(queue))
         return
     rows = [_node_row(node) for node in document["nodes"]]
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)

@@ -74,8 +74,10 @@ def fleet(
 
     \b
       bad       a program at the site reports bad health
+      held      the cluster does not take the commands that the site has sent
       lags      the site has not applied a change that is minutes old
       offline   the site's edge has stopped, or has been silent for 25 minutes
+      rejected  the site has rejected commands that nobody has dismissed
       drifts    a program's active settings differ from the configuration
       changing  the site has not yet applied a recent change
       fine      the site is healthy and up to date
@@ -166,7 +168,7 @@ def _site_row(site: Site, now: float) -> list[str]:
         revision,
         _format_age(site.since, now),
         _format_age(site.seen, now),
-        "; ".join(_site_notes(site)),
+        "; ".join(_site_notes(site, now)),
     ]
 
 
@@ -174,12 +176,15 @@ def _format_age(timestamp: float | None, now: float) -> str:
     return "-" if timestamp is None else duration_text(int(max(0.0, now - timestamp)) * 1_000_000)
 
 
-def _site_notes(site: Site) -> list[str]:
+def _site_notes(site: Site, now: float) -> list[str]:
     drift_notes = [
         f"{each.name} is {_format_value(each.runs)}, not {_format_value(each.wanted)}"
         for each in site.drifts
     ]
-    return [site.detail, *drift_notes] if site.detail else drift_notes
+    backlog = site.backlog.describe(now)
+    return [
+        note for note in (site.detail, backlog and f"commands: {backlog}", *drift_notes) if note
+    ]
 
 
 def _format_value(value: Any) -> str:

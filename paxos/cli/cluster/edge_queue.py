@@ -1,0 +1,233 @@
+"""``paxos edge queue``: the commands that a site has sent, and what to do about those that wait."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
+
+import click
+
+from paxos.cli.connect import open_client, run
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.options import TIMEOUT_S, Target, json_option, resolve_target, validate_endpoint
+from paxos.cli.output import ERROR_STYLE, format_bytes, print_json, print_line, print_table, warn
+from paxos.cli.styled_cell import StyledCell
+from paxos.client.client import Client
+from paxos.edge import site
+from paxos.input.quantities import duration_text
+from paxos.operations.diagnostics import describe_send_hold
+from statemachines.common.send_format import (
+    EDGE_MACHINE,
+    Action,
+    Kind,
+    QueueStatus,
+    decode_response,
+    decode_status,
+    encode_request,
+)
+from statemachines.typed.sending import Rejection, decode_rejections, queue_errors
+
+COLUMNS: Final = ("machine", "pending", "size", "oldest", "rejected", "state")
+REJECTION_COLUMNS: Final = ("machine", "number", "sent", "command", "reason")
+
+REJECTIONS_SHOWN_MAX: Final = 20
+"""How many rejections of each queue the table has. ``--json`` prints all."""
+
+_COMMAND_CHARS_MAX = 100
+
+EXAMPLES = [
+    ("show what waits at this site, and why", "paxos edge queue"),
+    ("delete the rejections that you have dealt with", "paxos edge queue shop --dismiss all"),
+]
+
+
+def _parse_dismissals(_context: object, _option: object, values: Sequence[str]) -> list[int] | None:
+    """Return the numbers, or None for all."""
+    if "all" in values:
+        return None
+    numbers = [each.strip() for value in values for each in value.split(",")]
+    for each in numbers:
+        if not (each.isascii() and each.isdigit() and len(each) < 19):
+            raise click.BadParameter(f"{each!r} is not the number of a rejection, or `all`")
+    return list(map(int, numbers))
+
+
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+@click.argument("machine", required=False)
+@click.option(
+    "--endpoints",
+    "url",
+    default=site.LISTEN,
+    show_default=True,
+    callback=validate_endpoint,
+    metavar="URL",
+    help="The edge's --listen URL.",
+)
+@click.option(
+    "--dismiss",
+    "dismissals",
+    multiple=True,
+    callback=_parse_dismissals,
+    metavar="NUMBER,...|all",
+    help="Delete these rejections.",
+)
+@click.option(
+    "--resend",
+    is_flag=True,
+    help="After a restore or a copy: send the commands that the cluster lacks, and go on.",
+)
+@click.option(
+    "--skip",
+    is_flag=True,
+    help="Go on without the held command. It becomes a rejection, and so do the queued commands of "
+    "its class that are held for the same cause. After a restore: do not send the lost commands.",
+)
+@json_option
+def queue(
+    *,
+    machine: str | None,
+    url: str,
+    dismissals: list[int] | None,
+    resend: bool,
+    skip: bool,
+    as_json: bool,
+) -> None:
+    """Show and manage the commands that a site has sent.
+
+    An edge has one queue for each state machine that a program has sent commands to. This shows
+    each queue's backlog, why it is held if it is, and the commands that the cluster has rejected.
+    It works while the site is offline.
+
+    MACHINE selects one queue. The options that change something need it if there are several.
+    """
+    if resend and skip:
+        raise click.UsageError("give --resend or --skip, not both")
+    target = resolve_target(None, (url,), TIMEOUT_S, as_json)
+
+    async def execute() -> None:
+        async with open_client(target) as client:
+            with queue_errors():
+                queues = _select(await _read_queues(client), machine)
+                if not (resend or skip) and dismissals == []:
+                    await _show(target, client, queues)
+                    return
+                name = _only_machine(queues)
+                if dismissals != []:
+                    await _dismiss(target, client, name, dismissals)
+                if resend or skip:
+                    await _decide(target, client, name, Action.RESEND if resend else Action.SKIP)
+
+    run(execute)
+
+
+async def _read_queues(client: Client) -> list[QueueStatus]:
+    return decode_status((await client.read(EDGE_MACHINE, encode_request(Kind.STATUS))).data)
+
+
+def _select(queues: list[QueueStatus], machine: str | None) -> list[QueueStatus]:
+    selected = [each for each in queues if machine in (None, each.machine)]
+    if machine is not None and not selected:
+        names = ", ".join(each.machine for each in queues) or "none"
+        raise CommandError(Exit.REFUSED, f"this edge has no queue for {machine!r}; it has: {names}")
+    return selected
+
+
+def _only_machine(queues: Sequence[QueueStatus]) -> str:
+    if not queues:
+        raise CommandError(Exit.REFUSED, "no program has sent a command at this edge")
+    if len(queues) > 1:
+        raise click.UsageError(f"name the queue: {' or '.join(each.machine for each in queues)}")
+    return queues[0].machine
+
+
+async def _dismiss(target: Target, client: Client, machine: str, numbers: list[int] | None) -> None:
+    done = await client.submit(EDGE_MACHINE, encode_request(Kind.DISMISS, machine, numbers))
+    count = decode_response(done.data)
+    if target.json:
+        print_json({"machine": machine, "dismissed": count})
+    else:
+        print_line(f"dismissed {count} rejection{'s' * (count != 1)}")
+    if numbers is not None and count < len(set(numbers)):
+        raise CommandError(Exit.REFUSED, f"{machine} has no rejection with some of these numbers")
+
+
+async def _decide(target: Target, client: Client, machine: str, action: Action) -> None:
+    await client.submit(EDGE_MACHINE, encode_request(Kind.DECIDE, machine, action))
+    if target.json:
+        print_json({"machine": machine, "decided": action})
+    else:
+        print_line(f"the edge will {action} the commands as soon as it reaches the cluster")
+
+
+async def _read_rejections(client: Client, machine: str) -> AsyncIterator[Rejection]:
+    after = 0
+    while True:
+        response = await client.read(EDGE_MACHINE, encode_request(Kind.REJECTIONS, machine, after))
+        if not (page := decode_rejections(response.data)):
+            return
+        for rejection in page:
+            yield rejection
+        after = page[-1].number
+
+
+async def _show(target: Target, client: Client, queues: Sequence[QueueStatus]) -> None:
+    now = time.time()
+    if target.json:
+        for each in queues:
+            rejections = [
+                _rejection_fields(r) async for r in _read_rejections(client, each.machine)
+            ]
+            print_json({**each.fields(now), "rejections": rejections})
+        return
+    if not queues:
+        print_line("no program has sent a command at this edge")
+        return
+    for each in queues:
+        if (hold := each.fields(now)["hold"]) is not None:
+            diagnostic = describe_send_hold(each.machine, hold)
+            warn(diagnostic.text, ERROR_STYLE, diagnostic.remedy)
+    print_table(COLUMNS, [_queue_row(each.fields(now)) for each in queues])
+    rows = []
+    for each in queues:
+        response = await client.read(EDGE_MACHINE, encode_request(Kind.REJECTIONS, each.machine, 0))
+        page = decode_rejections(response.data)[:REJECTIONS_SHOWN_MAX]
+        rows += [_rejection_row(each.machine, rejection) for rejection in page]
+    if rows:
+        print_line()
+        print_table(REJECTION_COLUMNS, rows, optional_columns=("machine",), wrap_column="reason")
+    if hidden_count := sum(each.rejected for each in queues) - len(rows):
+        print_line(f"--json lists {hidden_count} more rejections")
+
+
+def _queue_row(fields: dict[str, Any]) -> list[str]:
+    age_s, hold = fields["oldest_s"], fields["hold"]
+    state = "uploading" if fields["pending"] else "empty"
+    return [
+        fields["machine"],
+        str(fields["pending"]),
+        format_bytes(fields["pending_bytes"]),
+        "-" if age_s is None else duration_text(int(age_s) * 1_000_000),
+        str(fields["rejected"]),
+        StyledCell(f"held ({hold['cause']})", ERROR_STYLE) if hold else state,
+    ]
+
+
+def _rejection_row(machine: str, rejection: Rejection) -> list[str]:
+    command = rejection._describe_command()
+    if len(command) > _COMMAND_CHARS_MAX:
+        command = f"{command[: _COMMAND_CHARS_MAX - 3]}..."
+    sent = f"{rejection.sent_at:%Y-%m-%dT%H:%M:%SZ}"
+    return [machine, str(rejection.number), sent, command, rejection.reason]
+
+
+def _rejection_fields(rejection: Rejection) -> dict[str, Any]:
+    return {
+        "number": rejection.number,
+        "sent_at": rejection.sent_at.timestamp(),
+        "name": rejection.name,
+        "command": rejection._describe_command(),
+        "reason": rejection.reason,
+        "is_certain": rejection.is_certain,
+    }
