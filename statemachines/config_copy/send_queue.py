@@ -119,7 +119,7 @@ class SendQueue:
         self._outcomes = BlockList()
         # The ID and first number of each run that sent a command, oldest first.
         self._runs: list[tuple[bytes, int]] = []
-        # Pairs of a time and the value of ``_settled`` at that time, about one for each minute.
+        # Pairs of a time and the last number that was settled before it; at most one per minute.
         self._settle_times: deque[tuple[int, int]] = deque()
         self._rejections: dict[int, StoredRejection] = {}  # in the order of their numbers
         self._hold: Hold | None = None
@@ -266,8 +266,10 @@ class SendQueue:
         therefore still has the last day before the outage, if it then finds a restored cluster.
         """
         times = self._settle_times
-        if not times or time >= times[-1][0] + _SETTLE_TIME_STEP_US:
-            times.append((time, self._settled))
+        if times and time < times[-1][0]:
+            times[-1] = times[-1][0], self._settled
+        else:
+            times.append((time + _SETTLE_TIME_STEP_US, self._settled))
         expired_through = 0
         while times[0][0] + RETENTION_US <= time:
             expired_through = times.popleft()[1]

@@ -60,6 +60,7 @@ from statemachines.task_log.format import COMPLETE, ScheduleSpec, Wanted
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
 from statemachines.typed.idempotency import make_key_wrapper
+from statemachines.typed.marks import SentCommand, acknowledgment_command
 from statemachines.typed.outbox import assignment_command, removal_command
 from statemachines.worker import outbox as task_outbox
 from tests.codec.examples import (
@@ -344,6 +345,8 @@ _TYPED_BUILT_IN = [
     make_key_wrapper(_KEYED, "key", 60)(request_bytes(_KEYED)),
     assignment_command("mail", 1, "tasks"),
     removal_command("mail", 1),
+    SentCommand(b"q" * 12, 1, b"", b"digest", b"r" * 12, 0, _TYPED[0]).encode(),
+    acknowledgment_command(b"q" * 12, 1),
 ]
 HISTORIES = {
     "a.edn": b"[{:type :invoke, :f :write, :value 3, :time 1, :process 0, :index 0}]\n",

@@ -1,0 +1,151 @@
+"""An edge's send queue: its limit, what it keeps for a restore, and its snapshots."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from paxos.core.config import FEATURE_SEND
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.send_format import (
+    Head,
+    Kind,
+    Upload,
+    Verdict,
+    decode_response,
+    decode_status,
+    encode_request,
+)
+from statemachines.config_copy import block_list
+from statemachines.config_copy.block_list import BlockList
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.config_copy.send_queue import RETENTION_US
+
+RUN = b"r" * 12
+LARGE = bytes(block_list.BLOCK_BYTES)
+
+
+class Edge:
+    def __init__(self, bytes_max=2**30):
+        self.machine, self.time = ConfigCopy(), 0
+        self._apply(encode_request(Kind.START_RUN, RUN, bytes_max))
+
+    def _apply(self, command):
+        self.time += 1
+        at = Stamp(self.time, 0, self.time)
+        at.feature = FEATURE_SEND
+        return decode_response(self.machine.apply(command, at))
+
+    def apply(self, kind, *fields):
+        return self._apply(encode_request(kind, "shop", *fields))
+
+    def query(self, kind, *fields):
+        return decode_response(self.machine.query(encode_request(kind, "shop", *fields)))
+
+    def watch(self, kind, *fields):
+        event = self.machine.watch(encode_request(kind, "shop", *fields))
+        return event and decode_response(event)
+
+    def status(self):
+        return decode_status(self.machine.query(encode_request(Kind.STATUS)))[0]
+
+    def send_and_settle(self, command=LARGE, verdict=Verdict.APPLIED, data=b""):
+        number, digest = self.apply(Kind.SEND, command)
+        self.apply(Kind.SETTLE, number, [(verdict, data)])
+        return number, digest
+
+    def offer_after_a_restore(self):
+        return self.query(Kind.COMPARE, (0, b"", ()))[1]
+
+    def restart(self):
+        chunks, self.machine = list(self.machine.snapshot()), ConfigCopy()
+        self.machine.restore(chunks)
+        assert list(self.machine.snapshot()) == chunks
+
+
+def test_settled_commands_are_kept_for_a_day_of_uploads_however_long_the_site_is_offline():
+    edge = Edge()
+    edge.send_and_settle()
+    edge.send_and_settle()
+    edge.time += 30 * RETENTION_US
+    number, _ = edge.apply(Kind.SEND, LARGE)
+    edge.restart()
+    assert "can send commands 1 to 2 again" in edge.offer_after_a_restore()
+    edge.apply(Kind.SETTLE, number, [(Verdict.APPLIED, b"")])
+    assert "no longer has commands 1 to 2" in edge.offer_after_a_restore()
+
+
+def test_command_is_kept_for_a_whole_day_after_its_own_upload():
+    edge = Edge()
+    for _ in range(5):
+        edge.send_and_settle()
+        edge.time += RETENTION_US * 2 // 5
+    assert "can send commands 3 to 5 again" in edge.offer_after_a_restore()
+
+
+def test_settled_commands_give_way_but_pending_ones_and_rejections_never_do():
+    edge = Edge(bytes_max=3 * len(LARGE) + 1000)
+    edge.send_and_settle(verdict=Verdict.REJECTED, data=b"no")
+    for _ in range(5):
+        edge.send_and_settle()
+    edge.apply(Kind.SEND, LARGE)
+    edge.apply(Kind.SEND, LARGE)
+    with pytest.raises(CommandFailed, match="is full"):
+        edge.apply(Kind.SEND, LARGE)
+    edge.restart()
+    assert (edge.status().pending, edge.status().rejected) == (2, 1)
+    assert [Upload(*row).number for row in edge.watch(Kind.BATCH, 2**30)[1]] == [7, 8]
+    assert edge.apply(Kind.DISMISS, None) == 1
+    assert edge.apply(Kind.SEND, LARGE)[0] == 9
+
+
+def test_resend_after_a_gap_continues_from_the_mark_with_the_kept_commands():
+    edge = Edge(bytes_max=2 * len(LARGE) + 1000)
+    for _ in range(4):
+        edge.send_and_settle()
+    mark = (0, b"", ())
+    edge.apply(Kind.HOLD, edge.query(Kind.COMPARE, mark))
+    edge.apply(Kind.DECIDE, "resend")
+    edge.restart()
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+    assert Head(*edge.query(Kind.HEAD))[:4] == (RUN, 2, b"", 4)
+    assert edge.query(Kind.COMPARE, mark) is None
+
+
+def test_equal_commands_of_a_machine_cloned_with_its_memory_are_told_apart():
+    original, clone = Edge(), Edge()
+    clone.time += 1
+    _, digest = original.apply(Kind.SEND, b"tick")
+    clone.apply(Kind.SEND, b"tick")
+    mark = (1, digest, ((RUN, 1),))
+    assert original.query(Kind.COMPARE, mark) is None
+    assert clone.query(Kind.COMPARE, mark)[0] == "copied"
+
+
+def test_receipt_of_another_directory_gets_no_outcome():
+    edge = Edge()
+    number, digest = edge.send_and_settle(b"a", data=b"result")
+    assert edge.watch(Kind.OUTCOME, number, digest) == (Verdict.APPLIED, b"result")
+    for receipt in ((number, b"other"), (number + 1, digest)):
+        with pytest.raises(CommandFailed, match="was replaced"):
+            edge.watch(Kind.OUTCOME, *receipt)
+
+
+def test_queue_requests_fail_below_feature_level_10_as_in_release_0_8():
+    with pytest.raises(CommandFailed, match="malformed: not an array"):
+        ConfigCopy().apply(encode_request(Kind.START_RUN, RUN, 1), Stamp(1, 0, 1))
+
+
+@given(st.lists(st.integers(0, 40_000) | st.none(), max_size=30))
+def test_block_list_holds_what_a_list_holds(steps):
+    items, expected = BlockList(), []
+    for size in steps:
+        if size is None:
+            items.drop_block(items.last)
+            items = BlockList.from_records(iter(items.records()))
+        else:
+            expected.append(bytes([len(expected)]) * size)
+            items.append(expected[-1])
+        assert [items[n] for n in range(items.first, items.last + 1)] == expected[items.first - 1 :]
+        assert items.size == sum(len(each) + 4 for each in expected[items.first - 1 :])
