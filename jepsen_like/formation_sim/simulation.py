@@ -29,6 +29,9 @@ ADVICE_INTERVAL_ROUNDS = 6
 RESTORE_SEED_PERIOD = 4
 """One of this many seeds has an archive, and disasters instead of the other faults."""
 
+GROWTH_ROUNDS = 40
+"""Long enough for two new nodes to join, end their probation and find each other."""
+
 MEETING_ROUNDS = 6
 """Clusters that meet at all do so within this many calm rounds. As many more must stop one."""
 
@@ -45,7 +48,7 @@ REQUIRED_EVENTS: Final = (
     *("take over the", "promote to voter:", "restore its URL", "replaced", "removed"),
     *(*MISTAKES, "open", "copied", "record its new", "unlisted growth"),
     *("advice: member update", "advice: empty the directory", "advice: delete"),
-    "a new cluster after every disk was lost",
+    *("a new cluster after every disk was lost", "growth while a voter is cut off"),
     *(*DISASTERS, "restore", "retire", "refuse", "archived files deleted", "restored for good"),
     *(
         "a restore waits",
@@ -119,6 +122,9 @@ class _SimulationRun:
         rng = self._rng
         for _ in range(CRASH_ROUND_COUNT * (self._has_single_victim or self._makes_mistakes)):
             self._run_fair_round()
+        may_grow = self._has_single_victim and self._may_reconfigure and self._size == 3
+        if may_grow and rng.random() < 0.4:
+            self._grow_while_a_voter_is_cut_off()
         if not self._makes_mistakes:
             self._run_random_steps(STEPS_PER_HOST * self._size)
             return
@@ -131,6 +137,25 @@ class _SimulationRun:
             self._operator.correct_mistakes()
             if rng.random() < 0.6:
                 self._run_until_healthy()
+
+    def _grow_while_a_voter_is_cut_off(self) -> None:
+        """Random faults rarely last for the whole probation of two new nodes."""
+        world = self.world
+        if not any(map(self._is_healthy, world.clusters)):
+            return
+        voter = self._rng.choice(world.hosts)
+        voter.is_partitioned = True
+        self._grow(are_listed=True)
+        self._run_fair_rounds(GROWTH_ROUNDS)
+        voter.is_partitioned = False
+        world.record("growth while a voter is cut off")
+
+    def _grow(self, *, are_listed: bool) -> None:
+        world = self.world
+        world.add_hosts(self._size + 2, are_listed=are_listed)
+        world.invariants.new_node_ids_max += 2
+        world.record("growth" if are_listed else "unlisted growth")
+        self._may_reconfigure = False
 
     def _run_random_steps(self, count: int) -> None:
         world, rng = self.world, self._rng
@@ -230,10 +255,7 @@ class _SimulationRun:
         if not self._is_healthy(name) or world.hosts != world.deployment:
             return
         if self._size in (1, 3) and self._rng.random() < 0.5:
-            are_listed = self._rng.random() < 0.7
-            world.add_hosts(self._size + 2, are_listed=are_listed)
-            world.invariants.new_node_ids_max += 2
-            world.record("growth" if are_listed else "unlisted growth")
+            self._grow(are_listed=self._rng.random() < 0.7)
         elif self._size > 1 and host.process and not self._makes_mistakes:
             target = plans.without_members(cluster.latest, [host.process.voter.node])
             if not cluster.reconfigure(target, world.running(name), self._rng):
