@@ -95,7 +95,10 @@ def line_of(cluster: ArchivedCluster, clusters: Iterable[ArchivedCluster]) -> li
 
 
 def choose_cluster(
-    clusters: Sequence[ArchivedCluster], urls: Collection[str] = (), until: SlotOrTime | None = None
+    clusters: Sequence[ArchivedCluster],
+    urls: Collection[str] = (),
+    until: SlotOrTime | None = None,
+    pinned: str = "",
 ) -> ArchivedCluster:
     """Return the cluster that has the state at ``until``, or else the latest state.
 
@@ -103,6 +106,7 @@ def choose_cluster(
         clusters: The result of ``read_catalog``, which must not be empty.
         urls: The URLs that the restored cluster will have. They select among several lines.
         until: The slot or time to restore.
+        pinned: The ID of a cluster that the operator has accepted, in place of its predecessors.
 
     Raises:
         ChoiceAmbiguous: More than one cluster could be meant.
@@ -111,7 +115,8 @@ def choose_cluster(
     if until is not None and until.slot is None:
         line = [each for each in line if each.began_at <= until.time] or line[:1]
     chosen = line[-1]
-    for other in line[:-1]:
+    ids = [each.lineage.cluster for each in line]
+    for other in line[ids.index(pinned) if pinned in ids else 0 : -1]:
         if other.ended_at > chosen.began_at:
             # A staging cluster in another network may have the URLs of production.
             raise ChoiceAmbiguous(

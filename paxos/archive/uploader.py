@@ -26,6 +26,7 @@ from paxos.archive.owner import KeyRing
 from paxos.archive.settings import ArchiveSettings
 from paxos.archive.steps import Steps
 from paxos.archive.store import open_store, write_atomically
+from paxos.archive.successors import find_successor
 from paxos.archive.writer import ArchiveWriter
 from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
 from paxos.codec.snapshot import read_stream
@@ -111,7 +112,13 @@ class Uploader:
         archive = ClusterArchive(settings.location, cluster.cluster, store)
         keys, text = self._load_keys(settings.location), _header_settings(cluster)
         self.writer = ArchiveWriter(
-            archive, settings.retention_us, text, self, keys, restore=restore
+            archive,
+            settings.retention_us,
+            text,
+            self,
+            keys,
+            restore=restore,
+            find_successor=partial(find_successor, settings.location, cluster.lineage, {}),
         )
         self.capture(trio.current_time())
 

@@ -97,7 +97,7 @@ def _choose(
         )
     until = None if request.until is None else parse_point(request.until)
     try:
-        return choose_cluster(clusters, placement.peers, until)
+        return choose_cluster(clusters, placement.peers, until, placement.cluster)
     except HistoryUnavailable as error:
         raise HistoryUnavailable(f"{error}\nSet PAXOS_RESTORE=CLUSTER_ID/{LATEST}") from error
 

@@ -10,9 +10,11 @@ import paxos
 from paxos.archive.catalog import ArchivedCluster, ChoiceAmbiguous, choose_cluster
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo
-from paxos.archive.points import SlotOrTime, parse_restore_setting
+from paxos.archive.points import RestoreRequest, SlotOrTime, parse_restore_setting
 from paxos.cluster import ClusterFile, NodeEntry, load
 from paxos.cluster.lineage import derive_origin
+from paxos.formation.placement import Placement
+from paxos.formation.restoration import choose_for_node
 from paxos.testing.processes import free_base_port
 from tests.archive.clusters import restore
 
@@ -71,6 +73,18 @@ def test_ambiguous_choice_lists_the_urls_and_origins(other, host):
         choose_cluster([FIRST, other], [url(host)])
     facts = ("archive/" + "2" * 32, url("a"), other.urls[0], other.lineage.describe_origin())
     assert all(fact in str(raised.value) for fact in facts)
+
+
+def test_cluster_id_setting_settles_that_a_predecessor_wrote_too_long():
+    second = archived("2", "a", 15, 99, FIRST)
+
+    def choose(pinned):
+        placement = Placement(url("a"), (url("a"),), pinned.lineage.cluster)
+        return choose_for_node([FIRST, second], placement, RestoreRequest())
+
+    assert choose(second) is second
+    with pytest.raises(paxos.HistoryUnavailable, match="still wrote"):
+        choose(FIRST)  # the successor may be a staging cluster
 
 
 def test_successor_is_later_than_its_origin_despite_a_wrong_clock():

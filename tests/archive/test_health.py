@@ -10,6 +10,8 @@ import trio
 import paxos
 from paxos import cluster
 from paxos.archive import intervals
+from paxos.archive.successors import find_successor
+from paxos.testing.processes import free_base_port
 from tests.archive.clusters import (
     add,
     add_files,
@@ -91,3 +93,28 @@ async def test_doctor_and_inspect_read_back_what_a_restore_needs(tmp_path, monke
     assert inspected.exit_code != 0 and file.key in inspected.stderr
     stopped = await command(made, "doctor")
     assert stopped.exit_code == 1 and "0 of 1 responded" in stopped.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_successor", [False, True])
+async def test_successor_in_the_archive_fails_the_check_of_its_predecessor(tmp_path, is_successor):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+    url = made.urls[1] if is_successor else f"tcp://127.0.0.1:{free_base_port(1)}"
+    words = ("restore", str(archive), str(tmp_path / "new"), "--url", url)
+    assert (await trio.to_thread.run_sync(run_command, *words)).exit_code == 0
+    new = cluster.load(tmp_path / "new" / "cluster.toml")
+    async with running(new, archive) as (node,):
+        await add_files(node, [2])
+        assert not find_successor(str(archive), new.lineage, {})
+    assert bool(find_successor(str(archive), made.lineage, {})) == is_successor
+    if is_successor:
+        async with running(made, archive) as (node,):
+            await until(lambda: gauge(node, "paxos_archive_failing"))
+            slot = (await node.client.config.put("key", "still archived")).slot
+            await until(lambda: node.archiver.expedite(slot))
+            checked = await command(made, "status", "--check")
+            assert checked.exit_code == 1 and new.cluster in checked.stderr
+            (archive / new.cluster).rename(tmp_path / "away")
+            await until(lambda: not status(node)["error"])
