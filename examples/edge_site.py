@@ -1,16 +1,18 @@
-"""An edge site during an outage: it reads, reboots, writes, reconnects and uploads its writes.
+"""An edge site during an outage: it reads, reboots, writes, sends sales, and then uploads it all.
 
 A cluster of three replicas and the edge run in this process, connected by WebSocket with TLS.
 """
 
 import tempfile
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 
 import trio
+from sales import RecordSale
 
 import paxos
-from paxos import cluster, open_edge
+from paxos import cluster, open_edge, typed
 from paxos.cluster.credentials import transports_of
 from paxos.testing.processes import free_base_port
 
@@ -44,7 +46,7 @@ async def main(directory: Path) -> None:
     file = cluster.bootstrap_cluster(
         directory / "cloud",
         replicas=3,
-        machines={"config": "statemachines.edge_config:EdgeConfig"},
+        machines={"config": "statemachines.edge_config:EdgeConfig", "shop": "sales:machine"},
         transport="ws",
         base_port=free_base_port(3),
         secure=True,
@@ -76,16 +78,23 @@ async def main(directory: Path) -> None:
                 codec = await edge.client.config.get("site-7/codec", max_age=3600)
                 print(f"without a link: codec {codec.value}, at most {codec.age:.1f} s old")
                 await trio.sleep(1)
+            for item in ("lamp", "piano"):
+                await typed.Client(edge.client, "shop").send(RecordSale(item, datetime.now(UTC)))
 
         async with site() as edge:
             settings = edge.client.config
             print("rebooted without a link: fps", (await settings.get("site-7/fps")).value)
             await settings.put("site-7/fps", 30)
             await settings.put("site-7/codec", "h265")
+            shop = typed.Client(edge.client, "shop")
+            receipt = await shop.send(RecordSale("lamp", datetime.now(UTC)))
             link.is_cut = False
             for _ in range(2):
                 write = await results.receive()
                 print("applied:" if write.applied else "conflict:", write.wanted)
+            print("lamps sold:", await receipt.result())
+            for rejection in await shop.rejections():
+                print("rejected:", rejection.command(RecordSale).item, "-", rejection.reason)
         for entry in await config.list("site-7/"):
             if "/.edge/" not in entry.key:
                 print("the cluster has", entry.key, entry.value)

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from benchmarks import edge_tree, edges
+from benchmarks import edge_backlog, edge_tree, edges
 
 
 @pytest.mark.slow
@@ -30,3 +30,9 @@ def test_edge_benchmark_with_real_processes_finishes_and_prints_its_report(
     output = capsys.readouterr().out
     assert output.startswith("4 edges, which started in ")
     assert len(output.splitlines()) == 6
+
+
+@pytest.mark.slow
+def test_backlog_benchmark_uploads_every_command_and_prints_its_table(capsys):
+    edge_backlog.main(["--commands", "2000"])
+    assert "| commands in the backlog | 2,000 |" in capsys.readouterr().out
