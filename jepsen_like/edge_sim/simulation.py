@@ -36,7 +36,7 @@ REQUIRED_EVENTS: Final = (
     *("write acknowledged", "read checked", "equal writes in one batch", "crash", "compaction"),
     *("answer lost", "command arrived late", "upload postponed", "copy brought up to date"),
     *("a write of this site was refused", "a write of this site was put aside"),
-    *("odd key written", "age checked while behind"),
+    *("odd key written", "age checked while behind", "history of a lost batch compacted"),
     "certificate unusable: this edge cannot connect to the cluster",
     "data directory not writable: this edge cannot update its copy",
 )

@@ -28,6 +28,7 @@ from paxos.security.settings import CredentialsInvalid
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import Item, changes_since_query, decode_changes_part
+from statemachines.edge_config.client import compact_command
 from statemachines.edge_config.format import FORMAT_WITH_LEASES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import KEY
@@ -367,6 +368,7 @@ class ClusterClient:
         Each message or its response may be lost, and a lost message may arrive later.
         """
         rng, site = self._run.rng, self._edge.site
+        revision_count = len(self._cluster.revisions)
         outcomes: list[Outcome] = []
         while remaining := commands[len(outcomes) :]:
             message = remaining[: rng.choice([len(remaining), rng.randint(1, len(remaining))])]
@@ -386,6 +388,9 @@ class ClusterClient:
         await trio.sleep(rng.random() * 0.1)
         if self._is_lost():
             self._run.record(site, "answer lost")
+            if len(self._cluster.revisions) > revision_count + 1 and rng.random() < 0.5:
+                self._run.record(site, "history of a lost batch compacted")
+                self._cluster.apply(compact_command(len(self._cluster.revisions) - 1))
             start = rng.choice([0, rng.randint(0, len(outcomes))])
             stop = rng.choice([len(outcomes), rng.randint(start, len(outcomes))])
             for index in range(start, stop):

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final
 
+from paxos.client.client import Client
+from paxos.core.client.events import Done, Failed
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestForbidden, RequestRefused
@@ -76,4 +79,16 @@ async def apply_locally(local: MachineClient, machine: str, command: bytes) -> N
     try:
         await local.execute(machine, command)
     except (RequestRefused, OutcomeUnknown) as error:
-        raise StoreFailed(f"the edge cannot write to its data directory: {error}") from error
+        raise _store_failed(error) from error
+
+
+async def apply_all_locally(local: Client, machine: str, commands: Sequence[bytes]) -> None:
+    """Like ``apply_locally``, with few disk writes. After an error, any subset may be applied."""
+    for outcome in await local.submit_many(machine, commands):
+        if not isinstance(outcome, Done):
+            error = local.error(outcome)
+            raise error if isinstance(outcome, Failed) else _store_failed(error)
+
+
+def _store_failed(error: PaxosError) -> StoreFailed:
+    return StoreFailed(f"the edge cannot write to its data directory: {error}")

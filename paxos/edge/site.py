@@ -134,7 +134,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
             the operation to apply. The longest matching prefix applies.
         on_result: Called with the ``UploadResult`` of each write. It must not block. If it raises,
-            the edge stops. After a crash, the callback may be called again for the last write.
+            the edge stops. After a crash, the callback may be called again for the last batch.
         transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:

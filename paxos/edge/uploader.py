@@ -1,10 +1,13 @@
 """The uploader, which applies an edge's pending writes to the cluster in order, exactly once.
 
-Each upload is a transaction, and only one is in flight. The transaction also updates the site's
-*mark*, an internal key in the edge's scope. The mark's value is the write's idempotency key,
-followed by one byte for the outcome. The transaction succeeds only if the mark still identifies the
-previous write, and each key is still at the revision that the write was based on. After a lost,
-delayed or duplicated message, the mark's history shows whether the write was processed.
+Each write is uploaded as a transaction, which also updates the site's *mark*, an internal key in
+the edge's scope. The mark's value is the write's idempotency key, followed by one byte for the
+outcome. The transaction succeeds only if the mark still identifies the previous write, and each key
+is still at the revision that the write was based on. After a lost, delayed or duplicated message,
+the mark's history shows whether the write was processed (see ``upload_recovery``).
+
+One batch of transactions is in flight (see ``pending_writes``). The first write that fails stops
+the rest, and is then uploaded alone.
 
 If a key was modified in the meantime, a conflict rule decides. A second transaction with the same
 condition on the mark then applies the rule's result, or saves the site's values as a conflict.
@@ -18,17 +21,38 @@ The uploader does not reconnect. The follower runs the uploader while the cluste
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
+import trio
+
+from paxos.client.client import Client
+from paxos.core.client.events import Done
+from paxos.edge.batch_size import BYTES_MAX, BatchSize
 from paxos.edge.conflicts import Conflict, Rules, UploadResult, value_of
-from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, apply_locally, classify_error
+from paxos.edge.failures import (
+    RECOVERABLE_ERRORS,
+    FailureCause,
+    apply_all_locally,
+    apply_locally,
+    classify_error,
+)
+from paxos.edge.pending_writes import (
+    OUTCOME_APPLIED,
+    OUTCOME_CONFLICTED,
+    OUTCOME_RESOLVED,
+    PendingWrite,
+    ProcessedWrite,
+    build_batch,
+    idempotency_key_of,
+)
 from paxos.edge.saved_conflicts import build_conflict_puts, split_index, split_value
+from paxos.edge.upload_recovery import find_processed_writes, read_history, read_marker_history
 from paxos.logging.setup import NodeLog
-from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import (
-    Item,
     decode_outbox_head,
+    decode_outbox_page,
     outbox_head_query,
+    outbox_page_query,
     record_outcome_command,
 )
 from statemachines.edge_config.client import (
@@ -39,41 +63,12 @@ from statemachines.edge_config.client import (
     KeyValue,
     Put,
     TransactionResult,
+    decode_transaction,
 )
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain
-from statemachines.edge_config.keys import VerbatimKey
 
-OUTCOME_APPLIED, OUTCOME_RESOLVED, OUTCOME_CONFLICTED = b"w", b"o", b"a"
-"""The outcome byte of a mark: applied as written, changed by a rule, or saved as a conflict."""
-
-
-class PendingWrite(NamedTuple):
-    """The oldest pending write; see ``statemachines.config_copy.outbox.Write``."""
-
-    number: int
-    digest: bytes
-    time: int
-    changes: tuple[Item, ...]
-    is_blind: bool
-    base_revisions: tuple[tuple[str, int | None], ...]
-    previous_marker: bytes | None
-
-    @property
-    def idempotency_key(self) -> bytes:
-        """The key that identifies this write in the cluster: its hash (``digest``) and its number.
-
-        Neither is unique by itself. Equal writes in one batch have the same hash, and copies of a
-        data directory reuse numbers.
-        """
-        return self.digest + self.number.to_bytes(8)
-
-    def operations(self) -> list[Put | Delete]:
-        """Return the write's changes as transaction operations."""
-        return [
-            Delete(key) if value is None else Put(VerbatimKey(key), value, content_type)
-            for key, value, content_type in self.changes
-        ]
+_PERMANENT_CAUSES = (FailureCause.REJECTED, FailureCause.DENIED)
 
 
 class Uploader:
@@ -88,18 +83,21 @@ class Uploader:
         rules: Resolve conflicts.
         on_result: Called with each result before the edge records it on disk. Delivery is at least
             once: a crash can repeat a call, but cannot skip one.
+        clock: Returns the time in seconds, to measure the link's speed.
     """
 
     def __init__(
         self,
-        upstream: MachineClient,
-        local: MachineClient,
+        upstream: Client,
+        local: Client,
         machine: str,
         prefix: str,
         log: NodeLog,
         rules: Rules,
         on_result: Callable[[UploadResult], object],
+        clock: Callable[[], float] = trio.current_time,
     ) -> None:
+        self._upstream_client = upstream
         self._upstream_store = EdgeConfigClient(upstream, machine)
         self._local_client = local
         self._machine = machine
@@ -108,30 +106,78 @@ class Uploader:
         self._log = log
         self._rules = rules
         self._on_result = on_result
+        self._clock = clock
+        self._batch_size = BatchSize()
+        # After a connection or an error, one write goes first. It finds out whether the cluster has
+        # applied a lost batch, whose revisions the later writes must be checked against.
+        self._batch_size.shrink()
 
     async def send_next(self) -> None:
-        """Wait for a pending write, and try to upload it."""
+        """Wait for pending writes, and try to upload a batch of them."""
         _, data = await self._local_client.watch_once(self._machine, outbox_head_query())
-        await self.send(PendingWrite(*decode_outbox_head(data)))
+        head = PendingWrite(*decode_outbox_head(data))
+        bytes_max = self._batch_size.bytes_max
+        # Only a complete batch earns a larger one. So the work that conflicts waste is proportional
+        # to the writes that succeed, not to the backlog.
+        self._batch_size.shrink()
+        writes = [head, *await self._read_pending(head.number, bytes_max)]
+        commands = build_batch(writes, self._marker_key, bytes_max)
+        started_at = self._clock()
+        if len(commands) <= 1:
+            is_complete = await self.send(head)
+        else:
+            is_complete = await self._send_batch(writes, commands)
+        if is_complete:
+            self._batch_size.record(sum(map(len, commands)), self._clock() - started_at)
 
-    async def send(self, write: PendingWrite) -> None:
-        """Try to upload one write. If it remains pending, the next call continues with it."""
+    async def _read_pending(self, after: int, bytes_max: int) -> list[PendingWrite]:
+        query = outbox_page_query(after, bytes_max)
+        _, data = await self._local_client.query(self._machine, query, "session")
+        return [PendingWrite(*fields) for fields in decode_outbox_page(data)]
+
+    async def _send_batch(self, writes: Sequence[PendingWrite], commands: Sequence[bytes]) -> bool:
+        """Submit the transactions of the first ``writes``. Return whether all succeeded."""
+        outcomes = await self._upstream_client.submit_many(self._machine, commands)
+        applied: list[ProcessedWrite] = []
+        for write, outcome in zip(writes, outcomes, strict=False):
+            if not isinstance(outcome, Done) or not (result := decode_transaction(outcome.data)):
+                break
+            marker = write.idempotency_key + OUTCOME_APPLIED
+            applied.append(ProcessedWrite(write, marker, result.revision))
+        if applied:
+            await self._record_outcomes(applied)
+        if len(applied) == len(commands):
+            return True
+        if not isinstance(failure := outcomes[len(applied)], Done):
+            error = self._upstream_client.error(failure)
+            if classify_error(error) not in _PERMANENT_CAUSES:
+                raise error
+        if not applied:
+            await self.send(writes[0])
+        return False
+
+    async def send(self, write: PendingWrite) -> bool:
+        """Try to upload the oldest pending write alone. Return whether it met no conflict.
+
+        If the write remains pending, the next call continues with it.
+        """
         try:
             if all(base is not None for _, base in write.base_revisions):
                 conditions = [
                     Condition(key, "revision", "==", base) for key, base in write.base_revisions
                 ]
                 if await self._try_upload(write, conditions, write.operations(), OUTCOME_APPLIED):
-                    return
+                    return True
             if write.is_blind and await self._resolve_conflicts(write):
-                return
+                return False
         except RECOVERABLE_ERRORS as error:
             # If the ACL denies all writes of the site, saving the conflict fails too, and the write
             # stays pending.
-            if classify_error(error) not in (FailureCause.REJECTED, FailureCause.DENIED):
+            if classify_error(error) not in _PERMANENT_CAUSES:
                 raise
             self._log.warning("a write of this site was refused", why=str(error))
         await self._save_as_conflict(write)
+        return False
 
     async def _save_as_conflict(self, write: PendingWrite) -> None:
         """Save a write as a conflict: in one transaction if possible, otherwise value by value."""
@@ -204,7 +250,7 @@ class Uploader:
     ) -> Conflict:
         changed_at = None if current is None else current.time / 1e6
         if current is None:
-            for event in await self._read_history(operation.key):
+            for event in await read_history(self._upstream_store, operation.key):
                 changed_at = event.time / 1e6  # the last event is the deletion
         return Conflict(operation, _decode_value(current), write.time / 1e6, changed_at)
 
@@ -216,41 +262,56 @@ class Uploader:
         outcome: bytes,
     ) -> bool:
         """Run one upload transaction. Return False if it failed because a key was modified."""
-        # If release 0.3.0 uploaded an identical write just before this one, the condition on the
-        # mark cannot detect a repeated upload. Check the mark's history first.
-        if _idempotency_key(
-            write.previous_marker
-        ) == write.digest and await self._check_marker_history(write):
+        if write.follows_equal_0_3_0_write and await self._check_marker_history(write):
             return True
         marker = write.idempotency_key + outcome
         result = await self._run_transaction(
             write, conditions, [*operations, Put(self._marker_key, marker)]
         )
         if result.succeeded:
-            await self._record_outcome(write, marker, result.revision)
+            await self._record_outcomes([ProcessedWrite(write, marker, result.revision)])
             return True
         return await self._check_marker_history(write)
 
     async def _check_marker_history(self, write: PendingWrite) -> bool:
         """Check the mark's history. Return True if the write was processed or the mark changed."""
-        events = await self._read_history(self._marker_key)
-        matches = [
-            event for event in events if _idempotency_key(event.value) == write.idempotency_key
-        ]
-        if not matches and await self._was_uploaded_by_0_3_0(write, events):
-            matches = events[-1:]
-        if matches:
-            assert matches[0].value is not None
-            await self._record_outcome(write, matches[0].value, matches[0].revision)
+        marker = (await self._upstream_store.get(self._marker_key)).item
+        current_marker = None if marker is None else marker.value
+        if idempotency_key_of(current_marker) == write.digest:
+            events = await read_history(self._upstream_store, self._marker_key)
+            if await self._was_uploaded_by_0_3_0(write, events):
+                last = events[-1]
+                assert last.value is not None
+                await self._record_outcomes([ProcessedWrite(write, last.value, last.revision)])
+                return True
+        is_intact = current_marker == write.previous_marker
+        # A missing mark may have been deleted since the upload.
+        if (marker is None or not is_intact) and (
+            processed := await self._find_processed_writes(write, marker)
+        ):
+            await self._record_outcomes(processed)
             return True
-        current_marker = events[-1].value if events else None
-        if current_marker == write.previous_marker:
-            return False  # the mark is intact, so a key was modified
+        if is_intact:
+            return False  # a key was modified
         self._log.warning(
             "this site's mark was changed: its directory was copied, or the cluster restored"
         )
-        await self._store_outcome(0, None, current_marker)
+        command = record_outcome_command(0, None, current_marker)
+        await apply_locally(self._local_client, self._machine, command)
         return True
+
+    async def _find_processed_writes(
+        self, head: PendingWrite, marker: KeyValue | None
+    ) -> list[ProcessedWrite]:
+        if marker is None:
+            events = await read_history(self._upstream_store, self._marker_key)
+        else:
+            events = await read_marker_history(self._upstream_store, marker, head)
+        # The lost batch may have been larger than this connection's batches.
+        pending = [head]
+        while page := await self._read_pending(pending[-1].number, BYTES_MAX):
+            pending += page
+        return await find_processed_writes(self._upstream_client, self._machine, pending, events)
 
     async def _was_uploaded_by_0_3_0(self, write: PendingWrite, events: Sequence[Event]) -> bool:
         """Return whether the last change of the mark is an upload of ``write`` by release 0.3.0.
@@ -264,7 +325,7 @@ class Uploader:
         matches = [
             e
             for e in events
-            if e.revision > base_revision and _idempotency_key(e.value) == write.digest
+            if e.revision > base_revision and idempotency_key_of(e.value) == write.digest
         ]
         if not matches or matches[-1] is not events[-1]:
             return False
@@ -279,25 +340,31 @@ class Uploader:
             len(matches) == 1 and last.value != write.previous_marker
         )
 
-    async def _read_history(self, key: str) -> list[Event]:
-        events: list[Event] = []
-        after: int | None = 0
-        while after is not None:
-            page = await self._upstream_store.history(key, after)
-            events += page.events
-            after = page.next_after
-        return events
+    async def _record_outcomes(self, processed: Sequence[ProcessedWrite]) -> None:
+        """Report consecutive outcomes to the callback, and then record them in the local replica.
 
-    async def _record_outcome(self, write: PendingWrite, marker: bytes, revision: int) -> None:
-        """Report an upload's outcome to the callback, and then record it in the local replica.
-
-        ``marker`` is the value that the upload wrote to the site's mark, at revision ``revision``.
+        The stored mark advances only with the last write, after all others are recorded. Otherwise,
+        a write whose record was lost would be uploaded with the current mark, and applied again.
         """
+        revisions = [await self._report_outcome(*each) for each in processed]
+        commands = [
+            record_outcome_command(write.number, revision, write.previous_marker)
+            for (write, _, _), revision in zip(processed[:-1], revisions, strict=False)
+        ]
+        if commands:
+            await apply_all_locally(self._local_client, self._machine, commands)
+        last = processed[-1]
+        command = record_outcome_command(last.write.number, revisions[-1], last.marker)
+        await apply_locally(self._local_client, self._machine, command)
+
+    async def _report_outcome(
+        self, write: PendingWrite, marker: bytes, revision: int
+    ) -> int | None:
+        """Call the callback. Return ``revision`` if the write was applied as written."""
         site_values = {each.key: value_of(each) for each in write.operations()}
         if marker.endswith(OUTCOME_APPLIED):
             self._on_result(UploadResult(site_values, revision, {}))
-            await self._store_outcome(write.number, revision, marker)
-            return
+            return revision
         current = {
             key: _decode_value((await self._upstream_store.get(key)).item) for key in site_values
         }
@@ -309,25 +376,11 @@ class Uploader:
             conflict_key = self._conflict_key(write)
             self._log.warning("a write of this site was put aside", keys=keys, kept_as=conflict_key)
             self._on_result(UploadResult(site_values, None, current, conflict_key))
-        await self._store_outcome(write.number, None, marker)
-
-    async def _store_outcome(
-        self, number: int, revision: int | None, previous_marker: bytes | None
-    ) -> None:
-        await apply_locally(
-            self._local_client,
-            self._machine,
-            record_outcome_command(number, revision, previous_marker),
-        )
+        return None
 
     def _conflict_key(self, write: PendingWrite) -> str:
         """Return the conflict's key. It includes a hash, since a cloned edge can reuse numbers."""
         return f"{self._prefix}conflicts/{write.number}-{write.digest.hex()[:8]}"
-
-
-def _idempotency_key(marker: bytes | None) -> bytes | None:
-    """Return the idempotency key in a value of the site's mark."""
-    return None if marker is None else marker[:-1]
 
 
 def _decode_value(item: KeyValue | None) -> Any:

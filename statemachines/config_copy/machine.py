@@ -37,6 +37,7 @@ Requests and responses::
     RECORD_OUTCOME, number, revision or nil, mark           -> number of pending writes
     EDGE_STATUS (a query) -> cluster ID, scope, revision, number of pending writes
     OUTBOX_HEAD (a watch) -> number, mark, time, changes, is_blind, bases, previous mark
+    OUTBOX_HEAD, after number, bytes (a query) -> the next pending writes, each as above
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ from statemachines.common.snapshot_records import (
     encode_uncompared,
 )
 from statemachines.common.watch_index import WatchIndex
-from statemachines.config_copy.outbox import Change, Outbox
+from statemachines.config_copy.outbox import Change, Outbox, OutboxWrite
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
 from statemachines.config_copy.send_queues import SendQueues
 from statemachines.config_copy.views import OverlayCache
@@ -206,6 +207,8 @@ class ConfigCopy(EdgeConfig):
                 self._outbox.pending_count,
             )
             return self._pack((FORMAT, *metadata))
+        if fields[1] == OUTBOX_HEAD:
+            return self._query_outbox_page(fields)
         return super().query(self._admit_query(query, fields))
 
     def watch(self, query: bytes) -> bytes | None:
@@ -415,18 +418,26 @@ class ConfigCopy(EdgeConfig):
 
     def _poll_outbox_head(self) -> bytes | None:
         write = self._outbox.head
-        if write is None:
-            return None
-        base_revisions = tuple(write.base_revisions.items())
-        metadata = (
+        return None if write is None else self._pack((FORMAT, *self._write_fields(write)))
+
+    def _query_outbox_page(self, fields: Fields) -> bytes:
+        expect_fields(fields, 4)
+        _, _, after, bytes_max = fields
+        fmt.check_count(after, "the number")
+        fmt.check_count(bytes_max, "the limit")
+        writes = self._outbox.page(after, bytes_max)
+        return self._pack((FORMAT, [self._write_fields(write) for write in writes]))
+
+    def _write_fields(self, write: OutboxWrite) -> Fields:
+        return (
             write.number,
             write.command_hash,
             write.time,
             write.changes,
             write.is_blind_write,
-            base_revisions,
+            tuple(write.base_revisions.items()),
+            self._outbox.last_upload_marker,
         )
-        return self._pack((FORMAT, *metadata, self._outbox.last_upload_marker))
 
     def _record_outcome(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
 from typing import Final
 
 from statemachines.common.fields import Fields
@@ -20,6 +21,9 @@ from statemachines.edge_config.mvcc import REVISION, VALUE, Version
 OUTBOX_WRITES_MAX: Final = 10_000
 OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
 """The size limit of the outbox. One response must fit all pending writes plus keys of the copy."""
+
+WRITE_OVERHEAD_BYTES: Final = 100
+"""What a write adds to a page, besides its keys and values. An upload adds at least as much."""
 
 Change = tuple[str, bytes | None, str]
 """A key, its new value (None for a deletion), and the value's content type."""
@@ -74,7 +78,8 @@ class Outbox:
         self.overlay: dict[str, Version] = {}
         self._writes: dict[int, OutboxWrite] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
-        self._uploaded_writes: dict[int, OutboxWrite] = {}
+        self._pending_writes: dict[int, OutboxWrite] = {}
+        self._uploaded_writes: list[tuple[int, int]] = []  # a heap of (applied revision, number)
         # Dependent writes, by their base's number.
         self._dependent_writes: dict[int, list[OutboxWrite]] = {}
         self._write_numbers_by_key: dict[str, list[int]] = {}
@@ -91,12 +96,22 @@ class Outbox:
     @property
     def head(self) -> OutboxWrite | None:
         """The oldest pending write."""
-        return next((write for write in self._writes.values() if not write.applied_revision), None)
+        return next(iter(self._pending_writes.values()), None)
 
     @property
     def pending_count(self) -> int:
         """The number of pending writes."""
-        return len(self._writes) - len(self._uploaded_writes)
+        return len(self._pending_writes)
+
+    def page(self, after: int, bytes_max: int) -> Iterator[OutboxWrite]:
+        """Yield the pending writes after number ``after``, until they reach ``bytes_max``."""
+        for write in self._pending_writes.values():
+            if bytes_max <= 0:
+                return
+            if write.number > after:
+                yield write
+                bytes_max -= WRITE_OVERHEAD_BYTES + write.size
+                bytes_max -= sum(map(len, write.base_revisions))
 
     def version(self, change: Change, time: int) -> Version | None:
         """Return the version that ``change`` would have as part of the next write."""
@@ -149,8 +164,8 @@ class Outbox:
         did not apply it as written.
         """
         self.last_upload_marker = last_upload_marker
-        write = self._writes.get(number)
-        if write is None or write.applied_revision:
+        write = self._pending_writes.pop(number, None)
+        if write is None:
             return
         deleted_keys = {key for key, value, _ in write.changes if value is None}
         for other in self._dependent_writes.pop(number, ()):
@@ -163,20 +178,20 @@ class Outbox:
             self._drop_write(write)
         else:
             write.applied_revision = revision
-            self._uploaded_writes[number] = write
+            heappush(self._uploaded_writes, (revision, number))
 
     def drop_replicated_writes(self, revision: int) -> None:
         """Drop the uploaded writes that the copy, now at ``revision``, has received."""
-        for write in [
-            each for each in self._uploaded_writes.values() if each.applied_revision <= revision
-        ]:
-            self._drop_write(write)
+        while self._uploaded_writes and self._uploaded_writes[0][0] <= revision:
+            self._drop_write(self._writes[heappop(self._uploaded_writes)[1]])
 
     def _insert_write(self, write: OutboxWrite) -> None:
         self._writes[write.number] = write
         self._total_bytes += write.size
         if write.applied_revision:
-            self._uploaded_writes[write.number] = write
+            heappush(self._uploaded_writes, (write.applied_revision, write.number))
+        else:
+            self._pending_writes[write.number] = write
         for base in write.base_revisions.values():
             if base is not None and base > PENDING_REVISION_BASE:
                 self._dependent_writes.setdefault(base - PENDING_REVISION_BASE, []).append(write)
@@ -186,7 +201,6 @@ class Outbox:
 
     def _drop_write(self, write: OutboxWrite) -> None:
         del self._writes[write.number]
-        self._uploaded_writes.pop(write.number, None)
         self._total_bytes -= write.size
         for key, _, _ in write.changes:
             self._write_numbers_by_key[key].remove(write.number)

@@ -139,8 +139,19 @@ def outbox_head_query() -> bytes:
 
 
 def decode_outbox_head(data: bytes) -> tuple[Any, ...]:
-    """Return the fields of ``paxos.edge.uploader.PendingWrite``."""
+    """Return the fields of ``paxos.edge.pending_writes.PendingWrite``."""
     return unpack_response(data, 7, FORMAT, _MACHINE_LABEL)
+
+
+def outbox_page_query(after: int, bytes_max: int) -> bytes:
+    """Build a query for the pending writes after number ``after``; see ``Outbox.page``."""
+    return request(FORMAT, copy.OUTBOX_HEAD, after, bytes_max)
+
+
+def decode_outbox_page(data: bytes) -> list[tuple[Any, ...]]:
+    """Return the fields of each write, as ``decode_outbox_head`` does."""
+    (writes,) = unpack_response(data, 1, FORMAT, _MACHINE_LABEL)
+    return [expect_row(write, 7) for write in expect_list(writes)]
 
 
 def record_outcome_command(

@@ -10,7 +10,8 @@ import pytest
 from paxos.client.sync.wrappers import run_sync
 from paxos.core.state_machine import Stamp
 from paxos.edge.conflicts import Conflict, Rules, UploadResult
-from paxos.edge.uploader import PendingWrite, Uploader
+from paxos.edge.pending_writes import PendingWrite
+from paxos.edge.uploader import Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.edge_config import client

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from paxos.client.freshness import Answer
-from paxos.core.client.events import Done
+from paxos.core.client.events import Done, Failed, Outcome, Unknown
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
@@ -172,6 +172,24 @@ class FakeClient:
         return self._place.slot, answer
 
     submit = execute
+
+    async def submit_many(self, machine: str, commands: Sequence[bytes]) -> list[Outcome]:
+        outcomes: list[Outcome] = []
+        for command in commands:
+            try:
+                outcomes.append(Done(*await self.execute(machine, command)))
+            except RequestForbidden as error:
+                outcomes.append(Failed(self._place.slot, error.reason))
+            except OutcomeUnknown as error:  # one timeout ends the whole call
+                for later in commands[len(outcomes) + 1 :]:
+                    self._late(later)
+                return outcomes + [Unknown(str(error))] * (len(commands) - len(outcomes))
+        return outcomes
+
+    def error(self, outcome: Failed | Unknown) -> Exception:
+        if isinstance(outcome, Failed):
+            return RequestForbidden(outcome.reason, outcome.slot)
+        return OutcomeUnknown(outcome.reason)
 
     def rest(self) -> None:
         """Do nothing: there is no real connection to close."""

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from jepsen_like.cli.simulate import simulate_command
 from jepsen_like.edge_sim import program
 from jepsen_like.edge_sim.simulation import simulate
-from paxos.edge import failures, follower, resync, uploader
+from paxos.edge import failures, follower, pending_writes, resync, upload_recovery
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import machine
 
@@ -59,7 +59,11 @@ BUGS = {
     ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
-        [(uploader.PendingWrite, "idempotency_key", property(lambda head: head.digest))],
+        [(pending_writes.PendingWrite, "idempotency_key", property(lambda head: head.digest))],
+    ),
+    "a compacted batch is uploaded again": (
+        "exactly-once upload",
+        [(upload_recovery, "_follows_gap", lambda *_: False)],
     ),
     "an oversized upload is retried": (
         "progress",
