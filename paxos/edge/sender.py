@@ -52,12 +52,17 @@ SLOWEST_BYTES_PER_S: Final = 4000
 """A batch gets ``TIMEOUT_S`` and its time at this rate, so a large command passes a slow link."""
 
 SETTLE_BYTES_MAX: Final = 512 * 1024
-"""The size limit of a result that the edge keeps, and about that of one ``SETTLE`` command."""
+"""About the size of one ``SETTLE`` command."""
+
+REASON_BYTES_MAX: Final = 16 * 1024
+"""How much of an error text the edge keeps."""
 
 UNACKNOWLEDGED_BYTES_MAX: Final = 4096
 """What an idle site may leave in its mark. The next upload would acknowledge it at no cost."""
 
 _OUTCOME_OVERHEAD_BYTES = 100  # in the memory of a replica
+_MARK_TIMEOUT_S = TIMEOUT_S + (marks.PAGE_BYTES + marks.ONE_RESULT_BYTES_MAX) / SLOWEST_BYTES_PER_S
+_HOLDS_ENDED_BY_A_MARK = (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED, HoldCause.OUTDATED)
 
 
 async def run_senders(
@@ -125,10 +130,11 @@ class Sender:
             replies_by_number = dict(enumerate(replies, batch[0].number))
             if (position := await self._reconcile(replies_by_number)) is None:
                 return False
-            if (index := position.settled + 1 - batch[0].number) < len(batch):
+            if position.settled < batch[-1].number:
+                index = position.settled + 1 - batch[0].number
                 await self._handle_unprocessed(position, batch[index], replies[index])
-            return True
-        await self._acknowledge_if_idle(head.queue_id, batch[-1].number, applied)
+                return True
+        await self._acknowledge_if_idle(head.queue_id, batch[-1].number, replies)
         return True
 
     async def _handle_unprocessed(self, head: Head, upload: Upload, reply: events.Outcome) -> None:
@@ -160,10 +166,11 @@ class Sender:
             )
 
     async def _acknowledge_if_idle(
-        self, queue_id: bytes, last: int, outcomes: Sequence[Outcome]
+        self, queue_id: bytes, last: int, replies: Sequence[events.Outcome]
     ) -> None:
         """Free the outcomes of a backlog's last batch, which the mark would otherwise keep."""
-        size = sum(_OUTCOME_OVERHEAD_BYTES + len(data) for _, data in outcomes)
+        size = _OUTCOME_OVERHEAD_BYTES * len(replies)
+        size += sum(len(each.data) for each in replies if isinstance(each, events.Done))
         if size > UNACKNOWLEDGED_BYTES_MAX and (await self._read_head()).last == last:
             await self._upstream.execute(
                 self._machine, marks.acknowledgment_command(queue_id, last)
@@ -181,33 +188,38 @@ class Sender:
             The position from which uploads can go on. None if the queue was held, and the mark must
                 be read again.
         """
-        head = await self._read_head()
-        found = await self._read_mark(head)
-        if isinstance(found, Hold):
-            await self._wait_for_machine(head, found)
-            return None
-        mark, kept_outcomes = found
-        if (conflict := await self._query(Kind.COMPARE, mark)) is not None:
-            await self._hold(head, Hold(*conflict))
-            if await self._is_decided():
-                await self._apply(Kind.RESUME, mark, self._rng.randbytes(ID_BYTES))
-            else:
-                await self._watch(Kind.DECISION)
-            return None
-        if head.hold is not None and head.hold[0] in (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED):
-            await self._apply(Kind.HOLD, None)
-        numbers = range(head.settled + 1, mark.number + 1)
-        await self._settle(
-            numbers.start, [_best_outcome(kept_outcomes.get(n), replies.get(n)) for n in numbers]
-        )
-        return await self._read_head()
+        while True:
+            await self._watch(Kind.ROOM)
+            head = await self._read_head()
+            found = await self._read_mark(head.queue_id, head.settled)
+            if isinstance(found, Hold):
+                await self._wait_for_machine(head, found)
+                return None
+            mark, kept = found
+            if not mark.number and head.former_id and await self._try_rejoin(head):
+                return None
+            if (conflict := await self._query(Kind.COMPARE, mark)) is not None:
+                await self._wait_for_decision(head, Hold(*conflict), mark)
+                return None
+            if head.hold is not None and head.hold[0] in _HOLDS_ENDED_BY_A_MARK:
+                await self._apply(Kind.HOLD, None)
+            # The mark has the outcomes of its latest commands, and this is their first page.
+            last = min(max(kept, default=mark.number), head.settled + BATCH_COMMANDS_MAX)
+            numbers = range(head.settled + 1, last + 1)
+            await self._settle(
+                numbers.start, [_best_outcome(kept.get(n), replies.get(n)) for n in numbers]
+            )
+            if last >= mark.number:
+                return await self._read_head()
 
-    async def _read_mark(self, head: Head) -> tuple[Mark, dict[int, Outcome]] | Hold:
-        """Return the mark and its outcomes, or why the cluster cannot have one."""
+    async def _read_mark(
+        self, queue_id: bytes, settled: int
+    ) -> tuple[Mark, dict[int, Outcome]] | Hold:
+        """Return a mark and some outcomes after ``settled``, or why the cluster has no marks."""
         started_at = trio.current_time()
         try:
             response = await self._upstream.read(
-                self._machine, marks.mark_query(head.queue_id, head.settled), timeout=6 * TIMEOUT_S
+                self._machine, marks.mark_query(queue_id, settled), timeout=_MARK_TIMEOUT_S
             )
         except CommandFailed as failure:
             if classify_error(failure) is FailureCause.DENIED:
@@ -219,14 +231,31 @@ class Sender:
         except (TypeError, ValueError):
             return _describe_unsupported(self._machine, "")
 
+    async def _try_rejoin(self, head: Head) -> bool:
+        """Check a former copy's earlier commands. Return whether the queue has changed its ID."""
+        found = await self._read_mark(head.former_id, head.last)
+        if isinstance(found, Hold):
+            return True  # the cluster has just changed, so start over
+        await self._apply(Kind.REJOIN, found[0])
+        return (await self._read_head()).queue_id != head.queue_id
+
+    async def _wait_for_decision(self, head: Head, conflict: Hold, mark: Mark) -> None:
+        await self._hold(head, conflict)
+        if await self._is_decided():
+            await self._apply(Kind.RESUME, mark, self._rng.randbytes(ID_BYTES))
+        else:
+            await self._watch(Kind.DECISION)  # the mark may move meanwhile, so it is read again
+
     async def _wait_for_machine(self, head: Head, hold: Hold) -> None:
         """Wait before the next attempt at a state machine that does not answer for the mark."""
-        if head.settled == head.last:
-            await self._watch(Kind.BATCH, 0)
-        elif await self._hold_and_wait(head, hold):
+        if head.settled == head.last and not head.digest:
+            await self._watch(Kind.BATCH, 0)  # nothing waits, and the cluster has lost nothing
+        elif not await self._hold_and_wait(head, hold):
+            return
+        elif hold.cause == HoldCause.UNSUPPORTED and not head.digest:
             await self._apply(Kind.SET_ASIDE)
-            if (await self._read_head()).settled == head.settled:  # only the cluster can skip these
-                await trio.sleep(self._next_retry_s())
+        else:
+            await trio.sleep(self._next_retry_s())  # only the cluster can record this skip
 
     # --- holds ------------------------------------------------------------------------------------
 
@@ -310,12 +339,12 @@ def _split_outcomes(outcomes: Sequence[Outcome]) -> Iterator[list[Outcome]]:
     part: list[Outcome] = []
     size = 0
     for verdict, data in outcomes:
-        if len(data) <= SETTLE_BYTES_MAX:
+        if verdict != Verdict.APPLIED:
+            part.append((verdict, data[:REASON_BYTES_MAX]))
+        elif len(data) <= marks.ONE_RESULT_BYTES_MAX:
             part.append((verdict, data))
-        elif verdict == Verdict.APPLIED:
-            part.append((Verdict.RESULT_NOT_KEPT, b""))
         else:
-            part.append((verdict, data[: marks.REASON_BYTES_MAX]))
+            part.append((Verdict.RESULT_NOT_KEPT, b""))
         size += len(part[-1][1])
         if size >= SETTLE_BYTES_MAX or len(part) == BATCH_COMMANDS_MAX:
             yield part
@@ -352,6 +381,7 @@ def _describe_unsupported(machine: str, reason: str) -> Hold:
         why = reason
     elif reason.startswith(NOT_KNOWN):
         why = "the cluster is below feature level 10: upgrade its nodes, and run `paxos upgrade`"
+        return Hold(HoldCause.OUTDATED.value, why)
     else:
         why = f"{machine!r} is not a typed.Machine, so it cannot take sent commands"
     return Hold(HoldCause.UNSUPPORTED.value, why)

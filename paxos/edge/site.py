@@ -214,7 +214,7 @@ class _Edge:
         self._network = MemoryNetwork()
         self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
-        self._send_gate = SendGate(settings.queue_size, self._log)
+        self._send_gate = SendGate(cluster.data_directory(1), settings.queue_size, self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
 

@@ -353,6 +353,11 @@ _SEND_HOLD_REMEDIES = {
     "restored": "Send them again with `paxos edge queue --resend`, or go on without them with"
     " `paxos edge queue --skip`.",
     "copied": "If this edge should go on, run `paxos edge queue --resend`. Otherwise stop it.",
+    "outdated": "The edge then uploads them by itself.",
+    "unsupported": "Deploy the state machine. If its name is wrong, `paxos edge queue --skip` turns"
+    " all of these commands into rejections.",
+    "rejections": "Correct their cause. Then save them with `paxos edge queue --json`, and delete"
+    " them with `paxos edge queue --dismiss all`.",
 }
 
 

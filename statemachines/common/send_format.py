@@ -20,11 +20,13 @@ Requests of the edge itself, which ``statemachines.config_copy.send_queue`` expl
     HOLD (a command), machine, Hold or nil                    -> nil
     RESUME (a command), machine, Mark, new queue ID           -> nil
     SET_ASIDE (a command), machine                            -> nil
+    REJOIN (a command), machine, Mark of the former ID        -> nil
     HEAD (a query), machine                                   -> Head
     COMPARE (a query), machine, Mark                          -> Hold or nil
     MACHINES (a watch), count                                 -> the names, once there are more
     BATCH (a watch), machine, size limit                      -> Head, an Upload for each command
-    DECISION (a watch), machine                               -> nil, once an operator has decided
+    DECISION (a watch), machine                               -> true, once an operator has decided
+    ROOM (a watch), machine                                   -> true, if it can keep rejections
 """
 
 from __future__ import annotations
@@ -64,6 +66,7 @@ class Kind(IntEnum):
     HOLD = 6
     RESUME = 7
     SET_ASIDE = 8
+    REJOIN = 9
     STATUS = 20
     REJECTIONS = 21
     HEAD = 22
@@ -72,6 +75,7 @@ class Kind(IntEnum):
     MACHINES = 41
     BATCH = 42
     DECISION = 43
+    ROOM = 44
 
 
 class Verdict(IntEnum):
@@ -98,13 +102,17 @@ class HoldCause(StrEnum):
     QUOTA = "quota"
     TOO_LARGE = "too_large"
     UNSUPPORTED = "unsupported"
-    """The cluster has no such typed state machine, or is below feature level 10."""
+    """The cluster has no such typed state machine."""
+    OUTDATED = "outdated"
+    """The cluster is below feature level 10."""
+    REJECTIONS = "rejections"
+    """The edge cannot keep more rejections."""
     RESTORED = "restored"
     COPIED = "copied"
 
 
 HISTORY_CONFLICTS: Final = (HoldCause.RESTORED, HoldCause.COPIED)
-"""The causes that only an operator can end. The edge retries after any other."""
+"""The causes for which the queue and its mark disagree."""
 
 
 class Action(StrEnum):
@@ -146,6 +154,7 @@ class Head(NamedTuple):
         last: The number of the last command that was sent.
         hold: The fields of its ``Hold``, or None.
         is_decided: Whether an operator has decided about that hold.
+        former_id: The ID that the queue had before it was found to be a copy, or empty.
     """
 
     queue_id: bytes
@@ -154,6 +163,7 @@ class Head(NamedTuple):
     last: int
     hold: tuple[str, str, str] | None
     is_decided: bool
+    former_id: bytes
 
 
 class Upload(NamedTuple):
@@ -202,6 +212,11 @@ class QueueStatus(NamedTuple):
 def encode_request(kind: Kind, *fields: object) -> bytes:
     """Encode a command, query or watch."""
     return PREFIX + packer.pack((int(kind), *fields))
+
+
+def is_send(command: bytes) -> bool:
+    """Return whether a command is a ``Kind.SEND``, without decoding it."""
+    return command.startswith(PREFIX) and command[2:3] == bytes([Kind.SEND])  # after the length
 
 
 def decode_request(data: bytes) -> tuple[Any, ...]:

@@ -21,10 +21,12 @@ the two histories conflict, and the queue is held until an operator decides:
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain, islice
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos.core.state_machine import CommandFailed, Stamp
@@ -45,19 +47,19 @@ from statemachines.common.send_format import (
     Verdict,
 )
 from statemachines.config_copy.block_list import BlockList
+from statemachines.config_copy.rejections import Rejections
 from statemachines.typed.marks import RUNS_MAX
 
 RETENTION_US: Final = 24 * 3600 * 10**6
 """How long a settled command and its outcome are kept, unless their space is needed."""
 
-REJECTION_OVERHEAD_BYTES: Final = 256
-"""What a rejection is charged beside its command and reason, which is about its memory."""
-
-REJECTIONS_PAGE_BYTES: Final = 1024 * 1024
-
 UPLOADED_BY_COPY: Final = (
-    b"another copy of this edge's data directory uploaded this command, and received its outcome;"
-    b" check the cluster's state before you send it again"
+    b"another copy of this edge's data directory may have uploaded this command, and received its"
+    b" outcome; check the cluster's state before you send it again"
+)
+_LOST_IN_RESTORE = b"the cluster was restored to an earlier time, and did not apply it again"
+_TOO_MANY_REJECTIONS = Hold(
+    HoldCause.REJECTIONS.value, "so many commands were rejected that the edge cannot keep more"
 )
 _OUTCOME_EXPIRED = b"the edge no longer has this command's outcome, and lists no rejection for it"
 
@@ -92,6 +94,14 @@ class _Decision(NamedTuple):
     through: int
 
 
+class _FormerId(NamedTuple):
+    """The ID that a queue gave up as a copy, and the last command that this mark had of it."""
+
+    queue_id: bytes
+    starts_after: int
+    shared: int
+
+
 class SendQueue:
     """One queue. It is part of the edge's replicated state.
 
@@ -100,13 +110,14 @@ class SendQueue:
 
     Attributes:
         pending_bytes: The ``entry_size`` of all pending commands.
-        rejected_bytes: What the rejections are charged.
+        rejections: The commands that are kept until they are dismissed.
     """
 
     def __init__(self, queue_id: bytes) -> None:
         self._queue_id = queue_id
         # The commands up to this number were uploaded under an earlier ID. At most ``_settled``.
         self._id_starts_after = 0
+        self._former_ids: list[_FormerId] = []  # oldest first
         # It moves back only when an operator resends after a restore.
         self._settled = 0
         # The mark's digest as of ``_settled``. It is that command's digest, unless an operator has
@@ -121,11 +132,13 @@ class SendQueue:
         self._runs: list[tuple[bytes, int]] = []
         # Pairs of a time and the last number that was settled before it; at most one per minute.
         self._settle_times: deque[tuple[int, int]] = deque()
-        self._rejections: dict[int, StoredRejection] = {}  # in the order of their numbers
+        # The first and last numbers of commands that were applied, lost in a restore, and then
+        # skipped or rejected. ``_outcomes`` is wrong about them. Sorted and disjoint.
+        self._lost_ranges: list[tuple[int, int]] = []
         self._hold: Hold | None = None
         self._decision: _Decision | None = None
         self.pending_bytes = 0
-        self.rejected_bytes = 0
+        self.rejections = Rejections()
 
     def _entry(self, number: int) -> _Entry:
         data = self._entries[number]
@@ -136,7 +149,7 @@ class SendQueue:
 
     def append(self, command: bytes, run_id: bytes, at: Stamp) -> tuple[int, bytes]:
         """Add a command, and return its number and digest."""
-        # The time tells equal commands apart if a virtual machine was cloned with its memory.
+        # With the time, even a machine that was cloned with its memory is noticed.
         source = b"%b%b%d %b" % (self._last_digest, run_id, at.calendar, command)
         digest = self._last_digest = blake2b(source, digest_size=_DIGEST_BYTES).digest()
         self._entries.append(_ENTRY_HEADER.pack(at.calendar, digest, run_id) + command)
@@ -153,46 +166,34 @@ class SendQueue:
         return None if number > self._outcomes.last else self._known_outcome(number)
 
     def _known_outcome(self, number: int) -> Outcome:
-        if (rejection := self._rejections.get(number)) is not None:
+        if (rejection := self.rejections.get(number)) is not None:
             return rejection.verdict, rejection.reason.encode()
+        if self._is_lost(number):
+            return Verdict.REJECTED, _LOST_IN_RESTORE
         if number not in self._outcomes:
             return Verdict.UNKNOWN, _OUTCOME_EXPIRED
         data = self._outcomes[number]
         return data[0], data[1:]
 
-    def rejections(self, after: int) -> list[StoredRejection]:
-        """Return one page of the rejections whose numbers are above ``after``."""
-        page, size = [], 0
-        for rejection in self._rejections.values():
-            if rejection.number > after:
-                page.append(rejection)
-                size += _rejection_size(rejection)
-                if size >= REJECTIONS_PAGE_BYTES:
-                    break
-        return page
-
-    def dismiss(self, numbers: Sequence[int] | None) -> int:
-        """Remove these rejections, or all. Return how many there were."""
-        before = len(self._rejections)
-        for number in list(self._rejections) if numbers is None else numbers:
-            if (rejection := self._rejections.pop(number, None)) is not None:
-                self.rejected_bytes -= _rejection_size(rejection)
-        return before - len(self._rejections)
+    def _is_lost(self, number: int) -> bool:
+        index = bisect_right(self._lost_ranges, number, key=itemgetter(0))
+        return index > 0 and number <= self._lost_ranges[index - 1][1]
 
     def status(self, machine: str) -> QueueStatus:
         """Return the summary that the edge reports."""
         pending = self._entries.last - self._settled
         oldest_time = self._entry(self._settled + 1).time if pending else None
-        return QueueStatus(
-            machine, pending, self.pending_bytes, oldest_time, len(self._rejections), self._hold
-        )
+        hold = _TOO_MANY_REJECTIONS if self.rejections.is_full else self._hold
+        rejected = len(self.rejections)
+        return QueueStatus(machine, pending, self.pending_bytes, oldest_time, rejected, hold)
 
     # --- uploads ----------------------------------------------------------------------------------
 
     def head(self) -> Head:
         """Return the position from which the next upload starts."""
         position = self._queue_id, self._settled, self._mark_digest, self._entries.last
-        return Head(*position, self._hold, self.is_decided)
+        former_id = self._former_ids[-1].queue_id if self._former_ids else b""
+        return Head(*position, self._hold, self.is_decided, former_id)
 
     def batch(self, bytes_max: int) -> list[Upload]:
         """Return the first pending commands: at least one if there is any."""
@@ -235,29 +236,24 @@ class SendQueue:
         number = self._settled = self._settled + 1
         entry = self._entry(number)
         self.pending_bytes -= entry_size(entry.command)
+        is_rejection = verdict in (Verdict.REJECTED, Verdict.UNKNOWN)
         if number > self._outcomes.last:
             self._outcomes.append(bytes([verdict]) + data)
         elif self._known_outcome(number)[0] in (verdict, Verdict.REJECTED):
-            return entry  # it was sent again, and the site may have dismissed its rejection
-        if verdict in (Verdict.REJECTED, Verdict.UNKNOWN):
+            return entry  # a resend has changed nothing, and the site may have dismissed it
+        elif verdict == Verdict.REJECTED:
+            insort(self._lost_ranges, (number, number))
+        if is_rejection:
             reason = data.decode(errors="replace")
-            self._add_rejection(StoredRejection(number, entry.time, entry.command, verdict, reason))
+            self.rejections.add(StoredRejection(number, entry.time, entry.command, verdict, reason))
         return entry
-
-    def _add_rejection(self, rejection: StoredRejection) -> None:
-        self.dismiss([rejection.number])
-        is_newest = rejection.number > next(reversed(self._rejections), 0)
-        self._rejections[rejection.number] = rejection
-        self.rejected_bytes += _rejection_size(rejection)
-        if not is_newest:
-            self._rejections = dict(sorted(self._rejections.items()))
 
     # --- the space of settled commands ------------------------------------------------------------
 
     @property
     def size(self) -> int:
         """The bytes of everything that the queue holds, before compression."""
-        return self._entries.size + self._outcomes.size + self.rejected_bytes
+        return self._entries.size + self._outcomes.size + self.rejections.size
 
     def _expire(self, time: int) -> None:
         """Drop what was settled a day ago.
@@ -279,10 +275,14 @@ class SendQueue:
     def drop_oldest(self, through: int | None = None) -> bool:
         """Drop one block of settled commands or outcomes. Return False if there is none."""
         through = self._settled if through is None else min(through, self._settled)
+        # A command can be sent again only with its outcome, so first drop outcomes that have no
+        # command, then commands, and only then the other outcomes, which may be much larger.
         if self._outcomes.drop_block(min(through, self._entries.first - 1)):
             return True
         if not self._entries.drop_block(through):
-            return self._outcomes.drop_block(through)  # they may be much larger than the commands
+            return self._outcomes.drop_block(through)
+        while self._lost_ranges and self._lost_ranges[0][1] < self._outcomes.first:
+            del self._lost_ranges[0]
         while len(self._runs) > RUNS_MAX and self._runs[RUNS_MAX][1] <= self._entries.first:
             del self._runs[0]
         return True
@@ -307,6 +307,8 @@ class SendQueue:
 
     def decide(self, action: str) -> None:
         """Record an operator's decision. The uploader carries it out, against the current mark."""
+        if self.rejections.is_full:
+            refuse("dismiss some rejections first")
         if self._hold is None:
             refuse(f"the queue is not held, so there is nothing to {action}")
         cause = self._hold.cause
@@ -314,6 +316,8 @@ class SendQueue:
             refuse(f"the edge retries by itself, once this is corrected: {self._hold.why}")
         if action == Action.SKIP and cause == HoldCause.COPIED:
             refuse("the queue of a copied directory can only be resent; that repeats no command")
+        if action == Action.SKIP and cause == HoldCause.OUTDATED:
+            refuse(f"no command is at fault, and all will be uploaded: {self._hold.why}")
         if action == Action.SKIP and cause == HoldCause.UNSUPPORTED and self._mark_digest:
             refuse("this state machine has accepted commands before: deploy it again")
         self._decision = _Decision(Action(action).value, cause, self._hold.name, self._entries.last)
@@ -324,10 +328,15 @@ class SendQueue:
             return
         assert self._decision is not None
         reason = self._refusal(self._settled + 1).encode()
-        while self._settled < self._decision.through:
-            self._settle_next(Verdict.REJECTED, reason)
-        self._hold = self._decision = None
-        self._expire(at.time)
+        if self._set_aside_through(self._decision.through, Verdict.REJECTED, reason):
+            self._hold = self._decision = None
+            self._expire(at.time)
+
+    def _set_aside_through(self, last: int, verdict: int, reason: bytes) -> bool:
+        """Settle commands without an upload. Return False if the rejections are full first."""
+        while self._settled < last and not self.rejections.is_full:
+            self._settle_next(verdict, reason)
+        return self._settled >= last
 
     # --- conflicts between the queue and its mark -------------------------------------------------
 
@@ -336,6 +345,7 @@ class SendQueue:
         if mark.digest == self._mark_digest:
             return None
         is_kept = mark.number in self._entries
+        # A mark that does not exist yet has the number 0, but stands where its ID starts.
         is_ours = self._last_shared(mark) == max(mark.number, self._id_starts_after)
         if is_ours and (not is_kept or self._entry(mark.number).digest == mark.digest):
             if mark.number > self._settled:
@@ -344,13 +354,23 @@ class SendQueue:
         return Hold(HoldCause.COPIED.value, self._describe_copy(mark))
 
     def _last_shared(self, mark: Mark) -> int:
-        """Return a number after which the cluster has processed no command of this queue."""
+        """Return a number after which the cluster has processed no command of this queue.
+
+        For example, run A has sent commands 1 to 8 here, and run B 9 to 12. The mark is at 15, and
+        lists only run A. Then the directory was copied after command 8, and A went on elsewhere.
+
+        The result is exact, unless a virtual machine was cloned with its memory, which continues a
+        run twice. So the commands up to it are kept as uncertain rejections, and not just dropped.
+        """
+        return max(self._id_starts_after, self._last_in_shared_run(mark))
+
+    def _last_in_shared_run(self, mark: Mark) -> int:
         our_ends = _last_numbers(self._runs, self._entries.last)
         their_ends = _last_numbers(mark.runs, mark.number)
         ends = [min(end, their_ends[run]) for run, end in our_ends.items() if run in their_ends]
         if not ends and len(mark.runs) >= RUNS_MAX:  # the mark may have forgotten a shared run
             ends = [min(mark.runs[0][1] - 1, self._entries.last)]
-        return max([self._id_starts_after, *ends])
+        return max(ends, default=0)
 
     @property
     def _last_not_kept(self) -> int:
@@ -372,8 +392,8 @@ class SendQueue:
         )
         if shared > self._settled:
             text += (
-                f" The other copy has uploaded {_format_range(self._settled, shared)}, which will"
-                " be listed with the rejections, and not sent again."
+                f" The other copy may have uploaded {_format_range(self._settled, shared)}, which"
+                " will be listed with the rejections, and not sent again."
             )
         return f"{text} {self._describe_resend(shared, self._entries.last)}"
 
@@ -391,15 +411,47 @@ class SendQueue:
         if conflict is None or decision is None or conflict.cause != decision.cause:
             return
         shared = self._last_shared(mark)
-        while self._settled < shared:
-            self._settle_next(Verdict.UNKNOWN, UPLOADED_BY_COPY)
+        if not self._set_aside_through(shared, Verdict.UNKNOWN, UPLOADED_BY_COPY):
+            return
         if decision.action == Action.RESEND:
             self._rewind(max(shared, self._last_not_kept))
+        elif shared < self._settled:
+            self._give_up(shared + 1, self._settled)
         self._mark_digest = mark.digest
         if conflict.cause == HoldCause.COPIED:
-            self._queue_id, self._id_starts_after = new_queue_id, self._settled
-            self._mark_digest = b""
+            self._branch_off(shared, new_queue_id)
         self._hold = self._decision = None
+
+    def _give_up(self, first: int, last: int) -> None:
+        """Make sure that no later resend applies these commands."""
+        before = [(start, min(end, first - 1)) for start, end in self._lost_ranges if start < first]
+        after = [(max(start, last + 1), end) for start, end in self._lost_ranges if end > last]
+        self._lost_ranges = [*before, (first, last), *after]
+
+    def _branch_off(self, shared: int, random_id: bytes) -> None:
+        """Go on under a mark of this copy's own."""
+        self._former_ids.append(_FormerId(self._queue_id, self._id_starts_after, shared))
+        if self._settled + 1 in self._entries:
+            # Any copy with these commands chooses this ID too, so they are still applied once.
+            source = self._queue_id + self._entry(self._settled + 1).digest
+            self._queue_id = blake2b(source, digest_size=ID_BYTES).digest()
+        else:
+            self._queue_id = random_id
+        self._id_starts_after, self._mark_digest = self._settled, b""
+
+    def rejoin(self, former_mark: Mark) -> None:
+        """Go back to the former ID, if a restore has taken commands of this queue from its mark.
+
+        Call this only if the current ID has no mark. ``compare`` then reports the loss.
+        """
+        former = self._former_ids[-1] if self._former_ids else None
+        if (
+            former
+            and max(former.starts_after, self._last_in_shared_run(former_mark)) < former.shared
+        ):
+            self._queue_id, self._id_starts_after, _ = self._former_ids.pop()
+            self._mark_digest = b"?"  # no mark has this digest
+            self._hold = self._decision = None
 
     def _rewind(self, settled: int) -> None:
         """Make the commands after ``settled`` pending again."""
@@ -410,34 +462,39 @@ class SendQueue:
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> Iterator[tuple[Any, ...]]:
-        """Capture the queue as snapshot records. The first one says how many of each follow."""
+        """Capture the queue as snapshot records. Each list follows its length."""
         header = (
             *(self._queue_id, self._id_starts_after, self._settled, self._mark_digest),
             *(self._last_digest, self.pending_bytes, self._hold, self._decision),
-            *(len(self._runs), len(self._settle_times), len(self._rejections)),
         )
-        lists = [*self._runs, *self._settle_times, *self._rejections.values()]
-        return chain([header], lists, self._entries.records(), self._outcomes.records())
+        lists: list[Sequence[tuple[Any, ...]]] = [
+            *(self._former_ids, self._runs, self._settle_times),
+            *(self._lost_ranges, list(self.rejections)),
+        ]
+        items = list(chain.from_iterable([(len(each),), *each] for each in lists))
+        return chain([header], items, self._entries.records(), self._outcomes.records())
 
     @classmethod
     def from_records(cls, records: Iterator[tuple[Any, ...]]) -> SendQueue:
         """Rebuild a queue from the output of ``records``, consuming only those records."""
-        queue_id, *position, hold, decision, run_count, time_count, rejection_count = next(records)
+
+        def read_list() -> Iterator[Any]:
+            return islice(records, next(records)[0])
+
+        queue_id, *position, hold, decision = next(records)
         queue = cls(queue_id)
         queue._id_starts_after, queue._settled, queue._mark_digest = position[:3]
         queue._last_digest, queue.pending_bytes = position[3:]
         queue._hold, queue._decision = hold and Hold(*hold), decision and _Decision(*decision)
-        queue._runs = list(islice(records, run_count))
-        queue._settle_times = deque(islice(records, time_count))
-        for record in islice(records, rejection_count):
-            queue._add_rejection(StoredRejection(*record))
+        queue._former_ids = [_FormerId(*record) for record in read_list()]
+        queue._runs = list(read_list())
+        queue._settle_times = deque(read_list())
+        queue._lost_ranges = list(read_list())
+        for record in read_list():
+            queue.rejections.add(StoredRejection(*record))
         queue._entries = BlockList.from_records(records)
         queue._outcomes = BlockList.from_records(records)
         return queue
-
-
-def _rejection_size(rejection: StoredRejection) -> int:
-    return REJECTION_OVERHEAD_BYTES + len(rejection.command) + len(rejection.reason)
 
 
 def _last_numbers(runs: Sequence[tuple[bytes, int]], last: int) -> dict[bytes, int]:

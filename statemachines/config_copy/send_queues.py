@@ -22,6 +22,7 @@ from statemachines.common.send_format import (
     QueueStatus,
     decode_request,
 )
+from statemachines.config_copy.rejections import Rejections
 from statemachines.config_copy.send_queue import SendQueue, entry_size, refuse
 
 COMMAND_BYTES_MAX: Final = 2 * 1024 * 1024 - 1024
@@ -43,6 +44,7 @@ class SendQueues:
     def __init__(self) -> None:
         self._queues: dict[str, SendQueue] = {}
         # Both come from ``START_RUN``, which each process applies before its first ``SEND``.
+        # It repeats that with a limit of 0 while its disk is nearly full.
         self._run_id = b""
         self._bytes_max = 0
 
@@ -57,6 +59,9 @@ class SendQueues:
             refuse(f"nothing was sent to {machine!r} at this edge; it has queues for: {names}")
         return self._queues[machine]
 
+    def _rejections(self, machine: str) -> Rejections:
+        return self._queues[machine].rejections if machine in self._queues else Rejections()
+
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command."""
         result: object = None
@@ -69,13 +74,15 @@ class SendQueues:
             case Kind.START_RUN, bytes(run_id), int(bytes_max) if len(run_id) == ID_BYTES:
                 self._run_id, self._bytes_max = run_id, bytes_max
             case Kind.DISMISS, str(machine), None | tuple() as numbers:
-                result = self._queues[machine].dismiss(numbers) if machine in self._queues else 0
+                result = self._rejections(machine).dismiss(numbers)
             case Kind.DECIDE, str(machine), Action.RESEND | Action.SKIP as action:
                 self._queue(machine).decide(action)
             case Kind.HOLD, str(machine), None | (str(), str(), str()) as hold:
                 self._queue(machine).set_hold(None if hold is None else Hold(*hold))
             case Kind.RESUME, str(machine), tuple(mark), bytes(queue_id):
                 self._queue(machine).resume(Mark(*mark), queue_id)
+            case Kind.REJOIN, str(machine), tuple(mark):
+                self._queue(machine).rejoin(Mark(*mark))
             case Kind.SET_ASIDE, str(machine):
                 self._queue(machine).set_aside(at)
             case _:
@@ -87,8 +94,13 @@ class SendQueues:
             refuse("the edge has not started a run")
         if len(command) > COMMAND_BYTES_MAX:
             refuse(f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}; split it")
+        if not self._bytes_max:
+            raise CommandFailed(
+                f"{QUEUE_FULL_PREFIX}: its disk has only the space left that the upload needs. Free"
+                " some space, but keep the edge's directory, which holds the pending commands"
+            )
         pending = sum(queue.pending_bytes for queue in self._queues.values())
-        rejected = sum(queue.rejected_bytes for queue in self._queues.values())
+        rejected = sum(queue.rejections.size for queue in self._queues.values())
         if pending + rejected + entry_size(command) > self._bytes_max:
             raise CommandFailed(
                 f"{QUEUE_FULL_PREFIX}: pending commands take {pending} of its {self._bytes_max}"
@@ -107,7 +119,7 @@ class SendQueues:
 
     def _free_space(self) -> None:
         """Drop settled commands until everything fits the limit, or none are left."""
-        for queue in self._queues.values():
+        for queue in self._queues.values() if self._bytes_max else ():
             while sum(each.size for each in self._queues.values()) > self._bytes_max:
                 if not queue.drop_oldest():
                     break
@@ -119,7 +131,7 @@ class SendQueues:
             case (Kind.STATUS,):
                 result = self.status()
             case Kind.REJECTIONS, str(machine), int(after):
-                result = self._queues[machine].rejections(after) if machine in self._queues else ()
+                result = self._rejections(machine).page(after)
             case Kind.HEAD, str(machine):
                 result = self._queue(machine).head()
             case Kind.COMPARE, str(machine), tuple(mark):
@@ -140,11 +152,14 @@ class SendQueues:
                 event = self._queue(machine).outcome(number, digest)
             case Kind.BATCH, str(machine), int(bytes_max):
                 queue = self._queue(machine)
-                event = (queue.head(), batch) if (batch := queue.batch(bytes_max)) else None
+                batch = [] if queue.rejections.is_full else queue.batch(bytes_max)
+                event = (queue.head(), batch) if batch else None
             case Kind.MACHINES, int(known_count):
                 event = list(self._queues) if len(self._queues) > known_count else None
             case Kind.DECISION, str(machine):
                 event = self._queue(machine).is_decided or None
+            case Kind.ROOM, str(machine):
+                event = not self._queue(machine).rejections.is_full or None
             case _:
                 fail_malformed("not a watch of a send queue")
         return None if event is None else packer.pack(event)

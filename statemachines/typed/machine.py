@@ -511,8 +511,8 @@ class Machine(Generic[S]):
     def _sent_command_needs(self, sent: SentCommand) -> Iterable[RequiredPermission | Ownership]:
         # Out of order, ``needs`` would see a state without the site's earlier commands.
         self._tables.marks.require_next(sent)
-        if isinstance(sent.command, str):
-            return _SKIP_PERMISSIONS
+        if isinstance(sent.command, str) or _parse_if_known(sent.command, self._commands) is None:
+            return _SKIP_PERMISSIONS  # nothing will be applied, and a denial would mislead
         try:
             return list(self.command_needs(sent.command))
         except (MemoryError, CommandUnreadable):

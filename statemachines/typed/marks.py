@@ -41,10 +41,17 @@ RUNS_MAX: Final = 128
 RESULT_BYTES_MAX: Final = 1024 * 1024
 """The size of the results that one mark keeps. Further commands keep only their verdict."""
 
+ONE_RESULT_BYTES_MAX: Final = 512 * 1024
+"""The size of the largest result that a mark or an edge keeps."""
+
+PAGE_BYTES: Final = 64 * 1024
+"""The size of the outcomes in one response, which must pass a slow link. It has at least one."""
+
 REASON_BYTES_MAX: Final = 1024
 """How much of an error text a mark keeps."""
 
 _DIGEST_BYTES_MAX = 32
+_OUTCOME_ENCODING_BYTES = 8
 _REASON_ERASED = b"rejected; a purge has erased the reason"
 
 
@@ -156,7 +163,8 @@ class MarkTable:
         if not mark.runs or mark.runs[-1][0] != sent.run_id:
             mark.runs = (*mark.runs, (sent.run_id, sent.number))[-RUNS_MAX:]
         mark.acknowledge(max(sent.settled, sent.number - BATCH_COMMANDS_MAX))
-        if verdict == Verdict.APPLIED and mark.result_bytes + len(data) > RESULT_BYTES_MAX:
+        room = min(ONE_RESULT_BYTES_MAX, RESULT_BYTES_MAX - mark.result_bytes)
+        if verdict == Verdict.APPLIED and len(data) > room:
             verdict, data = Verdict.RESULT_NOT_KEPT, b""
         mark.add_outcome(sent.number, int(verdict), data)
 
@@ -171,7 +179,11 @@ class MarkTable:
         """Answer ``mark_query``."""
         queue_id, after = _parse_position(fields)
         mark = self._marks.get(queue_id) or _Mark()
-        outcomes = [each for each in mark.outcomes if each[0] > after]
+        outcomes, size = [], 0
+        for outcome in mark.outcomes:
+            if outcome[0] > after and size < PAGE_BYTES:
+                outcomes.append(outcome)
+                size += _OUTCOME_ENCODING_BYTES + len(outcome[2])
         return to_bytes((mark.number, mark.digest, mark.runs, outcomes))
 
     def purge(self) -> None:
@@ -240,7 +252,7 @@ def acknowledgment_command(queue_id: bytes, settled: int) -> bytes:
 
 
 def mark_query(queue_id: bytes, settled: int) -> bytes:
-    """Build the query for a mark, and for its outcomes after a number."""
+    """Build the query for a mark, and for the first page of its outcomes after a number."""
     return to_bytes((MARK_QUERY, (queue_id, settled)))
 
 

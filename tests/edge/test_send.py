@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -13,12 +14,14 @@ import paxos
 from paxos import cluster, typed
 from paxos.client.access import Access
 from paxos.core.acl import Grant
-from paxos.edge import follower, sender
+from paxos.edge import follower, send_gate, sender
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.edge.upstream import find_routes
 from paxos.testing.processes import free_base_port
 from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
+from statemachines.config_copy import rejections
+from statemachines.typed import marks
 from tests.edge.loopback import ANY_PORT
 from tests.edge.shop import (
     Cloud,
@@ -267,6 +270,100 @@ async def test_restored_cluster_is_reported_and_gets_what_the_operator_decides(
         await drained(edge)
         assert await shop_at(node).read(Sales()) == list(sales)
         assert await shop_at(edge).rejections() == []
+
+
+def restore(tmp_path, name, backup):
+    shutil.rmtree(tmp_path / name)
+    shutil.copytree(tmp_path / backup, tmp_path / name)
+
+
+async def resolve(edge, cause, action="resend"):
+    assert (await held(edge)).cause == cause
+    await decide(edge, action)
+    await drained(edge)
+
+
+@trio_test
+async def test_held_directory_that_is_restored_twice_resends_its_commands_once(cloud, tmp_path):
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "a"))
+    shutil.copytree(tmp_path / "site", tmp_path / "monday")
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "x"))
+    async with cloud.edge("monday") as edge:
+        await sell(edge, "b", "c")
+    async with cloud.up() as node:
+        for _ in range(2):
+            restore(tmp_path, "site", "monday")
+            async with cloud.edge() as edge:
+                await resolve(edge, "copied")
+        assert await shop_at(node).read(Sales()) == list("axbc")
+
+
+@trio_test
+async def test_former_copy_reports_a_restore_that_lost_its_earlier_commands(cloud, tmp_path):
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "a"))
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    async with cloud.up():
+        async with cloud.edge() as edge:
+            await result_of(*await sell(edge, "b"))
+        shutil.copytree(tmp_path / "site", tmp_path / "copy")
+        async with cloud.edge() as edge:
+            await result_of(*await sell(edge, "x"))
+        async with cloud.edge("copy") as copy:
+            await resolve(copy, "copied")
+            await result_of(*await sell(copy, "c"))
+    restore(tmp_path, "cloud", "earlier")
+    async with cloud.up() as node, cloud.edge("copy") as copy:
+        await resolve(copy, "restored")
+        assert await shop_at(node).read(Sales()) == list("abc")
+
+
+@trio_test
+async def test_commands_that_were_given_up_stay_lost_through_a_second_restore(cloud, tmp_path):
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "a"))
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    for item, action in (("bad", "skip"), ("c", "resend")):
+        async with cloud.up(), cloud.edge() as edge:
+            await result_of(*await sell(edge, item))
+        restore(tmp_path, "cloud", "earlier")
+        async with cloud.up() as node, cloud.edge() as edge:
+            await resolve(edge, "restored", action)
+            sales, rejected = await shop_at(node).read(Sales()), await shop_at(edge).rejections()
+    assert (sales, rejected) == (["a", "c"], [])
+
+
+@trio_test
+async def test_too_many_rejections_hold_the_queue_until_they_are_dismissed(cloud, monkeypatch):
+    monkeypatch.setattr(rejections, "BYTES_MAX", 1)
+    monkeypatch.setattr(marks, "PAGE_BYTES", 1)
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        receipts = await sell(edge, "gone 1", "a", "gone 2", "b")
+        async with cloud.up():
+            for number in (1, 3):
+                await until(shop_at(edge).rejections)
+                assert (await held(edge)).cause == "rejections"
+                assert await shop_at(edge).dismiss(number) == 1
+            assert await result_of(receipts[-1]) == 2
+
+
+@trio_test
+async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(cloud, monkeypatch):
+    monkeypatch.setattr(send_gate, "DISK_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(send_gate, "RESERVE_FILES", 2**40)
+
+    async def try_send():
+        with suppress(typed.QueueFull):
+            return await sell(edge, "a")
+
+    async with cloud.up(), cloud.edge() as edge:
+        with pytest.raises(typed.QueueFull, match="disk"):
+            await sell(edge, "a")
+        monkeypatch.setattr(send_gate, "RESERVE_FILES", 0)
+        assert await result_of(*await until(try_send)) == 1
 
 
 @dataclass(frozen=True)

@@ -203,7 +203,7 @@ async def _show(target: Target, client: Client, queues: Sequence[QueueStatus]) -
 
 def _queue_row(fields: dict[str, Any]) -> list[str]:
     age_s, hold = fields["oldest_s"], fields["hold"]
-    state = "uploading" if fields["pending"] else "empty"
+    state = "waiting" if fields["pending"] else "empty"
     return [
         fields["machine"],
         str(fields["pending"]),
