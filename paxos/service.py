@@ -280,8 +280,10 @@ async def run_from_file(
         from paxos.archive.uploader import run_uploader  # lazy: many nodes have no archive
 
         file = replace(cluster, machines=options.classes(cluster.machines))
-        restore = peer_settings.restore if peer_settings else ""
-        return run_uploader(settings, file, replica, storage, restore)
+        if peer_settings is None:
+            return run_uploader(settings, file, replica, storage)
+        restore, pinned = peer_settings.restore, peer_settings.placement.cluster
+        return run_uploader(settings, file, replica, storage, restore=restore, pinned=pinned)
 
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),

@@ -61,7 +61,7 @@ class ChoiceAmbiguous(HistoryUnavailable):
     def __init__(self, clusters: Sequence[ArchivedCluster], reason: str) -> None:
         heading = f"{clusters[0].archive.root} holds several clusters, and {reason}; name one:"
         super().__init__("\n".join([heading, *map(str, clusters)]))
-        self.clusters = clusters
+        self.clusters, self.reason = clusters, reason
 
 
 def read_catalog(archives: Iterable[ClusterArchive]) -> list[ArchivedCluster]:

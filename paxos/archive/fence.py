@@ -67,6 +67,7 @@ class Fence:
         self._saved = keys.text  # what the node's disk has
         self._valid_until = now  # until then, the node writes without reading the record again
         self._next_rotation_at = now
+        self._next_put_at = now  # when a follower shows again that it may write
         # A follower first gives the leader time to create the record and announce its key.
         self._next_read_at = now + intervals.FOLLOWER_DELAY_S
 
@@ -110,6 +111,8 @@ class Fence:
             self._next_rotation_at = view.now + intervals.CHECK_INTERVAL_S
         elif view.now >= self._next_read_at:
             yield from self._read()
+            if not view.is_leader and view.now >= self._next_put_at:
+                yield from self._try_put()
         else:
             if self.record.gaps:  # an operator may accept them at any time
                 yield from self.confirm()
@@ -131,8 +134,14 @@ class Fence:
         if is_fenced and not is_alone:
             yield from self._propose()
         if self.has_conditional_puts is None:
+            yield from self._try_put()
+
+    def _try_put(self) -> Steps[None]:
+        """Make a put whose condition fails. That needs the right to write, but changes nothing."""
+        if self.has_conditional_puts is not False:  # otherwise it could undo another node's update
             is_stored = yield from call(self._archive.swap_owner, self.record, '"outdated"')
             self.has_conditional_puts = not is_stored
+        self._next_put_at = self._host.view().now + intervals.PUT_CHECK_INTERVAL_S
 
     def _propose(self) -> Steps[None]:
         self._keys.add(key := self._host.random_key())

@@ -11,6 +11,9 @@ CHECK_INTERVAL_S = 60.0
 AUDIT_INTERVAL_S = 300.0
 """How often it lists the whole archive, per page of that listing, to find gaps and merge files."""
 
+PUT_CHECK_INTERVAL_S = 600.0
+"""How often a follower checks that its credentials would let it upload."""
+
 OWNERSHIP_VALID_S = 5.0
 """How long a node writes without reading the owner record again."""
 

@@ -54,6 +54,7 @@ PARTS_IN_FLIGHT_MAX = 2
 DELETES_PER_REQUEST_MAX = 1000
 
 _STATUS_PATTERN = re.compile(r"status code: (\d{3})")
+_ERROR_FIELD_PATTERN = re.compile(r"<(?:Code|Message)>([^<]*)<")
 _CONNECTED_PATTERN = re.compile(r"kind: (Timeout|Interrupted|Request),\s+source: reqwest")
 _NETWORK_PATTERN = re.compile(r"HTTP error: (?!builder)")
 
@@ -267,4 +268,7 @@ class S3Store:
 
 
 def _summarize(error: BaseException) -> str:
-    return " ".join(str(error).partition("Debug source:")[0].split())[:500]
+    text = " ".join(str(error).partition("Debug source:")[0].split())
+    if fields := _ERROR_FIELD_PATTERN.findall(text):
+        text = text.partition("<")[0] + ": ".join(fields)
+    return text[:500].rstrip(".")

@@ -57,6 +57,7 @@ class SnapshotUploads:
         self.damage, self.repairs = "", 0
         self._next_check_at = 0.0  # when a check is due even if nothing has happened
         self._next_list_at = 0.0  # no check starts earlier, whatever has happened
+        self._awaited_slot: Slot = 0  # the node is taking a snapshot at or after it, for upload
         self._is_restorable = False  # at the last check
         self._corrupt: tuple[str, ...] = ()  # the files that the last check has left out
 
@@ -79,10 +80,12 @@ class SnapshotUploads:
             view.revocation_slot,  # a restore of an earlier time reads the revocations there
         )
         if not uploads.is_uploading:
-            self.damage, self._next_check_at = "", 0.0
+            self.damage, self._next_check_at, self._awaited_slot = "", 0.0, 0
+        if self._awaited_slot:  # this needs no listing, which may have to wait
+            yield from self._upload(max(self._awaited_slot, uploads.required_slot))
         if not self._is_check_due(view.now):
             return
-        self._next_check_at = 0.0
+        self._next_check_at, self._awaited_slot = 0.0, 0
         if uploads.is_uploading:
             yield from self._fence.confirm()
         needed = backlog.after  # before the listing, which then includes every upload through it
@@ -139,7 +142,9 @@ class SnapshotUploads:
             backlog.mark_missed(now)
             if self._uploads.is_uploading:
                 end = f" after {describe_point(reach.last, reach.until)}" * bool(reach.last)
-                self.damage = f"nothing{end} can be restored until a snapshot has been uploaded"
+                self.damage = (
+                    f"nothing{end} can be restored until the next snapshot, which is under way"
+                )
         elif reach.last >= max(backlog.after, backlog.unseen_through):
             backlog.missed_since = None
         if reach.last > view.applied_through and view.is_leader:
@@ -161,10 +166,14 @@ class SnapshotUploads:
         )
 
     def _upload(self, slot_min: Slot) -> Steps[None]:
+        self._awaited_slot = 0
         if self._host.view().has_diverged_peers:
             raise PaxosError("the replicas have diverged, so no snapshot is archived")
-        if (read := self._host.snapshot(slot_min)) is not None:
-            yield from self._fence.confirm()
-            file, chunks = yield from call(read)
-            yield from call(self._archive.write, file, chunks, self._cluster_file)
-            yield from mark_intact(self._fence, file)
+        if (read := self._host.snapshot(slot_min)) is None:
+            self._awaited_slot = slot_min
+            return
+        yield from self._fence.confirm()
+        file, chunks = yield from call(read)
+        yield from call(self._archive.write, file, chunks, self._cluster_file)
+        yield from mark_intact(self._fence, file)
+        self._next_list_at = 0.0  # ``damage`` lasts until a listing has shown the snapshot

@@ -91,15 +91,17 @@ class Source:
         return read_settings(self.archived.archive, sorted(self.files, key=distance))
 
 
-def open_source(location: str | os.PathLike[str], until: Point | None = None) -> Source:
-    """Open whichever kind of source is at ``location``. In an archive, ``until`` may choose it."""
+def open_source(
+    location: str | os.PathLike[str], until: Point | None = None, urls: Collection[str] = ()
+) -> Source:
+    """Open whichever kind of source is at ``location``. The rest is as for ``open_archive``."""
     path = Path(location)
     if path.is_file():
         return _open_backup(path)
     logs = find_logs(path)
     if len(logs) > 1:
         raise HistoryUnavailable(f"{path} holds several nodes; name one, such as {logs[0]}")
-    return _open_data_directory(logs[0]) if logs else open_archive(os.fspath(location), until)
+    return _open_data_directory(logs[0]) if logs else open_archive(os.fspath(location), until, urls)
 
 
 def list_clusters(location: str, *, is_patient: bool = True) -> list[str]:

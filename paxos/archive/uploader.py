@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.archive import intervals
+from paxos.archive.choice_check import ChoiceCheck
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo, describe_snapshot
 from paxos.archive.host import NodeView, SnapshotReader
@@ -26,7 +27,6 @@ from paxos.archive.owner import KeyRing
 from paxos.archive.settings import ArchiveSettings
 from paxos.archive.steps import Steps
 from paxos.archive.store import open_store, write_atomically
-from paxos.archive.successors import find_successor
 from paxos.archive.writer import ArchiveWriter
 from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
 from paxos.codec.snapshot import read_stream
@@ -47,10 +47,19 @@ KEYS_FILE_NAME = "archive-keys"
 
 @asynccontextmanager
 async def run_uploader(
-    settings: ArchiveSettings, cluster: ClusterFile, node: Node, storage: Storage, restore: str = ""
+    settings: ArchiveSettings,
+    cluster: ClusterFile,
+    node: Node,
+    storage: Storage,
+    *,
+    restore: str = "",
+    pinned: str = "",
 ) -> AsyncIterator[None]:
-    """Archive a running node's slots for the duration of the context; see ``ArchiveWriter``."""
-    uploader = Uploader(settings, cluster, node, storage, restore)
+    """Archive a running node's slots for the duration of the context.
+
+    ``restore`` and ``pinned`` are the node's settings ``restore`` and ``cluster``.
+    """
+    uploader = Uploader(settings, cluster, node, storage, restore=restore, pinned=pinned)
     node.archiver = uploader
     try:
         with unwrap_groups():
@@ -99,7 +108,9 @@ class Uploader:
         cluster: ClusterFile,
         node: Node,
         storage: Storage,
+        *,
         restore: str,
+        pinned: str,
     ) -> None:
         self._node, self._replica, self._storage = node, node.replica, storage
         self._directory = cluster.data_directory(node.id)
@@ -118,7 +129,7 @@ class Uploader:
             self,
             keys,
             restore=restore,
-            find_successor=partial(find_successor, settings.location, cluster.lineage, {}),
+            find_choice_problem=ChoiceCheck(settings.location, cluster, pinned).find_problem,
         )
         self.capture(trio.current_time())
 

@@ -49,7 +49,7 @@ class ArchiveWriter:
         host: The node.
         keys: The keys that the node has stored.
         restore: The node's ``restore`` setting, if any. The node has data, and so ignores it.
-        find_successor: Returns the ID of a successor in the archive, or "". It blocks.
+        find_choice_problem: See ``ChoiceCheck.find_problem``.
 
     Attributes:
         backlog: The caller adds each applied slot to it.
@@ -67,14 +67,14 @@ class ArchiveWriter:
         keys: KeyRing,
         *,
         restore: str = "",
-        find_successor: Callable[[], str] = lambda: "",
+        find_choice_problem: Callable[[float], str] = lambda _now: "",
     ) -> None:
         self._location, self._retention_us = archive.root, retention_us
         self._ignored_restore = _restore_key(restore, archive.cluster)
         self._archive_id = zlib.crc32(archive.location.encode(errors="surrogateescape"))
-        self._host, self._find_successor = host, find_successor
-        self._successor = ""  # what the last search has found
-        self._next_search_at = 0.0
+        self._host, self._find_choice_problem = host, find_choice_problem
+        self._choice_problem = ""  # what that has last returned
+        self._next_choice_at = 0.0
         self._fence = fence = Fence(archive, host, keys, self._announce)
         self._uploads = uploads = LogUploads(archive, host, fence, cluster_file, self._announce)
         self.checks = SnapshotUploads(archive, host, fence, uploads, cluster_file, retention_us)
@@ -87,7 +87,7 @@ class ArchiveWriter:
             "snapshots": self.checks.check,
             "verification": upkeep.verify_latest,
             "audit": upkeep.audit,
-            "lineage": self._check_lineage,
+            "choice": self._check_choice,
             "retention": upkeep.expire,
             "merging": upkeep.merge,
         }
@@ -146,22 +146,17 @@ class ArchiveWriter:
             yield from self._fence.update(partial(_with_ignored_restore, key=key))
         yield from self._uploads.upload()
 
-    def _check_lineage(self) -> Steps[None]:
+    def _check_choice(self) -> Steps[None]:
         """Fail on the leader while a restore would not choose this cluster."""
         view = self._host.view()
-        if not view.is_leader:
+        if not (view.is_leader and self.checks.repairs):
             return
-        if view.now >= self._next_search_at:
-            self._successor = yield from call(self._find_successor)
-            pause_s = intervals.CHECK_INTERVAL_S if self._successor else intervals.AUDIT_INTERVAL_S
-            self._next_search_at = view.now + pause_s
-        if self._successor:
-            raise PaxosError(
-                f"{self._location}/{self._successor} has a successor of this cluster, so a restore"
-                " does not choose this one. If that restore was meant to replace it, stop this"
-                " cluster. If it was a mistake or for staging, stop that one, and move its"
-                " directory out of the archive"
-            )
+        if view.now >= self._next_choice_at:
+            self._choice_problem = problem = yield from call(self._find_choice_problem, view.now)
+            pause_s = intervals.CHECK_INTERVAL_S if problem else intervals.AUDIT_INTERVAL_S
+            self._next_choice_at = view.now + pause_s
+        if self._choice_problem:
+            raise PaxosError(self._choice_problem)
 
     def status(self, now: float) -> dict[str, Any]:
         """Return the ``archive`` field of the node's status."""

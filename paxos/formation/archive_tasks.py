@@ -65,7 +65,8 @@ async def restore_node(
         makers: Creates each of the node's state machines.
     """
     request, started_at = parse_restore_setting(check.restore), trio.current_time()
-    check.objection = action = printable(f"restoring {check.restore} from {location}")
+    action = printable(f"restoring {check.restore} from {location}")
+    check.objection = check.failure or action  # a retry most likely ends like the last attempt
 
     def report(done: int, total: int) -> None:
         trio.from_thread.check_cancelled()
@@ -87,7 +88,7 @@ async def restore_node(
             ancestry=state.ancestry,
             makers=makers,
         )
-        logger().info(
+        logger().warning(
             "archive replayed",
             source=chosen.archive.location,
             through=state.replay.position,
@@ -104,7 +105,8 @@ async def restore_node(
                 " PAXOS_CLUSTER"
             )
     except (PaxosError, OSError) as error:
-        check.objection = printable(f"cannot restore {check.restore} from {location}: {error}")
+        check.failure = printable(f"cannot restore {check.restore} from {location}: {error}")
+        check.objection = check.failure
         await trio.sleep(max(RETRY_INTERVAL_S, trio.current_time() - started_at))
         return None
     finally:

@@ -43,11 +43,13 @@ class ArchiveCheck:
         restore: The node's ``restore`` setting.
         objection: Why no cluster may form now, or "" if the node has no archive or an unused one.
         is_used: Whether the objection is that the archive has data.
+        failure: Why the last attempt to restore has failed, or "".
     """
 
     restore: str = ""
     objection: str = ""
     is_used: bool = False
+    failure: str = ""
 
 
 class CandidateRules(Survey):
@@ -199,7 +201,8 @@ class CandidateRules(Survey):
         if not is_due:
             action = "restore" if archive.restore else "form"
             return Wait(
-                f"every peer is empty, and {placement.peers[0]} is about to {action} the cluster"
+                archive.failure
+                or f"every peer is empty, and {placement.peers[0]} is about to {action} the cluster"
             )
         return Restore() if archive.restore else Bind(self._new_bootstrap_record())
 

@@ -158,6 +158,11 @@ def _reject_misspelled(misspelled: Mapping[str, str], own_url: str) -> None:
                 f"{variable} is not a setting, so this node would form a cluster of its own. Rename"
                 f" it to PAXOS_PEERS, or for a cluster of one, set PAXOS_PEERS={own_url}"
             )
+        if intended == "PAXOS_ARCHIVE":
+            raise ConfigurationInvalid(
+                f"{variable} is not a setting, so this node could form an empty cluster although"
+                " the archive has its data. Rename it to PAXOS_ARCHIVE, or unset it"
+            )
         if intended.startswith("PAXOS_TLS_"):
             raise ConfigurationInvalid(
                 f"{variable} is not a setting, so this node would run without that part of TLS."

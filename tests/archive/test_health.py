@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
 import pytest
 import trio
@@ -10,7 +11,7 @@ import trio
 import paxos
 from paxos import cluster
 from paxos.archive import intervals
-from paxos.archive.successors import find_successor
+from paxos.archive.choice_check import ChoiceCheck
 from paxos.testing.processes import free_base_port
 from tests.archive.clusters import (
     add,
@@ -95,26 +96,42 @@ async def test_doctor_and_inspect_read_back_what_a_restore_needs(tmp_path, monke
     assert stopped.exit_code == 1 and "0 of 1 responded" in stopped.stdout
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_successor", [False, True])
-async def test_successor_in_the_archive_fails_the_check_of_its_predecessor(tmp_path, is_successor):
-    made, archive = create(tmp_path / "c"), tmp_path / "a"
+async def assert_check_fails_until_moved_away(made, archive, other):
     async with running(made, archive) as (node,):
+        await until(lambda: gauge(node, "paxos_archive_failing"))
+        slot = (await node.client.config.put("key", "still archived")).slot
+        await until(lambda: node.archiver.expedite(slot))
+        checked = await command(made, "status", "--check")
+        assert checked.exit_code == 1 and other.cluster in checked.stderr
+        (archive / other.cluster).rename(archive.parent / "away")
+        await until(lambda: not status(node)["error"])
+    (archive.parent / "away").rename(archive / other.cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["copy", "successor", "unrelated"])
+async def test_check_fails_while_a_restore_would_not_choose_the_running_cluster(tmp_path, kind):
+    old, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(old, archive) as (node,):
         await add_files(node, [1])
-    url = made.urls[1] if is_successor else f"tcp://127.0.0.1:{free_base_port(1)}"
-    words = ("restore", str(archive), str(tmp_path / "new"), "--url", url)
-    assert (await trio.to_thread.run_sync(run_command, *words)).exit_code == 0
-    new = cluster.load(tmp_path / "new" / "cluster.toml")
+    url = f"tcp://127.0.0.1:{free_base_port(1)}" if kind == "copy" else old.urls[1]
+    if kind == "unrelated":
+        new = create(tmp_path / "new")
+        new = replace(new, nodes=(replace(new.nodes[0], url=url),))
+    else:
+        words = ("restore", str(archive), str(tmp_path / "new"), "--url", url)
+        assert (await trio.to_thread.run_sync(run_command, *words)).exit_code == 0
+        new = cluster.load(tmp_path / "new" / "cluster.toml")
     async with running(new, archive) as (node,):
-        await add_files(node, [2])
-        assert not find_successor(str(archive), new.lineage, {})
-    assert bool(find_successor(str(archive), made.lineage, {})) == is_successor
-    if is_successor:
-        async with running(made, archive) as (node,):
-            await until(lambda: gauge(node, "paxos_archive_failing"))
-            slot = (await node.client.config.put("key", "still archived")).slot
-            await until(lambda: node.archiver.expedite(slot))
-            checked = await command(made, "status", "--check")
-            assert checked.exit_code == 1 and new.cluster in checked.stderr
-            (archive / new.cluster).rename(tmp_path / "away")
-            await until(lambda: not status(node)["error"])
+        slot = await add(node, "ann", 2)
+        await until(lambda: files_of(new, archive).list_log(slot - 1))
+
+    def problem(made, pinned=""):
+        return ChoiceCheck(str(archive), made, pinned).find_problem(now=0.0)
+
+    assert bool(problem(new)) == (kind == "unrelated")
+    assert bool(problem(old)) == (kind != "copy")
+    if kind == "successor":
+        await assert_check_fails_until_moved_away(old, archive, new)
+        await assert_check_fails_until_moved_away(new, archive, old)  # which has written since
+    assert not problem(new, pinned=new.cluster)

@@ -97,6 +97,17 @@ def test_web_page_is_not_an_empty_bucket(proxy, location, page):
 
 
 @pytest.mark.slow
+def test_error_gives_the_code_and_message_without_the_xml(proxy, location):
+    body = (
+        b"<?xml version='1.0'?><Error><Code>Denied</Code><Message>No.</Message><Id>7</Id></Error>"
+    )
+    proxy.interfere = lambda _: (400, body)
+    with pytest.raises(ArchiveUnreachable, match=r"Denied: No\.") as raised:
+        open_store(location, is_patient=False).directories()
+    assert "<" not in str(raised.value)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["busy", "stalled", "reset"])
 def test_only_a_patient_reader_outlasts_an_outage(proxy, location, monkeypatch, fault):
     monkeypatch.setattr(s3, "RETRIES_MAX", 0)

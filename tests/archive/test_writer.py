@@ -330,6 +330,28 @@ def test_denied_downloads_fail_an_idle_cluster():
     assert node.status["is_failing"] and "GET is denied" in node.status["error"]
 
 
+def test_follower_that_may_only_read_fails_before_it_has_to_take_over():
+    cluster = started()
+    follower = cluster.nodes[1]
+    follower.store.before = refuse("PUT")
+    cluster.run(670)
+    assert follower.status["is_failing"] and "PUT is denied" in follower.status["error"]
+
+
+def test_slow_listing_does_not_delay_the_first_snapshot():
+    cluster = FakeCluster(size=1)
+    for _ in range(5):
+        cluster.decide()
+    node = cluster.start("a", compacted=4)
+    node.store.before = lambda kind, _: setattr(cluster, "now", cluster.now + 3 * (kind == "LIST"))
+    node.snapshot = lambda _: None
+    cluster.run(2)
+    assert node.status["is_failing"]
+    del node.snapshot
+    cluster.run(2)
+    assert cluster.archive.list_snapshots() and not node.status["is_failing"]
+
+
 def test_archive_that_hangs_fails_an_idle_cluster():
     cluster = started(1)
     cluster.now += 200  # no task returns

@@ -49,7 +49,7 @@ URL = "tcp://127.0.0.1:7001"
 )
 def test_variable_is_matched_to_an_unset_setting(tmp_path, monkeypatch, variable, intended):
     monkeypatch.setenv(variable, URL)
-    if intended and "TLS" in intended:
+    if intended and intended != "PAXOS_CLUSTER":
         with pytest.raises(paxos.ConfigurationInvalid, match=f"{variable} .*{intended}"):
             read_settings(data=tmp_path, url=URL)
         (tmp_path / "cluster.toml").touch()  # a member restarts anyway
@@ -133,3 +133,9 @@ def test_peer_list_is_recognized_under_a_guessed_name(tmp_path, monkeypatch, var
 def test_addresses_of_another_service_do_not_prevent_a_start(tmp_path, monkeypatch, variable):
     monkeypatch.setenv(variable, "tcp://b:7001,tcp://c:7001")
     assert not read_settings(data=tmp_path, url=URL).misspelled
+
+
+def test_new_node_refuses_a_misspelled_archive_that_may_have_its_data(tmp_path, monkeypatch):
+    monkeypatch.setenv("PAXOS_ARCHIEVE", str(tmp_path / "archive"))
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"PAXOS_ARCHIEVE .*PAXOS_ARCHIVE"):
+        read_settings(data=tmp_path / "a", url=URL)

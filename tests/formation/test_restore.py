@@ -66,6 +66,7 @@ def test_empty_nodes_restore_once_and_the_setting_can_stay(hosts: Deployment, ar
     second, _ = hosts.healthy("abc")
     assert get(hosts, "a") == "first"
     assert {load(hosts.root / n / "cluster.toml").lineage.line for n in "abc"} == {(first, second)}
+    assert "set PAXOS_CLUSTER" in hosts.run("d", "status", status=4)
     put_and_archive(hosts, "b", "second")
 
     hosts.wipe("a")  # the node that restored
@@ -285,6 +286,7 @@ def test_staging_copy_stops_itself_and_is_never_restored_as_production(
     hosts.start("def", peers="def")
     hosts.healthy("def")
     put_and_archive(hosts, "d", "staging")
+    assert '{"key":"first"}' in hosts.run("a", "inspect", archive, "--state", "config")
     hosts.kill("d")
     hosts.start("d", peers="adef")
     hosts.waits("def", "is retired", "it is a copy")

@@ -33,7 +33,7 @@ from paxos.cli.output import (
 from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
-from paxos.net.handshake import WAITING_PREFIX
+from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose, split_remedy
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
@@ -94,12 +94,15 @@ def status(target: Target, check: bool) -> None:
             cause, remedy, _ = split_remedy(reason.partition(WAITING_PREFIX)[2])
             warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
+        hint = "Are they running? Start each with `paxos serve`."
+        if waiting:
+            hint = (
+                "A node that is waiting gives the reason and the fix above. Start any that is down."
+            )
+        elif any(FOREIGN_CLUSTER_TEXT in reason for reason in reasons.values()):
+            hint = "After a restore, set PAXOS_CLUSTER to the new ID, or use the new cluster.toml."
         raise CommandError(
-            Exit.UNREACHABLE,
-            f"no replica responded ({format_url_errors(reasons)})",
-            "A node that is waiting gives the reason and the fix above. Start any that is down."
-            if waiting
-            else "Are they running? Start each with `paxos serve`.",
+            Exit.UNREACHABLE, f"no replica responded ({format_url_errors(reasons)})", hint
         )
     diagnostics = diagnose(document, responses)
     divergence = check_divergence(document)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 import math
+import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -116,10 +117,11 @@ def print_history(
     if state is not None and since is not None:
         raise click.UsageError("a state has one time: give --until instead of --since")
     with _translate_errors(source if isinstance(source, str) else source.endpoints[0]):
+        peers = os.environ.get("PAXOS_PEERS", "").replace(",", " ").split()
         is_listing = (state, since, until) == (None, None, None)
         try:
             timeline = Timeline(
-                open_source(source, until)
+                open_source(source, until, peers)
                 if isinstance(source, str)
                 else run_admin_operation(source, partial(download_source, file=source.file))
             )

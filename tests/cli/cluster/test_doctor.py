@@ -128,8 +128,8 @@ def test_doctor_says_what_it_did_not_check():
 def test_doctor_validates_the_variables_unless_it_is_given_a_cluster(tmp_path, monkeypatch):
     monkeypatch.setenv("PAXOS_DATA", str(tmp_path))
     monkeypatch.setenv("PAXOS_URL", "tcp://127.0.0.1:7001")
-    monkeypatch.setenv("PAXOS_ARCHIEVE", "archive")
-    assert "PAXOS_ARCHIVE?" in paxos("doctor").stderr
+    monkeypatch.setenv("PAXOS_LISTN", "tcp://127.0.0.1:7001")
+    assert "PAXOS_LISTEN?" in paxos("doctor").stderr
     monkeypatch.setenv("PAXOS_LISTEN", "bad")
     seen = paxos("doctor")
     assert seen.exit_code == 1 and "PAXOS_LISTEN" in seen.stderr
