@@ -6,7 +6,10 @@ import math
 from typing import Final
 
 INITIAL_BYTES: Final = 4 * 1024
-"""The size of the first batch, which takes half a second at 64 kbit/s."""
+"""The size of the first batch, which takes half a second at 64 kbit/s.
+
+A slow reply never makes a batch smaller than this, because the delay then has another cause.
+"""
 
 BYTES_MAX: Final = 512 * 1024
 
@@ -38,7 +41,7 @@ class BatchSize:
         """Adapt the limit to a request of this size, whose reply took this long."""
         self.record_round_trip(elapsed_s)
         if elapsed_s > self._fastest_s + DELAY_MAX_S:
-            self.bytes_max = min(BYTES_MAX, sent_bytes // 2)
+            self.bytes_max = min(BYTES_MAX, max(INITIAL_BYTES, sent_bytes // 2))
         else:
             self.bytes_max = min(BYTES_MAX, max(self.bytes_max, 2 * sent_bytes))
 
