@@ -52,8 +52,9 @@ class CommandCrashed(RequestFailed):
 
     def __init__(self, reason: str, slot: Slot) -> None:
         super().__init__(reason, slot)
+        where = f" at slot {slot}" if slot else ""  # an edge does not know a sent command's slot
         self.args = (
-            f"the state machine raised {reason} at slot {slot}. This is a bug in the state machine,"
+            f"the state machine raised {reason}{where}. This is a bug in the state machine,"
             " not a rejection. Unless the state is a typed.State, any changes that the command made"
             " before the exception are kept. The traceback is in the log of a replica that ran the"
             " request (search for 'state machine raised')",

@@ -137,6 +137,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster does not take the commands that {{ $labels.instance }} has sent to {{ $labels.machine }}. Run `paxos edge queue` there."
+      - alert: PaxosEdgeQueueFillsUp
+        expr: paxos_edge_send_fill_ratio >= 0.8
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} will soon refuse sent commands. Run `paxos status` there to see the fix."
       - alert: PaxosEdgeCommandsRejected
         expr: paxos_edge_send_rejected > 0
         labels: {severity: warning}

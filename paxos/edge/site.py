@@ -27,6 +27,7 @@ from paxos.client.admin.node_connection import connect_to_node
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
 from paxos.edge.follower import CONFIG_MACHINE, Follower
@@ -40,6 +41,7 @@ from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
+from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
 from paxos.transport import Transport
 from statemachines.config_copy.machine import ConfigCopy
@@ -61,6 +63,8 @@ _INTERNAL_URL = "memory://edge"
 
 _EDGE_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
+
+_FIRST_COPY_POLL_S = 0.5
 
 _IDLE_TIMEOUT_S = 3600.0
 """The idle timeout of watches on the local replica."""
@@ -199,6 +203,21 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
                 await follower.report_stop()
 
 
+def _describe_first_failure(why: str) -> str:
+    if why.startswith(UNKNOWN_MACHINE_PREFIX):
+        why += ". An edge needs the configuration store: open the nodes with builtins=True"
+    return f"this edge has no copy of its scope yet: {why}"
+
+
+def _refuse_corrupt_log(node: Node, data: Path) -> None:
+    """Raise ``DataDamaged`` if slots are lost. A replica would wait for peers to repair them."""
+    if lost := node.replica.acceptor.unknown:
+        raise DataDamaged(
+            f"the log in {data} is corrupt at slot {lost[0][0]}, and an edge has no peer to repair"
+            " it from. `paxos recover` saves what precedes that slot; see docs/edge.md"
+        )
+
+
 class _Edge:
     """The parts of one running edge."""
 
@@ -237,6 +256,7 @@ class _Edge:
             ) as local,
         ):
             node.client = local
+            _refuse_corrupt_log(node, self._settings.data)
             await local.read_barrier()
             if isinstance(storage, DeferredStartStorage):
                 storage.stop_deferring()
@@ -272,10 +292,30 @@ class _Edge:
         connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
         nursery.start_soon(self._forwarder.run, routes.cluster, connect)
         if not has_copy:
-            # Until then, keys that exist in the cluster would appear to be missing.
-            await follower.synced.wait()
+            await self._wait_for_copy(follower)
         self._is_serving = True
         return follower
+
+    async def _wait_for_copy(self, follower: Follower) -> None:
+        """Wait until the copy has its scope, and say why if that fails.
+
+        A site that already sends commands must go on while it is offline, so it does not wait for
+        a new scope. Until it has that, a read outside the old scope is an error.
+        """
+        reported = None
+        while not follower.synced.is_set():
+            if (failure := self._uplink.replication_failure) is not None:
+                if not self._machine.send_queues.is_unused:
+                    return
+                if failure.cause != reported:
+                    self._log.warning("waiting", why=_describe_first_failure(failure.why))
+                reported = failure.cause
+            with trio.move_on_after(_FIRST_COPY_POLL_S):
+                await follower.synced.wait()
+
+    @property
+    def _machine(self) -> ConfigCopy:
+        return cast(ConfigCopy, self._machines[CONFIG_MACHINE])
 
     async def _open_send_gate(self) -> None:
         # A client of its own, because a refused ``send`` pauses the other commands of its client.
@@ -306,7 +346,7 @@ class _Edge:
 
     def _status(self) -> dict[str, Any]:
         """Return the ``edge`` field of the node's status. Scripts rely on its names."""
-        copy, machine = self._copy_status(), cast(ConfigCopy, self._machines[CONFIG_MACHINE])
+        copy, queues = self._copy_status(), self._machine.send_queues
         now = time.time()
         return {
             "site": self._site,
@@ -316,6 +356,7 @@ class _Edge:
             "revision": copy.position.revision,
             "age_s": self._staleness_tracker.age_s(),
             "pending_writes": copy.pending_count,
-            "send_queues": [each.fields(now) for each in machine.send_queues.status()],
+            "send_queues": [each.fields(now) for each in queues.status()],
+            "send_fill": queues.fill,
             **self._uplink.fields(),
         }

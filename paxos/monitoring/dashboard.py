@@ -168,6 +168,7 @@ class Dashboard:
                     fleet = self._fleet_caches.setdefault(name, _FleetCache(self._client, name))
                     if sites := await fleet.document():
                         fleets[name] = sites
+                        diagnostics += _describe_held_sites(sites["states"].get("held", 0))
                 elif isinstance(machine, TaskLog):
                     tasks[name] = await _task_log_summary(TaskLogClient(self._client, name))
             except RequestFailed as error:  # no permission, or an edge that has only some keys
@@ -227,6 +228,12 @@ def _command_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
         means.append(sum(row[2] for row in rows) / samples if samples else None)
         maxima.append(max(row[3] for row in rows) if samples else None)
     return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}
+
+
+def _describe_held_sites(count: int) -> list[Diagnostic]:
+    text = f"the cluster does not take the commands of {count} site{'s' * (count != 1)}"
+    remedy = "Run `paxos edge queue` at each site that is listed as held."
+    return [Diagnostic(text, remedy, is_urgent=True)] if count else []
 
 
 def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:

@@ -94,6 +94,7 @@ EDGE_GAUGES = {
     "paxos_edge_revision": "Revision of the edge's copy.",
     "paxos_edge_pending_writes": "Number of writes that the edge has not uploaded yet.",
     "paxos_edge_uploads_refused": "1 if the cluster is reachable but refuses the edge's writes.",
+    "paxos_edge_send_fill_ratio": "Used fraction of the send queue; 1 if its disk is nearly full.",
 }
 """Gauges that only an edge has."""
 
@@ -277,6 +278,7 @@ def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:
         "paxos_edge_revision": edge["revision"],
         "paxos_edge_pending_writes": edge["pending_writes"],
         "paxos_edge_uploads_refused": edge["upload_trouble"] is not None,
+        "paxos_edge_send_fill_ratio": edge["send_fill"],
     }
 
 

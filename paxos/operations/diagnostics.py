@@ -325,6 +325,10 @@ def split_remedy(message: str) -> Diagnostic:
     return Diagnostic(text, remedy)
 
 
+SEND_FILL_WARNING = 0.8
+"""The fraction of an edge's send queue from which ``status --check`` fails."""
+
+
 def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of an edge from the ``edge`` field of its status."""
     if failure := edge["trouble"]:
@@ -339,6 +343,12 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield Diagnostic(
             f"the cluster refuses its pending writes: {failure['why']}", is_urgent=True
         )
+    if (fill := edge.get("send_fill", 0)) >= SEND_FILL_WARNING:
+        yield Diagnostic(
+            f"its send queue is {fill:.0%} full, and at 100% it refuses commands",
+            "Restore its link, dismiss its rejections, free disk space, or raise --queue-size.",
+            is_urgent=True,
+        )
     for queue in edge.get("send_queues", ()):  # an edge of release 0.8.0 has none
         if queue["hold"]:
             yield describe_send_hold(queue["machine"], queue["hold"])
@@ -350,8 +360,8 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
 
 
 _SEND_HOLD_REMEDIES = {
-    "restored": "Send them again with `paxos edge queue --resend`, or go on without them with"
-    " `paxos edge queue --skip`.",
+    "restored": "Send them again with `paxos edge queue --resend`, or give them up with"
+    " `paxos edge queue --discard`.",
     "copied": "If this edge should go on, run `paxos edge queue --resend`. Otherwise stop it.",
     "outdated": "The edge then uploads them by itself.",
     "unsupported": "Deploy the state machine. If its name is wrong, `paxos edge queue --skip` turns"

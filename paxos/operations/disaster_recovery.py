@@ -67,6 +67,11 @@ class RecoverySource:
         """Whether its node has set it aside. Its values count, but its vote does not."""
         return self.directory.name.endswith(OLD_LOG_SUFFIX)
 
+    def has_lost(self, slot: Slot) -> bool:
+        """Return whether corruption may have destroyed this node's vote in a slot."""
+        ranges = () if self.damage is None else self.damage.unknown
+        return any(first <= slot <= last for first, last in ranges)
+
     @property
     def may_vote(self) -> bool:
         """Whether a node could start from the directory."""
@@ -167,6 +172,8 @@ class RecoveredState:
         if self._is_state_missing:
             return False
         eligible_voters = {source.voter for source in self.sources if source.may_vote}
+        # A leader must learn the first missing slot, and a node that lost it cannot report on it.
+        eligible_voters -= {each.voter for each in self.sources if each.has_lost(self.through + 1)}
         return all(
             each.quorums.is_phase1(eligible_voters) and each.quorums.is_phase2(eligible_voters)
             for each in self.active_configurations

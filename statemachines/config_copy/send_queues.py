@@ -53,6 +53,12 @@ class SendQueues:
         """Whether a snapshot needs no record of the queues."""
         return not self._run_id
 
+    @property
+    def fill(self) -> float:
+        """The fraction of the limit that pending commands and rejections take, up to 1."""
+        used = sum(each.pending_bytes + each.rejections.size for each in self._queues.values())
+        return min(1.0, used / self._bytes_max) if self._bytes_max else float(not self.is_unused)
+
     def _queue(self, machine: str) -> SendQueue:
         if machine not in self._queues:
             names = ", ".join(self._queues) or "none"
@@ -99,6 +105,8 @@ class SendQueues:
                 f"{QUEUE_FULL_PREFIX}: its disk has only the space left that the upload needs. Free"
                 " some space, but keep the edge's directory, which holds the pending commands"
             )
+        if entry_size(command) > self._bytes_max:
+            refuse(f"a command of {len(command)} bytes cannot fit queue_size, {self._bytes_max}")
         pending = sum(queue.pending_bytes for queue in self._queues.values())
         rejected = sum(queue.rejections.size for queue in self._queues.values())
         if pending + rejected + entry_size(command) > self._bytes_max:

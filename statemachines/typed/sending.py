@@ -172,8 +172,8 @@ class _ReceiptBase(Generic[R]):
             return _convert_queue_error(error)
         # Not ``RequestRefused``, which says that a retry is safe.
         return OutcomeUnknown(
-            f"command {self.number} is stored at the edge, and has no result yet ({error}). Do not"
-            " send it again: call result() later"
+            f"command {self.number} is stored at the edge, and has no result yet. Do not send it"
+            " again: call result() later. `paxos edge queue` shows what it waits for"
         )
 
     def _decode_outcome(self, response: bytes) -> R:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
+import trio
 from trio.testing import trio_test
 
 import paxos
@@ -18,11 +19,13 @@ from paxos.edge import follower, send_gate, sender
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.edge.upstream import find_routes
+from paxos.storage.base import DataDamaged
 from paxos.testing.processes import free_base_port
 from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
 from statemachines.config_copy import rejections
 from statemachines.typed import marks
-from tests.edge.loopback import ANY_PORT
+from tests.cli.replicas import paxos as run_paxos
+from tests.edge.loopback import ANY_PORT, wait_for_value
 from tests.edge.shop import (
     Cloud,
     Refund,
@@ -201,6 +204,9 @@ async def test_full_queue_refuses_send_and_takes_more_once_it_has_drained(cloud)
         await sell(edge, "a" * 1500)
         with pytest.raises(typed.QueueFull, match="queue_size"):
             await sell(edge, "b" * 1500)
+        with pytest.raises(paxos.RequestInvalid, match="cannot fit"):
+            await sell(edge, "b" * 2000)
+        assert edge.status()["edge"]["send_fill"] > 0.75
         async with cloud.up():
             await drained(edge)
             assert await result_of(*await sell(edge, "c" * 1500)) == 2
@@ -364,6 +370,43 @@ async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(
             await sell(edge, "a")
         monkeypatch.setattr(send_gate, "RESERVE_FILES", 0)
         assert await result_of(*await until(try_send)) == 1
+
+
+@trio_test
+async def test_corrupt_directory_is_refused_and_its_intact_commands_can_be_recovered(
+    cloud, tmp_path
+):
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        await sell(edge, "a", "b", "to be destroyed", "c", "d")
+        cluster_id = edge.status()["cluster_id"]
+    for segment in (tmp_path / "site").rglob("segment-*.log"):
+        segment.write_bytes(segment.read_bytes().replace(b"destroyed", b"DESTROYED"))
+    with pytest.raises(DataDamaged, match="no peer"):
+        async with cloud.edge():
+            pass
+    arguments = [str(tmp_path / "saved"), "--from", str(tmp_path / "site"), "--replicas", "1"]
+    recovered = await trio.to_thread.run_sync(
+        run_paxos, "recover", *arguments, "--yes-lose-data", cluster_id
+    )
+    assert recovered.exit_code == 0, recovered.output
+    async with cloud.up() as node, cloud.edge("saved") as edge:
+        await result_of(*await sell(edge, "e"))
+        assert await shop_at(node).read(Sales()) == ["a", "b", "e"]
+        await node.client.config.put("site/fps", 25)
+        await wait_for_value(edge.client, "site/fps", 25, "site/")
+
+
+@trio_test
+async def test_site_keeps_sending_offline_after_its_scope_was_widened(cloud, tmp_path, monkeypatch):
+    monkeypatch.setattr(follower, "CONNECT_TIMEOUT_S", 0.1)
+    async with cloud.up(), cloud.edge() as edge:
+        await sell(edge, "a")
+    scope = ["site/", "global/"]
+    async with open_edge([cloud.url], tmp_path / "site", scope=scope, listen=ANY_PORT) as edge:
+        assert (await sell(edge, "b"))[0].number == 2
+        with pytest.raises(paxos.CommandFailed, match="site/"):
+            await edge.client.config.get("global/fps")
 
 
 @dataclass(frozen=True)

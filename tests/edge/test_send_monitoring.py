@@ -60,7 +60,9 @@ async def test_backlog_hold_and_rejections_are_shown_everywhere_until_they_are_r
         summary = "held (unknown_command), 2 pending, the oldest for"
         assert summary in (await paxos("fleet", node)).stdout
         assert summary in await get(edge_http, "/healthz")
-        (shown,) = json.loads(await get(cloud_http, "/status.json"))["fleets"]["config"]["sites"]
+        dashboard = json.loads(await get(cloud_http, "/status.json"))
+        assert "commands of 1 site" in dashboard["findings"][-1]["text"]
+        (shown,) = dashboard["fleets"]["config"]["sites"]
         assert shown["backlog"]["held"] == "unknown_command"
         status = await paxos("status --check", edge)
         assert (status.exit_code, summary in status.stdout) == (1, True)
@@ -74,6 +76,7 @@ async def test_backlog_hold_and_rejections_are_shown_everywhere_until_they_are_r
         assert [each["command"] for each in queue["rejections"]] == [r"Sell(item='gone\x1b[2J')"]
 
         assert (await paxos("edge queue --resend", edge)).exit_code != 0
+        assert (await paxos("edge queue --discard", edge)).exit_code == 1
         assert (await paxos("edge queue shpo --skip", edge)).exit_code == 1
         assert (await paxos("edge queue --skip", edge)).exit_code == 0
         await drained(edge)

@@ -199,7 +199,8 @@ def edge(
     log_setup.configure(log_format, log_level)
     remedy = (
         f"Move {data} aside and restart the edge to download a new copy. The new copy will "
-        "not contain pending writes and sent commands that were never uploaded."
+        "not contain pending writes and sent commands that were never uploaded. Keep the old "
+        "directory if it had any."
     )
     with translate_node_errors(remedy, remedy):
         if "://" in upstream:

@@ -21,6 +21,7 @@ from paxos.operations.diagnostics import describe_send_hold
 from statemachines.common.send_format import (
     EDGE_MACHINE,
     Action,
+    HoldCause,
     Kind,
     QueueStatus,
     decode_response,
@@ -82,7 +83,12 @@ def _parse_dismissals(_context: object, _option: object, values: Sequence[str]) 
     "--skip",
     is_flag=True,
     help="Go on without the held command. It becomes a rejection, and so do the queued commands of "
-    "its class that are held for the same cause. After a restore: do not send the lost commands.",
+    "its class that are held for the same cause.",
+)
+@click.option(
+    "--discard",
+    is_flag=True,
+    help="After a restore: go on without the commands that the cluster has lost. This is final.",
 )
 @json_option
 def queue(
@@ -92,6 +98,7 @@ def queue(
     dismissals: list[int] | None,
     resend: bool,
     skip: bool,
+    discard: bool,
     as_json: bool,
 ) -> None:
     """Show and manage the commands that a site has sent.
@@ -100,24 +107,26 @@ def queue(
     each queue's backlog, why it is held if it is, and the commands that the cluster has rejected.
     It works while the site is offline.
 
-    MACHINE selects one queue. The options that change something need it if there are several.
+    MACHINE selects one queue. The options that change something need it if several qualify.
     """
-    if resend and skip:
-        raise click.UsageError("give --resend or --skip, not both")
+    flags = {"resend": resend, "skip": skip, "discard": discard}
+    decisions = [name for name, is_given in flags.items() if is_given]
+    if len(decisions) > 1:
+        raise click.UsageError("give only one of --resend, --skip and --discard")
     target = resolve_target(None, (url,), TIMEOUT_S, as_json)
 
     async def execute() -> None:
         async with open_client(target) as client:
             with queue_errors():
                 queues = _select(await _read_queues(client), machine)
-                if not (resend or skip) and dismissals == []:
-                    await _show(target, client, queues)
-                    return
-                name = _only_machine(queues)
                 if dismissals != []:
-                    await _dismiss(target, client, name, dismissals)
-                if resend or skip:
-                    await _decide(target, client, name, Action.RESEND if resend else Action.SKIP)
+                    rejecting = _only_queue([each for each in queues if each.rejected] or queues)
+                    await _dismiss(target, client, rejecting.machine, dismissals)
+                if decisions:
+                    held = _only_queue([each for each in queues if each.hold] or queues)
+                    await _decide(target, client, held, decisions[0])
+                elif dismissals == []:
+                    await _show(target, client, queues)
 
     run(execute)
 
@@ -134,12 +143,12 @@ def _select(queues: list[QueueStatus], machine: str | None) -> list[QueueStatus]
     return selected
 
 
-def _only_machine(queues: Sequence[QueueStatus]) -> str:
+def _only_queue(queues: Sequence[QueueStatus]) -> QueueStatus:
     if not queues:
         raise CommandError(Exit.REFUSED, "no program has sent a command at this edge")
     if len(queues) > 1:
         raise click.UsageError(f"name the queue: {' or '.join(each.machine for each in queues)}")
-    return queues[0].machine
+    return queues[0]
 
 
 async def _dismiss(target: Target, client: Client, machine: str, numbers: list[int] | None) -> None:
@@ -153,12 +162,21 @@ async def _dismiss(target: Target, client: Client, machine: str, numbers: list[i
         raise CommandError(Exit.REFUSED, f"{machine} has no rejection with some of these numbers")
 
 
-async def _decide(target: Target, client: Client, machine: str, action: Action) -> None:
-    await client.submit(EDGE_MACHINE, encode_request(Kind.DECIDE, machine, action))
+async def _decide(target: Target, client: Client, held: QueueStatus, decision: str) -> None:
+    # Skipped commands are kept as rejections, and discarded ones are not. A script that skips
+    # must therefore never discard.
+    cause, why, _ = held.hold or ("", "", "")
+    if decision == "skip" and cause == HoldCause.RESTORED:
+        raise CommandError(Exit.REFUSED, why, "Run --resend, or --discard to give them up.")
+    if decision == "discard" and cause != HoldCause.RESTORED:
+        raise CommandError(Exit.REFUSED, "--discard is only for a queue that is held as restored")
+    action = Action.RESEND if decision == "resend" else Action.SKIP
+    await client.submit(EDGE_MACHINE, encode_request(Kind.DECIDE, held.machine, action))
     if target.json:
-        print_json({"machine": machine, "decided": action})
+        print_json({"machine": held.machine, "decided": decision})
     else:
-        print_line(f"the edge will {action} the commands as soon as it reaches the cluster")
+        print_line(f"{held.machine}: {why}")
+        print_line(f"the edge will {decision} them as soon as it reaches the cluster")
 
 
 async def _read_rejections(client: Client, machine: str) -> AsyncIterator[Rejection]:
@@ -196,7 +214,7 @@ async def _show(target: Target, client: Client, queues: Sequence[QueueStatus]) -
         rows += [_rejection_row(each.machine, rejection) for rejection in page]
     if rows:
         print_line()
-        print_table(REJECTION_COLUMNS, rows, optional_columns=("machine",), wrap_column="reason")
+        print_table(REJECTION_COLUMNS, rows, optional_columns=("sent",), wrap_column="reason")
     if hidden_count := sum(each.rejected for each in queues) - len(rows):
         print_line(f"--json lists {hidden_count} more rejections")
 

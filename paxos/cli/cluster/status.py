@@ -157,7 +157,7 @@ def _edge_row(node: dict[str, Any]) -> list[str]:
         "up" if edge["connected"] else StyledCell(f"down ({cause})", ERROR_STYLE),
         str(edge["revision"]),
         "unknown" if edge["age_s"] is None else duration_text(math.ceil(edge["age_s"]) * 1_000_000),
-        str(edge["pending_writes"]),
+        str(edge["pending_writes"] + sum(each["pending"] for each in edge.get("send_queues", ()))),
         _disk_text(node),
     ]
 

@@ -35,7 +35,8 @@ from paxos.storage.inspection import inspect as inspect_directory
 KEEP_DIRECTORY_HINT = "Keep the directory: the other replicas hold the data."
 REPAIR_HINT = (
     "Start the node: it repairs the affected slots from its peers, and resumes voting on them "
-    "when that is safe. If the corruption recurs, replace the disk."
+    "when that is safe. If the corruption recurs, replace the disk. An edge or a cluster of one "
+    "has no peers: `paxos recover` saves what precedes the corruption."
 )
 
 
