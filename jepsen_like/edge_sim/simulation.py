@@ -6,13 +6,14 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 from unittest import mock
 
 import trio
 from trio.testing import MockClock
 
-from jepsen_like.edge_sim import etcd_writer
+from jepsen_like.edge_sim import etcd_writer, send_scenario
 from jepsen_like.edge_sim.program import SHARED_KEYS, SiteWorkload, Violation
 from jepsen_like.edge_sim.world import Cluster, Edge, RunContext
 from jepsen_like.outcome import Outcome
@@ -24,6 +25,9 @@ from statemachines.common.quota import quota_command
 from statemachines.edge_config.client import compact_command, delete_command, put_command
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
+
+STORE_SEED_STEP: Final = 4
+"""Multiples of this are seeds of the store's workload, which is slower than sending commands."""
 
 ETCD_WRITER_PROBABILITY: Final = 0.3
 BULK_WRITE_PROBABILITY: Final = 0.04
@@ -39,6 +43,7 @@ REQUIRED_EVENTS: Final = (
     *("odd key written", "age checked while behind", "history of a lost batch compacted"),
     "certificate unusable: this edge cannot connect to the cluster",
     "data directory not writable: this edge cannot update its copy",
+    *send_scenario.REQUIRED_EVENTS,
 )
 """The events that a range of seeds must reach. Most are log events of the production code."""
 
@@ -47,17 +52,23 @@ def summary(hits: Counter[str]) -> str:
     """Describe what a range of seeds did."""
     return (
         f"{hits['write acknowledged']} writes, {hits['read checked']} reads,"
-        f" {hits['answer lost']} lost answers, {hits['crash']} crashes"
+        f" {hits['command sent']} sent commands, {hits['answer lost']} lost answers,"
+        f" {hits['crash']} crashes"
     )
 
 
 def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
-    run, name, text = RunContext(seed, trace), "", ""
+    is_store_run = seed % STORE_SEED_STEP == 0
+    run_seed = seed // STORE_SEED_STEP if is_store_run else seed
+    run, name, text = RunContext(run_seed, trace), "", ""
+    scenario = partial(_run_scenario, etcd_rng=stream(run_seed, "etcd"))
     try:
-        with _deterministic_scheduler(seed):
+        with _deterministic_scheduler(run_seed):
             trio.run(
-                _run_scenario, run, stream(seed, "etcd"), clock=MockClock(autojump_threshold=0)
+                scenario if is_store_run else send_scenario.run_scenario,
+                run,
+                clock=MockClock(autojump_threshold=0),
             )
     except* Violation as group:
         first: Any = group

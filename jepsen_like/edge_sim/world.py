@@ -202,10 +202,13 @@ class Edge(StateMachineHost):
                 self._apply(*entry)
             await trio.sleep(self.run.rng.random() * 5)
 
+    def _make_local_client(self) -> LocalClient:
+        return LocalClient(self)
+
     def _make_follower(self) -> Follower:
         record = partial(self.run.record, self.site)
         log: Any = SimpleNamespace(info=record, warning=record, error=record)
-        local: Any = LocalClient(self)
+        local: Any = self._make_local_client()
         return Follower(
             self._connect,
             None,
