@@ -123,7 +123,10 @@ class Action(StrEnum):
 
 
 class Hold(NamedTuple):
-    """A ``HoldCause``, its description, and the wire name of the command that it concerns."""
+    """A ``HoldCause``, its description, and what an operator's decision about it applies to.
+
+    ``name`` is the wire name of the held command. For a conflict, it identifies the lost commands.
+    """
 
     cause: str
     why: str

@@ -86,12 +86,15 @@ class _Entry(NamedTuple):
 
 
 class _Decision(NamedTuple):
-    """An operator's action, for the holds of this cause and command name up to a number."""
+    """An operator's action, for the holds of this cause and name up to a number."""
 
     action: str
     cause: str
     name: str
     through: int
+
+    def is_about(self, hold: Hold) -> bool:
+        return (self.cause, self.name) == (hold.cause, hold.name)
 
 
 class _FormerId(NamedTuple):
@@ -290,7 +293,7 @@ class SendQueue:
     # --- holds ------------------------------------------------------------------------------------
 
     def set_hold(self, hold: Hold | None) -> None:
-        """Record why the queue does not advance. A decision about another cause is void."""
+        """Record why the queue does not advance. A decision about another conflict is void."""
         self._hold = hold
         if self._decision is not None and self._decision.cause in HISTORY_CONFLICTS:
             self._decision = self._decision if self.is_decided else None
@@ -299,9 +302,7 @@ class SendQueue:
     def is_decided(self) -> bool:
         """Whether an operator's decision applies to the current hold."""
         hold, decision = self._hold, self._decision
-        if hold is None or decision is None:
-            return False
-        if (decision.cause, decision.name) != (hold.cause, hold.name):
+        if hold is None or decision is None or not decision.is_about(hold):
             return False
         return hold.cause in HISTORY_CONFLICTS or self._settled < decision.through
 
@@ -350,8 +351,17 @@ class SendQueue:
         if is_ours and (not is_kept or self._entry(mark.number).digest == mark.digest):
             if mark.number > self._settled:
                 return None  # replies were lost
-            return Hold(HoldCause.RESTORED.value, self._describe_restore(mark))
-        return Hold(HoldCause.COPIED.value, self._describe_copy(mark))
+            return Hold(HoldCause.RESTORED.value, self._describe_restore(mark), self._loss(mark))
+        return Hold(HoldCause.COPIED.value, self._describe_copy(mark), self._loss(mark))
+
+    def _loss(self, mark: Mark) -> str:
+        """Identify what a decision about a conflict would give up.
+
+        A second restore, or a full queue that drops kept commands, can enlarge the loss before the
+        decision is carried out. The operator has not seen that loss, and must decide again.
+        """
+        shared = self._last_shared(mark)
+        return f"{shared} {max(shared, self._last_not_kept)}"
 
     def _last_shared(self, mark: Mark) -> int:
         """Return a number after which the cluster has processed no command of this queue.
@@ -408,7 +418,7 @@ class SendQueue:
     def resume(self, mark: Mark, new_queue_id: bytes) -> None:
         """Carry out the decision about a conflict, if ``mark`` still has that conflict."""
         conflict, decision = self.compare(mark), self._decision
-        if conflict is None or decision is None or conflict.cause != decision.cause:
+        if conflict is None or decision is None or not decision.is_about(conflict):
             return
         shared = self._last_shared(mark)
         if not self._set_aside_through(shared, Verdict.UNKNOWN, UPLOADED_BY_COPY):

@@ -113,6 +113,31 @@ def test_resend_after_a_gap_continues_from_the_mark_with_the_kept_commands():
     assert edge.query(Kind.COMPARE, mark) is None
 
 
+@pytest.mark.parametrize("action", ["resend", "skip"])
+@pytest.mark.parametrize("accident", ["second restore", "full queue"])
+def test_decision_does_not_cover_a_loss_that_the_operator_has_not_seen(accident, action):
+    edge = Edge(bytes_max=3 * len(LARGE) + 1000)
+    digests = [edge.send_and_settle()[1] for _ in range(4)]
+    mark = (2, digests[1], ((RUN, 1),))
+    edge.apply(Kind.HOLD, edge.query(Kind.COMPARE, mark))
+    assert "no longer has" not in edge.status().hold[1]
+    edge.apply(Kind.DECIDE, action)
+    if accident == "second restore":
+        mark = (0, b"", ())
+    else:
+        edge.apply(Kind.SEND, LARGE)
+        edge.apply(Kind.SEND, LARGE)
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+    conflict = edge.query(Kind.COMPARE, mark)
+    assert conflict is not None
+    assert "no longer has" in conflict[1]
+    edge.apply(Kind.HOLD, conflict)
+    assert not Head(*edge.query(Kind.HEAD)).is_decided
+    edge.apply(Kind.DECIDE, action)
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+    assert edge.query(Kind.COMPARE, mark) is None
+
+
 def test_equal_commands_of_a_machine_cloned_with_its_memory_are_told_apart():
     original, clone = Edge(), Edge()
     clone.time += 1
