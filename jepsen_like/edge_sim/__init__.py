@@ -1,15 +1,34 @@
 """The deterministic simulation of edges: ``python -m jepsen_like simulate --profile edges``.
 
-It runs the production follower, uploader, reporter, listings and both state machines on trio's
-virtual clock. It models the cluster's consensus, the clients and the edge's disk, which
-``jepsen_like.sim`` and the storage tests cover.
+It runs the production follower, uploader, sender, reporter, listings and state machines on trio's
+virtual clock. It models the cluster's consensus and ACL, the clients and the edge's disk, which
+``jepsen_like.sim`` and the storage tests cover. There are no relays, and a violation is not shrunk.
 
-Programs write under lost and late messages, crashes, full disks, full quotas, compaction and
-invalid certificates. There are no relays, and a violation is not shrunk. The properties are:
+In one seed of five, programs write to the configuration store, under lost and late messages,
+crashes, full disks, full quotas, compaction and invalid certificates. The properties are:
 
 - Every acknowledged write is applied once and in order, or saved whole as a conflict.
 - ``get``, ``list`` and ``effective`` show every acknowledged write.
 - The copy never goes back, and has the cluster's keys and revisions as of its own revision.
 - The copy has every setting that is older than its reported age, even behind a lagging replica.
 - The edge never stops, and catches up within 10 minutes of the last fault, under sustained writes.
+
+In the other seeds, programs ``send`` commands to a typed machine, and an operator resends, skips
+and dismisses. Commands are rejected, crash, or cause each kind of hold. The faults are lost and
+late messages, crashes on both sides, full disks and queues, deployments, days that pass, restores
+of the cluster, and one copy of each site's directory, which runs beside the original or replaces
+it. The properties are:
+
+- *exactly-once send*: No command is applied twice. One that was rejected or skipped is not applied
+  later, except by another copy of the directory.
+- *send order*: The commands of a directory are applied in the order of their numbers.
+- *no silent loss*: Each acknowledged command is applied, or is listed as a rejection until it is
+  dismissed, or was named as lost in the hold that an operator decided about. An uploaded command
+  can be sent again for a day, unless its space is needed.
+- *justified rejection*: Only a command's own code or an operator rejects it. Its outcome is
+  uncertain only if the directory was copied.
+- *justified hold*: An edge reports a restore or a copy only after one of them.
+- *correct receipt*: A receipt waits for the cluster, and then reports what the cluster did.
+- *queues drain*: The edge never stops, and every queue is empty within 20 minutes of the last
+  fault. An operator helps only with conflicts, oversized commands and too many rejections.
 """

@@ -90,6 +90,7 @@ class DirectoryChecker:
         other._commands, other._rejections = list(self._commands), dict(self._rejections)
         other._settled_max, other._queue_id = self._settled_max, self._queue_id
         other._given_up, other._decision = set(self._given_up), self._decision
+        other._final_rejections = set(self._final_rejections)
         self._site.shared = {command.id for command in self._commands}
         return other
 
@@ -256,8 +257,9 @@ class DirectoryChecker:
             is_shared = self._commands[number - 1].id in self._site.shared
             if number in self._final_rejections and not is_shared:
                 self._fail("exactly-once send", number, "was applied, although rejected or skipped")
-        # The other copy may send these again, after later ones of this directory.
-        ordered = [n for n in applied if n not in self._given_up]
+        # The other copy may still send these, after later ones of this directory.
+        abandoned = self._given_up | self._final_rejections
+        ordered = [number for number in applied if number not in abandoned]
         for earlier, later in pairwise(ordered):
             if later < earlier:
                 self._fail("send order", later, f"was applied after command {earlier}")

@@ -26,7 +26,7 @@ from statemachines.edge_config.client import compact_command, delete_command, pu
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
 
-STORE_SEED_STEP: Final = 4
+STORE_SEED_STEP: Final = 5
 """Multiples of this are seeds of the store's workload, which is slower than sending commands."""
 
 ETCD_WRITER_PROBABILITY: Final = 0.3

@@ -48,7 +48,11 @@ def test_mutant_documents_its_effect_and_references_existing_checks(bug: Patch) 
 
 def test_every_invariant_has_a_mutant() -> None:
     found = {bug.expected[0] for bug in MUTANTS if len(bug.expected) == 1}  # by nothing else
-    edge_properties = {"exactly-once upload", "progress", "read-your-writes", "bounded staleness"}
+    edge_properties = {
+        *("exactly-once upload", "progress", "read-your-writes", "bounded staleness"),
+        *("exactly-once send", "no silent loss", "justified rejection", "correct receipt"),
+        *("queues drain", "send order", "justified hold"),
+    }
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing"),
         *("no deleted log", "no copy joins", "only a named cluster", "fault tolerance"),

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import simulate_command
 from jepsen_like.edge_sim import program
-from jepsen_like.edge_sim.simulation import simulate
+from jepsen_like.edge_sim.simulation import STORE_SEED_STEP, simulate
 from paxos.edge import failures, follower, pending_writes, resync, upload_recovery
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import machine
@@ -22,10 +22,14 @@ def command(*arguments):
 
 
 @pytest.mark.slow
-def test_same_seed_gives_the_same_trace(tmp_path):
+@pytest.mark.parametrize(
+    ("seed", "event"), [(3 * STORE_SEED_STEP, "write acknowledged"), (11, "command sent")]
+)
+def test_same_seed_gives_the_same_trace(tmp_path, seed, event):
+    seeds = f"{seed}:{seed + 1}"
     for name in "ab":
-        assert command("--seeds", "3:4", "--trace", tmp_path / name).return_value == 0
-    assert "write acknowledged" in (tmp_path / "a").read_text()
+        assert command("--seeds", seeds, "--trace", tmp_path / name).return_value == 0
+    assert event in (tmp_path / "a").read_text()
     assert (tmp_path / "a").read_text() == (tmp_path / "b").read_text()
 
 
@@ -35,7 +39,7 @@ def test_options_of_the_protocol_simulator_are_refused(tmp_path):
 
 @pytest.mark.nightly
 def test_production_code_passes_with_full_coverage(first_seed):
-    done = command("--seeds", f"{first_seed}:{first_seed + 300}", "--json")
+    done = command("--seeds", f"{first_seed}:{first_seed + 300 * STORE_SEED_STEP}", "--json")
     (summary,) = map(json.loads, done.stdout.splitlines())
     assert (done.return_value, summary["violations"], summary["shortfalls"]) == (0, 0, [])
 
@@ -108,4 +112,4 @@ def test_edge_simulator_detects_an_injected_bug(bug, monkeypatch):
     violated, patches = BUGS[bug]
     for target, name, value in patches:
         monkeypatch.setattr(target, name, value, raising=name != "_fetched_items")
-    assert any(simulate(seed).name == violated for seed in range(200))
+    assert any(simulate(n * STORE_SEED_STEP).name == violated for n in range(200))
