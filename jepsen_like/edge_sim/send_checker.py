@@ -168,7 +168,8 @@ class DirectoryChecker:
         numbers = _named_numbers("has lost" if action == Action.SKIP else "no longer has", why)
         self._given_up.update(numbers)
         self._final_rejections.update(numbers if action == Action.SKIP else ())
-        self._site.given_up |= {self._commands[number - 1].id for number in numbers}
+        named = (*numbers, *_named_numbers("may lack", why))
+        self._site.given_up |= {self._commands[number - 1].id for number in named}
 
     def _list_rejections(self) -> Iterator[typed.Rejection]:
         after = 0
@@ -201,7 +202,7 @@ class DirectoryChecker:
 
     def _may_be_uncertain(self, number: int) -> bool:
         # A mark that has forgotten the runs of both copies cannot show where they part.
-        may_forget = len(self._site.directories) > 1 and marks.RUNS_MAX == FEW_RUNS
+        may_forget = len(self._site.directories) > 1 and marks.RUNS_MAX <= FEW_RUNS
         return may_forget or self._commands[number - 1].id in self._site.shared
 
     def _check_reason(self, name: str, number: int, reason: str) -> None:

@@ -139,7 +139,8 @@ class Mark(NamedTuple):
     Attributes:
         number: The number of the last command that it applied or rejected, or 0.
         digest: That command's digest, which covers every earlier one. Empty if there is none.
-        runs: For the latest runs of the edge, the run's ID and the number of its first command.
+        runs: For the latest runs of the edge, the run's ID and the number after the last
+            processed command of the run before it.
     """
 
     number: int = 0

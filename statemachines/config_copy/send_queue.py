@@ -378,9 +378,12 @@ class SendQueue:
         our_ends = _last_numbers(self._runs, self._entries.last)
         their_ends = _last_numbers(mark.runs, mark.number)
         ends = [min(end, their_ends[run]) for run, end in our_ends.items() if run in their_ends]
-        if not ends and len(mark.runs) >= RUNS_MAX:  # the mark may have forgotten a shared run
+        if self._may_have_forgotten_shared_run(mark):
             ends = [min(mark.runs[0][1] - 1, self._entries.last)]
         return max(ends, default=0)
+
+    def _may_have_forgotten_shared_run(self, mark: Mark) -> bool:
+        return len(mark.runs) >= RUNS_MAX and dict(mark.runs).keys().isdisjoint(dict(self._runs))
 
     @property
     def _last_not_kept(self) -> int:
@@ -404,6 +407,12 @@ class SendQueue:
             text += (
                 f" The other copy may have uploaded {_format_range(self._settled, shared)}, which"
                 " will be listed with the rejections, and not sent again."
+            )
+        confirmed = min(shared, self._settled)
+        if self._may_have_forgotten_shared_run(mark) and confirmed > self._id_starts_after:
+            text += (
+                " The cluster no longer records where the copies part: if it was also restored, it"
+                f" may lack {_format_range(self._id_starts_after, confirmed)}."
             )
         return f"{text} {self._describe_resend(shared, self._entries.last)}"
 

@@ -159,9 +159,10 @@ class MarkTable:
     def _advance(self, sent: SentCommand, verdict: int, data: bytes) -> None:
         if (mark := self._marks.get(sent.queue_id)) is None:
             mark = self._marks[sent.queue_id] = _Mark()
-        mark.number, mark.digest = sent.number, sent.digest
         if not mark.runs or mark.runs[-1][0] != sent.run_id:
-            mark.runs = (*mark.runs, (sent.run_id, sent.number))[-RUNS_MAX:]
+            # Numbers that were given up must not extend the previous run, which a copy may share.
+            mark.runs = (*mark.runs, (sent.run_id, mark.number + 1))[-RUNS_MAX:]
+        mark.number, mark.digest = sent.number, sent.digest
         mark.acknowledge(max(sent.settled, sent.number - BATCH_COMMANDS_MAX))
         room = min(ONE_RESULT_BYTES_MAX, RESULT_BYTES_MAX - mark.result_bytes)
         if verdict == Verdict.APPLIED and len(data) > room:

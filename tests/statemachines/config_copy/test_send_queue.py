@@ -21,6 +21,7 @@ from statemachines.config_copy import block_list
 from statemachines.config_copy.block_list import BlockList
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.send_queue import RETENTION_US
+from statemachines.typed.marks import RUNS_MAX
 
 RUN = b"r" * 12
 LARGE = bytes(block_list.BLOCK_BYTES)
@@ -136,6 +137,15 @@ def test_decision_does_not_cover_a_loss_that_the_operator_has_not_seen(accident,
     edge.apply(Kind.DECIDE, action)
     edge.apply(Kind.RESUME, mark, b"n" * 12)
     assert edge.query(Kind.COMPARE, mark) is None
+
+
+def test_hold_names_the_commands_in_doubt_if_the_mark_has_forgotten_the_shared_run():
+    edge = Edge()
+    for _ in range(3):
+        edge.send_and_settle(b"a")
+    runs = tuple((b"%12d" % number, number) for number in range(10, 10 + RUNS_MAX))
+    assert "may lack commands 1 to 3" in edge.query(Kind.COMPARE, (500, b"other", runs))[1]
+    assert "may lack" not in edge.query(Kind.COMPARE, (500, b"other", ((RUN, 1),)))[1]
 
 
 def test_equal_commands_of_a_machine_cloned_with_its_memory_are_told_apart():

@@ -46,6 +46,14 @@ def test_duplicate_and_overtaking_commands_change_nothing():
     assert machine.state.sales == ["a", "b"]
 
 
+def test_run_ends_at_its_last_processed_command_if_later_numbers_were_given_up():
+    machine, next_run = without_refunds(), b"s" * 12
+    machine.apply(sent(1, Sell("a")), AT)
+    command = typed.request_bytes(Sell("b"))
+    machine.apply(marks.SentCommand(QUEUE, 5, b"1", b"5", next_run, 0, command).encode(), AT)
+    assert read_mark(machine)[0].runs == ((RUN, 1), (next_run, 2))
+
+
 @dataclass(frozen=True)
 class Fail(typed.Command[Shop, None]):
     text: str
