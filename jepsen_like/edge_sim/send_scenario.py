@@ -31,7 +31,7 @@ from jepsen_like.edge_sim.world import COMMAND_BYTES_MAX, RunContext
 from paxos import typed
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import sender
-from paxos.errors import OutcomeUnknown, RequestRefused
+from paxos.errors import OutcomeUnknown, RequestInvalid, RequestRefused
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.common.send_format import EDGE_MACHINE, Action, HoldCause, Kind, encode_request
 from statemachines.config_copy import block_list, rejections, send_queue
@@ -286,6 +286,10 @@ class _SiteProgram:
             receipt = await self._shop.send(command)
         except typed.QueueFull:
             record("queue full")
+        except RequestInvalid:
+            if len(command.padding) < self.edge.queue_bytes_max:
+                raise
+            record("command exceeds the queue")
         except (OutcomeUnknown, RequestRefused):
             record("send timed out")
         else:
