@@ -26,7 +26,7 @@ from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.limits import Timing
+from paxos.core.limits import Limits, Timing
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
@@ -65,6 +65,7 @@ _EDGE_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
 
 _FIRST_COPY_POLL_S = 0.5
+_SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 
 _IDLE_TIMEOUT_S = 3600.0
 """The idle timeout of watches on the local replica."""
@@ -203,6 +204,12 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
                 await follower.report_stop()
 
 
+def _reduce_log(limits: Limits) -> Limits:
+    """Keep less of the log in a small device's memory. No peer needs it below a snapshot."""
+    log_bytes = min(limits.snapshot_log_bytes, _SNAPSHOT_LOG_BYTES)
+    return replace(limits, snapshot_log_bytes=log_bytes, kept_entries=0, kept_bytes=0)
+
+
 def _describe_first_failure(why: str) -> str:
     if why.startswith(UNKNOWN_MACHINE_PREFIX):
         why += ". An edge needs the configuration store: open the nodes with builtins=True"
@@ -225,7 +232,10 @@ class _Edge:
         server_settings = replace(cluster.serving, http=settings.http or cluster.serving.http)
         if settings.routes.is_secure and server_settings.http_values == "auto":
             server_settings = replace(server_settings, http_values="hide")
-        self._cluster = replace(cluster, timing=_EDGE_TIMING, serving=server_settings)
+        limits = _reduce_log(cluster.limits)
+        self._cluster = replace(
+            cluster, timing=_EDGE_TIMING, limits=limits, serving=server_settings
+        )
         self._settings = settings
         self._site = site
         self._log = log_setup.logger(node="edge")

@@ -73,7 +73,7 @@ def entry_size(command: bytes) -> int:
     return _ENTRY_HEADER.size + len(command)
 
 
-def refuse(reason: str) -> NoReturn:
+def fail_request(reason: str) -> NoReturn:
     """Fail a request for a send queue."""
     raise CommandFailed(ERROR_PREFIX + reason)
 
@@ -165,7 +165,9 @@ class SendQueue:
         """Return the outcome of the command of a receipt, or None if it has none yet."""
         is_replaced = number in self._entries and self._entry(number).digest != digest
         if number > self._entries.last or is_replaced:
-            refuse(f"this edge did not accept command {number}: its data directory was replaced")
+            fail_request(
+                f"this edge did not accept command {number}: its data directory was replaced"
+            )
         return None if number > self._outcomes.last else self._known_outcome(number)
 
     def _known_outcome(self, number: int) -> Outcome:
@@ -227,7 +229,7 @@ class SendQueue:
         """Store the cluster's outcomes of consecutive commands, except those that are known."""
         last = first + len(outcomes) - 1
         if first > self._settled + 1 or last > self._entries.last:
-            refuse(f"commands {first} to {last} are not the next ones")
+            fail_request(f"commands {first} to {last} are not the next ones")
         if last <= self._settled:
             return
         for verdict, data in outcomes[self._settled + 1 - first :]:
@@ -309,18 +311,20 @@ class SendQueue:
     def decide(self, action: str) -> None:
         """Record an operator's decision. The uploader carries it out, against the current mark."""
         if self.rejections.is_full:
-            refuse("dismiss some rejections first")
+            fail_request("dismiss some rejections first")
         if self._hold is None:
-            refuse(f"the queue is not held, so there is nothing to {action}")
+            fail_request(f"the queue is not held, so there is nothing to {action}")
         cause = self._hold.cause
         if action == Action.RESEND and cause not in HISTORY_CONFLICTS:
-            refuse(f"the edge retries by itself, once this is corrected: {self._hold.why}")
+            fail_request(f"the edge retries by itself, once this is corrected: {self._hold.why}")
         if action == Action.SKIP and cause == HoldCause.COPIED:
-            refuse("the queue of a copied directory can only be resent; that repeats no command")
+            fail_request(
+                "the queue of a copied directory can only be resent; that repeats no command"
+            )
         if action == Action.SKIP and cause == HoldCause.OUTDATED:
-            refuse(f"no command is at fault, and all will be uploaded: {self._hold.why}")
+            fail_request(f"no command is at fault, and all will be uploaded: {self._hold.why}")
         if action == Action.SKIP and cause == HoldCause.UNSUPPORTED and self._mark_digest:
-            refuse("this state machine has accepted commands before: deploy it again")
+            fail_request("this state machine has accepted commands before: deploy it again")
         self._decision = _Decision(Action(action).value, cause, self._hold.name, self._entries.last)
 
     def set_aside(self, at: Stamp) -> None:

@@ -23,7 +23,7 @@ from statemachines.common.send_format import (
     decode_request,
 )
 from statemachines.config_copy.rejections import Rejections
-from statemachines.config_copy.send_queue import SendQueue, entry_size, refuse
+from statemachines.config_copy.send_queue import SendQueue, entry_size, fail_request
 
 COMMAND_BYTES_MAX: Final = 2 * 1024 * 1024 - 1024
 """The size limit of a command. With its wrapper, it fits a cluster's default limit."""
@@ -62,7 +62,9 @@ class SendQueues:
     def _queue(self, machine: str) -> SendQueue:
         if machine not in self._queues:
             names = ", ".join(self._queues) or "none"
-            refuse(f"nothing was sent to {machine!r} at this edge; it has queues for: {names}")
+            fail_request(
+                f"nothing was sent to {machine!r} at this edge; it has queues for: {names}"
+            )
         return self._queues[machine]
 
     def _rejections(self, machine: str) -> Rejections:
@@ -97,16 +99,20 @@ class SendQueues:
 
     def _send(self, machine: str, command: bytes, at: Stamp) -> tuple[int, bytes]:
         if not self._run_id:
-            refuse("the edge has not started a run")
+            fail_request("the edge has not started a run")
         if len(command) > COMMAND_BYTES_MAX:
-            refuse(f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}; split it")
+            fail_request(
+                f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}; split it"
+            )
         if not self._bytes_max:
             raise CommandFailed(
                 f"{QUEUE_FULL_PREFIX}: its disk has only the space left that the upload needs. Free"
                 " some space, but keep the edge's directory, which holds the pending commands"
             )
         if entry_size(command) > self._bytes_max:
-            refuse(f"a command of {len(command)} bytes cannot fit queue_size, {self._bytes_max}")
+            fail_request(
+                f"a command of {len(command)} bytes cannot fit queue_size, {self._bytes_max}"
+            )
         pending = sum(queue.pending_bytes for queue in self._queues.values())
         rejected = sum(queue.rejections.size for queue in self._queues.values())
         if pending + rejected + entry_size(command) > self._bytes_max:
@@ -117,9 +123,11 @@ class SendQueues:
             )
         if machine not in self._queues:
             if not 0 < len(machine) <= _MACHINE_NAME_LENGTH_MAX:
-                refuse(f"{machine!r} is not the name of a state machine")
+                fail_request(f"{machine!r} is not the name of a state machine")
             if len(self._queues) >= QUEUES_MAX:
-                refuse(f"an edge can send to {QUEUES_MAX} state machines, and {machine!r} is new")
+                fail_request(
+                    f"an edge can send to {QUEUES_MAX} state machines, and {machine!r} is new"
+                )
             self._queues[machine] = SendQueue(self._run_id)
         receipt = self._queues[machine].append(command, self._run_id, at)
         self._free_space()

@@ -34,6 +34,7 @@ KIND_BYTES_MAX: Final = 64 * 1024 * 1024
 """The size of the tasks of one kind. A kind without a worker must not block other commands."""
 
 OUTBOX_FULL_PREFIX: Final = f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind"
+"""How the error for a full outbox starts. A sent command that gets it is retried, not rejected."""
 
 RESPONSE_TASKS_MAX: Final = 64
 RESPONSE_BYTES_MAX: Final = 256 * 1024
@@ -92,8 +93,8 @@ class Outbox:
         """Add a task to the running call, or raise ``CommandFailed`` if the outbox is full."""
         if self._sizes.get(kind, 0) + self._staged_bytes + entry.size > KIND_BYTES_MAX:
             raise CommandFailed(
-                f"{OUTBOX_FULL_PREFIX} {kind} are waiting; start a worker for it, or enqueue fewer"
-                " in one command"
+                f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind {kind} are waiting; start"
+                " a worker for it, or enqueue fewer in one command"
             )
         self.staged.append((kind, entry))
         self._staged_bytes += entry.size
