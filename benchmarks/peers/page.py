@@ -22,8 +22,10 @@ from benchmarks.peers.figures import (
     PEERS,
     PYSYNCOBJ,
     RATES,
+    RESTART,
     ROWS,
     SEQUENTIAL_P50,
+    SQLITE,
     TARGETS,
     WIDE_AREA,
     WIDE_AREA_DELAYS_MS,
@@ -58,6 +60,15 @@ HEADLINES = {
     SEQUENTIAL_P50: "ms for one write at a time",
     PAUSE: "s failover time after the leader is killed",
     MEMORY: "MiB of memory per replica after 100,000 writes",
+    RESTART: "s to restart a replica with 100,000 entries",
+}
+
+CONDUIT_ARTICLES = "1,000,000"
+CONDUIT_HEADLINES = {
+    "publish, ms": "CPU time to publish an article, ms",
+    "first page, ms": "CPU time to list 20 articles, ms",
+    "memory, MiB": "memory, MiB",
+    "restore, s": "time to load the state at a restart, s",
 }
 
 WIDE_AREA_HEADLINES = {
@@ -136,12 +147,42 @@ def wide_area_section(record: Record) -> str:
 
 
 def headlines(record: Record, rows: Mapping[str, str] = HEADLINES) -> str:
-    """Return the README's list of headline figures."""
+    """Return the README's list that compares the configuration store with other systems."""
     lines = []
     for row, what in rows.items():
         ours, *peers = ((name, number(figure(record["samples"], name, row))) for name in COLORS)
         lines.append(f"- {ours[1]} {what} ({', '.join(map(' '.join, peers))})")
     return "\n".join(lines)
+
+
+def embedded_headlines(record: Record) -> str:
+    """Return the README's table of the write rates of an embedded replica."""
+    samples = record["samples"]
+    cells = []
+    for level in EMBEDDED_LEVELS:
+        row = embedded_rate(level)
+        theirs = (figure(samples, each, row) for each in PYSYNCOBJ)
+        best = max((each for each in theirs if each is not None), default=None)
+        cells.append([f"{level:,}", number(figure(samples, OURS, row)), number(best)])
+    heads = ["commands in flight", f"{OURS}, commands/s", "PySyncObj (no fsync), commands/s"]
+    return f"{table(heads, cells)}\n\n{versions_and_cores(record)}"
+
+
+def conduit_headlines(record: Record) -> str:
+    """Return the README's table of the costs of a large state."""
+    systems = [f"{name}, {CONDUIT_ARTICLES}" for name in (OURS, SQLITE)]
+    cells = [
+        [what, *(number(figure(record["samples"], each, row)) for each in systems)]
+        for row, what in CONDUIT_HEADLINES.items()
+    ]
+    heads = [f"{CONDUIT_ARTICLES} articles", OURS, f"{SQLITE} in memory"]
+    return f"{table(heads, cells)}\n\n{versions_and_cores(record)}"
+
+
+def versions_and_cores(record: Record) -> str:
+    """Return the short form of a run's conditions, for the README."""
+    versions = " and ".join(f"{name} {version}" for name, version in record["versions"].items())
+    return f"Measured with {versions}, on one machine with {record['machine']['cores']} cores."
 
 
 def measured_on(record: Record) -> str:
@@ -260,9 +301,9 @@ def draw_wide_area(samples: Samples, path: Path) -> None:
 def parts(benchmark: str, record: Record) -> dict[str, str]:
     """Return the generated text of a benchmark, by the page that contains it."""
     if benchmark == "embedded":
-        return {PAGE_NAME: embedded_section(record)}
+        return {PAGE_NAME: embedded_section(record), README_NAME: embedded_headlines(record)}
     if benchmark == "conduit":
-        return {PAGE_NAME: conduit_section(record)}
+        return {PAGE_NAME: conduit_section(record), README_NAME: conduit_headlines(record)}
     if benchmark == WIDE_AREA:
         return {
             PAGE_NAME: wide_area_section(record),

@@ -1,4 +1,5 @@
 from dataclasses import dataclass, field
+from functools import cache
 from uuid import UUID
 
 import paxos
@@ -10,7 +11,7 @@ from paxos.tasks import current_task, task
 class Order:
     id: UUID
     email: str
-    sku: str
+    sku: str  # the product's code
     cents: int
     receipts: int = 0
 
@@ -42,10 +43,17 @@ class Buy(typed.Command[Shop, Order]):
         if not shop.stock.get(self.sku):
             raise paxos.CommandFailed("out of stock")
         shop.stock[self.sku] -= 1
-        order = Order(at.uuid(), self.email, self.sku, cents=900)
+        cents = 950 if at.version >= 2 else 900
+        order = Order(at.uuid(), self.email, self.sku, cents)
         shop.orders[order.id] = order
-        send_receipt.enqueue(order.id, order.email)  # commits with the order
+        send_receipt.enqueue(order.id, order.email)
         return order
+
+
+@dataclass(frozen=True)
+class Orders(typed.Query[Shop, list[Order]]):
+    def answer(self, shop: Shop) -> list[Order]:
+        return list(shop.orders.values())
 
 
 @dataclass(frozen=True)
@@ -57,18 +65,17 @@ class ReceiptSent(typed.Command[Shop, None]):
             order.receipts += 1
 
 
-@dataclass(frozen=True)
-class Orders(typed.Query[Shop, list[Order]]):
-    def answer(self, shop: Shop) -> list[Order]:
-        return list(shop.orders.values())
+@cache
+def shop_client() -> typed.BlockingClient:
+    client = paxos.blocking.open_client()  # connects to PAXOS_PEERS
+    return typed.BlockingClient(client, "shop")
 
 
-@task(attempts=10)
+@task(attempts=10)  # if the function raises, the worker tries again
 def send_receipt(order_id: UUID, email: str) -> None:
     print("receipt for", email, flush=True)  # call your mail provider here
-    with paxos.blocking.open_client() as client:  # reads PAXOS_PEERS
-        typed.BlockingClient(client, "shop").submit(ReceiptSent(order_id), key=current_task().id)
+    shop_client().submit(ReceiptSent(order_id), key=current_task().id)
 
 
 def machine() -> typed.Machine[Shop]:
-    return typed.Machine(Shop, Restock, Buy, ReceiptSent, Orders, version=1)
+    return typed.Machine(Shop, Restock, Buy, ReceiptSent, Orders, version=2)

@@ -1,10 +1,10 @@
 from shop import Shop, machine
 
-from jepsen_like.harness import cluster_test
+from jepsen_like.harness import cluster_test  # installed with the library
 
 
-def never_oversold(shop: Shop) -> bool:
+def stock_is_never_negative(shop: Shop) -> bool:
     return all(count >= 0 for count in shop.stock.values())
 
 
-test_shop = cluster_test(machine, invariant=never_oversold)
+test_shop = cluster_test(machine, invariant=stock_is_never_negative)

@@ -61,7 +61,8 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
 ) -> None:
     written = tmp_path / page.PAGE_NAME
     written.parent.mkdir()
-    written.write_bytes((page.ROOT / page.PAGE_NAME).read_bytes())
+    for name in (page.PAGE_NAME, page.README_NAME):
+        (tmp_path / name).write_bytes((page.ROOT / name).read_bytes())
     one, many = embedded_rate(1), embedded_rate(64)
     batched, unbatched = PYSYNCOBJ
     record = run_record(
@@ -76,6 +77,9 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     assert f"| {one} | 600 | 100 | 800 | 0.75 |" in text
     assert f"| {many} | 600 | 400 | 200 | 1.50 |" in text
     assert page.section(page.read_records()["peers"]) in text
+    readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
+    assert "| 1 | 600 | 800 |" in readme
+    assert "| 64 | 600 | 400 |" in readme
     assert page.read_records(tmp_path) == {"embedded": record}
 
 

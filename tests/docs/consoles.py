@@ -4,7 +4,7 @@ One page is one session: the working directory, exported variables and the last 
 over from command to command. A command must exit with 0, unless ``echo $?`` follows and shows
 otherwise. A command that ends in ``&`` runs until the page ends, and ``kill %2`` stops the second
 one. The session waits for the ready line of a replica, of a gateway, and of any command that shows
-one. Ports 7001 to 7009 are mapped to free ones and back, so that pages can run concurrently.
+one.
 """
 
 from __future__ import annotations
@@ -18,18 +18,17 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from paxos.testing.processes import free_base_port
 from tests.docs import clean_install
 from tests.docs.pages import ROOT, Command, output_matches
+from tests.docs.ports import Ports
 
 COMMAND_TIMEOUT_S = 300.0
 INSTALL_TIMEOUT_S = 400.0
 STOP_TIMEOUT_S = 10.0
-SHOWN_PORT = 7001
-PORTS = 9
 
 _SCRIPT = """\
 cd {directory}
@@ -50,39 +49,68 @@ class OutputMismatch(AssertionError):
     """A command's result differs from the page. The message has the line and both outputs."""
 
 
-class Console:
-    """One page's session. Use it as ``with console(directory) as it:``.
+@dataclass(frozen=True)
+class Workspace:
+    """Where a session runs.
 
-    Args:
-        directory: The home directory of the session.
-        state: A directory for what is carried over from command to command.
+    Attributes:
+        home: The home directory of the session.
+        state: A directory for the session's own files, which the page does not see.
         start: Where the session begins.
-        variables: Environment variables to add or override.
+        environment: All its environment variables.
     """
 
-    def __init__(
-        self, directory: Path, state: Path, start: Path, variables: dict[str, str]
-    ) -> None:
-        self._directory = directory
-        self._state = state
-        self._base_port = free_base_port(PORTS)
+    home: Path
+    state: Path
+    start: Path
+    environment: dict[str, str]
+
+
+def workspace(directory: Path, *, from_nothing: bool) -> Workspace:
+    """Prepare ``directory`` for a session.
+
+    Args:
+        directory: An empty directory.
+        from_nothing: Begin in a clone of this tree, with nothing installed. Otherwise ``paxos`` is
+            installed, and ``examples`` links to the examples of this tree.
+    """
+    home, state = directory / "home", directory / "state"
+    home.mkdir()
+    state.mkdir()
+    environment = {
+        "COLUMNS": "100",
+        "HOME": str(home),
+        "LANG": "C.UTF-8",
+        "NO_COLOR": "1",
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONDONTWRITEBYTECODE": "1",
+        # For ``free_base_port``.
+        **{name: os.environ[name] for name in os.environ if name.startswith("PYTEST_XDIST_")},
+    }
+    if from_nothing:
+        programs = directory / "programs"
+        programs.mkdir()
+        environment |= clean_install.environment(programs)
+        return Workspace(home, state, clean_install.clone_into(home), environment)
+    (home / "examples").symlink_to(ROOT / "examples")
+    return Workspace(home, state, home, environment)
+
+
+class Console:
+    """One page's session. Use it as ``with console(directory) as it:``."""
+
+    def __init__(self, place: Workspace) -> None:
+        self._directory = place.home
+        self._state = place.state
+        self._environment = place.environment
+        self.ports = Ports()
         self._background: list[subprocess.Popen[str]] = []
         self._groups: list[int] = []  # of commands that may have left something running
         # Background commands whose output is still to be compared.
         self._owed: list[tuple[Command, subprocess.Popen[str]]] = []
         # Replicas with a peer list, which are not ready before their peers have started.
         self._forming: list[tuple[Command, subprocess.Popen[str]]] = []
-        self._environment = {
-            "COLUMNS": "100",
-            "HOME": str(directory),
-            "LANG": "C.UTF-8",
-            "NO_COLOR": "1",
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "PYTHONDONTWRITEBYTECODE": "1",
-            # For ``free_base_port``.
-            **{name: os.environ[name] for name in os.environ if name.startswith("PYTEST_XDIST_")},
-        } | variables
-        self._note("directory", str(start))
+        self._note("directory", str(place.start))
         self._note("variables", "")
         self._note("status", "0")
 
@@ -101,8 +129,7 @@ class Console:
                 self._run(Command(command.line, waits["kill"], ()), may_fail=False)
                 self._background[int(waits["job"]) - 1].wait(COMMAND_TIMEOUT_S)
             else:
-                may_fail = following is not None and following.text.startswith("echo $?")
-                self._run(command, may_fail=may_fail)
+                self._run(command, may_fail=may_fail_before(following))
 
     def run_program(self, text: str, line: int) -> None:
         """Run a Python program in the session's directory.
@@ -111,8 +138,12 @@ class Console:
             OutputMismatch: It failed.
         """
         program = self._state / f"line_{line}.py"
-        program.write_text(self._with_free_ports(text), encoding="utf-8")
+        program.write_text(self.ports.to_free(text), encoding="utf-8")
         self._run(Command(line, f"python {program}", ()), may_fail=False)
+
+    def working_directory(self) -> Path:
+        """Return the session's current directory."""
+        return Path((self._state / "directory").read_text(encoding="utf-8").removesuffix("\n"))
 
     def close(self) -> None:
         """Compare the remaining background output, and stop every process.
@@ -139,13 +170,7 @@ class Console:
         installs = command.text.startswith(("pip ", "python3 -m venv "))
         with _killed_after(process, INSTALL_TIMEOUT_S if installs else COMMAND_TIMEOUT_S):
             printed, _ = process.communicate()
-        actual = self._with_shown_ports(printed)
-        if process.returncode != 0 and not may_fail:
-            raise OutputMismatch(
-                f"line {command.line}: exit status {process.returncode}: {command.text}\n{actual}"
-            )
-        if command.output and not output_matches(command.output, actual):
-            raise OutputMismatch(_difference(command, actual))
+        check_result(command, process.returncode, self._as_shown(printed), may_fail=may_fail)
 
     def _start(self, command: Command) -> None:
         text = command.text.removesuffix("&").rstrip()
@@ -166,13 +191,13 @@ class Console:
         assert process.stdout is not None
         with _killed_after(process, COMMAND_TIMEOUT_S):
             printed = "".join(process.stdout.readline() for _ in command.output)
-        actual = self._with_shown_ports(printed)
+        actual = self._as_shown(printed)
         if not output_matches(command.output, actual):
             log = (self._state / "background.log").read_text(encoding="utf-8", errors="replace")
             raise OutputMismatch(_difference(command, f"{actual}--- log\n{log}"))
 
     def _bash(self, command: str, stderr: int | IO[bytes]) -> subprocess.Popen[str]:
-        text = self._with_free_ports(self._with_jobs(command))
+        text = self.ports.to_free(self._with_jobs(command))
         # Read the state now: a background shell may start only while the next command rewrites it.
         directory, variables, status = (
             (self._state / name).read_text(encoding="utf-8").removesuffix("\n")
@@ -200,18 +225,8 @@ class Console:
             return command
         return re.sub(r"%(\d)", lambda job: str(self._background[int(job[1]) - 1].pid), command)
 
-    def _with_free_ports(self, text: str) -> str:
-        moved = re.sub(
-            r"\b700([1-9])\b", lambda port: str(self._base_port + int(port[1]) - 1), text
-        )
-        return re.sub(
-            r"\bpaxos init\b(?!.*--base-port)", f"paxos init --base-port {self._base_port}", moved
-        )
-
-    def _with_shown_ports(self, text: str) -> str:
-        for offset in range(PORTS):
-            text = text.replace(str(self._base_port + offset), str(SHOWN_PORT + offset))
-        return text.replace(str(self._directory), "~")
+    def _as_shown(self, text: str) -> str:
+        return self.ports.to_shown(text).replace(str(self._directory), "~")
 
     def _note(self, name: str, text: str) -> None:
         (self._state / name).write_text(text, encoding="utf-8")
@@ -219,28 +234,31 @@ class Console:
 
 @contextmanager
 def console(directory: Path, *, from_nothing: bool = False) -> Iterator[Console]:
-    """Open a session in ``directory``.
-
-    Args:
-        directory: An empty directory.
-        from_nothing: Begin in a clone of this tree, with nothing installed. Otherwise ``paxos`` is
-            installed, and ``examples`` links to the examples of this tree.
-    """
-    home, state = directory / "home", directory / "state"
-    home.mkdir()
-    state.mkdir()
-    if from_nothing:
-        programs = directory / "programs"
-        programs.mkdir()
-        variables = clean_install.environment(programs)
-        session = Console(home, state, clean_install.clone_into(home), variables)
-    else:
-        (home / "examples").symlink_to(ROOT / "examples")
-        session = Console(home, state, home, {})
+    """Open a session. ``workspace`` describes the arguments."""
+    session = Console(workspace(directory, from_nothing=from_nothing))
     try:
         yield session
     finally:
         session.close()
+
+
+def may_fail_before(following: Command | None) -> bool:
+    """Return whether a command may fail, because the one that follows it shows its status."""
+    return following is not None and following.text.startswith("echo $?")
+
+
+def check_result(command: Command, status: int, printed: str, *, may_fail: bool) -> None:
+    """Compare a command's exit status and output with the page.
+
+    Raises:
+        OutputMismatch: They differ.
+    """
+    if status != 0 and not may_fail:
+        raise OutputMismatch(
+            f"line {command.line}: exit status {status}: {command.text}\n{printed}"
+        )
+    if command.output and not output_matches(command.output, printed):
+        raise OutputMismatch(_difference(command, printed))
 
 
 def _difference(command: Command, printed: str) -> str:

@@ -7,6 +7,7 @@ comment in front of the block gives a reason not to. Comments are ``<!-- key: va
 - ``not run: REASON``: the block is shown only.
 - ``file: PATH``: the block is an excerpt of that file, which another test runs.
 - ``setup: COMMAND``: not shown to the reader, but run like a ``$ COMMAND`` at this place.
+- ``save``, ``insert`` and ``edit``: the reader changes a file; see ``edits.py``.
 """
 
 from __future__ import annotations
@@ -18,9 +19,18 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 GUARANTEE_TESTS = ROOT / "tests" / "guarantees.md"
 
+CHAPTERS = (
+    ROOT / "docs" / "tutorial.md",
+    *(
+        ROOT / "docs" / "tutorial" / f"{name}.md"
+        for name in ("test", "http", "tasks", "replicate", "upgrade", "restore")
+    ),
+)
+"""The tutorial's pages, which run in this order in one session."""
+
 _FENCE = re.compile(r"^(?P<indent> *)(?P<fence>`{3,})(?P<language>[\w+-]*)\s*$")
 _COMMENT = re.compile(r"^ *<!-- (?P<key>[a-z ]+): (?P<value>.+) -->$")
-_KEYS = frozenset({"file", "not run", "setup"})
+_KEYS = frozenset({"edit", "file", "insert", "not run", "save", "setup"})
 
 
 class PageInvalid(Exception):

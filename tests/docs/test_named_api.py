@@ -10,7 +10,7 @@ from pkgutil import resolve_name
 import paxos
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 NOT_PYTHON = {"paxos.conf", "paxos.env", "paxos.example.com", "paxos.sysusers"}
 """File and host names."""

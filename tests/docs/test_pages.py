@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import tomllib
 from pathlib import Path
 
@@ -13,7 +14,18 @@ import pytest
 
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels, with_forced_reinstalls
 from tests.docs.consoles import Console, OutputMismatch, console
-from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, output_matches, pages
+from tests.docs.edits import after_edit, edited_file
+from tests.docs.pages import (
+    CHAPTERS,
+    ROOT,
+    Block,
+    PageInvalid,
+    blocks_of,
+    commands_of,
+    output_matches,
+    pages,
+)
+from tests.docs.terminals import Terminal, terminal
 
 READ_FIRST = ("README.md", "docs/tutorial.md")
 SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})
@@ -28,13 +40,21 @@ def run_page(text: str, directory: Path, *, from_nothing: bool = False) -> None:
         PageInvalid: The page breaks the convention.
     """
     with console(directory, from_nothing=from_nothing) as session:
-        for block in blocks_of(text):
-            if "not run" not in block.comments:
-                _run_block(block, session)
+        run_blocks(text, session)
 
 
-def _run_block(block: Block, session: Console) -> None:
-    if "file" in block.comments:
+def run_blocks(text: str, session: Console | Terminal) -> None:
+    for block in blocks_of(text):
+        if "not run" not in block.comments:
+            _run_block(block, session)
+
+
+def _run_block(block: Block, session: Console | Terminal) -> None:
+    if name := edited_file(block):
+        path = session.working_directory() / name
+        before = session.ports.to_shown(path.read_text(encoding="utf-8")) if path.exists() else ""
+        path.write_text(session.ports.to_free(after_edit(block, before)), encoding="utf-8")
+    elif "file" in block.comments:
         content = (ROOT / block.comments["file"]).read_text(encoding="utf-8")
         if block.text not in content:
             raise OutputMismatch(f"line {block.line}: {block.comments['file']} says otherwise")
@@ -54,19 +74,51 @@ def _run_block(block: Block, session: Console) -> None:
         )
 
 
-def page_case(page: Path):
-    name = str(page.relative_to(ROOT))
-    marks = [pytest.mark.gate, pytest.mark.long] if name in READ_FIRST else []
-    return pytest.param(page, id=name, marks=marks)
+def page_name(page: Path) -> str:
+    return str(page.relative_to(ROOT))
+
+
+def require_shell(shell: str) -> None:
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [page_case(page) for page in pages()])
+@pytest.mark.parametrize(
+    "page",
+    [
+        page
+        for page in pages()
+        if page_name(page) not in CLEAN_INSTALL_PAGES and page not in CHAPTERS
+    ],
+    ids=page_name,
+)
 def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path) -> None:
-    from_nothing = str(page.relative_to(ROOT)) in CLEAN_INSTALL_PAGES
-    if from_nothing:
-        require_wheels()
-    run_page(page.read_text(encoding="utf-8"), tmp_path, from_nothing=from_nothing)
+    run_page(page.read_text(encoding="utf-8"), tmp_path)
+
+
+def typed_case(name: str, shell: str):
+    marks = [pytest.mark.gate, pytest.mark.long] if name in READ_FIRST and shell == "bash" else []
+    return pytest.param(ROOT / name, shell, id=f"{name}-{shell}", marks=marks)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("page", "shell"),
+    [typed_case(name, shell) for shell in ("bash", "zsh") for name in CLEAN_INSTALL_PAGES],
+)
+def test_first_pages_run_as_written_in_an_interactive_shell(
+    page: Path, shell: str, tmp_path: Path
+) -> None:
+    require_shell(shell)
+    require_wheels()
+    with terminal(tmp_path, shell, from_nothing=True) as session:
+        for chapter in CHAPTERS if page in CHAPTERS else [page]:
+            try:
+                run_blocks(chapter.read_text(encoding="utf-8"), session)
+            except (OutputMismatch, PageInvalid) as error:
+                error.add_note(f"in {page_name(chapter)}")
+                raise
 
 
 def test_only_the_cluster_files_page_runs_paxos_init() -> None:
@@ -152,6 +204,9 @@ def in_console(*lines: str) -> str:
         "<!-- not run: it would fail -->\n" + in_console("$ false"),
         "- in a list\n\n  ```console\n  $ echo a\n  a\n  ```\n",
         "```python\nprint(1 + 1)\n```\n",
+        "<!-- save: f -->\n```text\na\nb\n```\n"
+        "<!-- edit: f -->\n```diff\n-a\n+c\n@@\n b\n+d\n```\n"
+        + in_console("$ cat f", "c", "b", "d"),
         "```toml\nalpha = 1\n```\n",
         '```json\n{"a": 1}\n```\n',
         "<!-- file: Makefile -->\n```text\n.PHONY: help\n```\n",
@@ -186,6 +241,8 @@ def test_page_with_a_failing_command_or_wrong_output_fails(page: str, tmp_path: 
         "```console\n$ echo not closed\n",
         "```bash\nls\n```\n",
         "<!-- skip: because -->\n",
+        "<!-- save: f -->\n```text\na\n```\n<!-- edit: f -->\n```diff\n-b\n```\n",
+        "<!-- save: f -->\n```text\na\na\n```\n<!-- edit: f -->\n```diff\n-a\n```\n",
         "<!-- not run: in front of nothing -->\n\ntext\n",
         in_console("output in front of a command"),
     ],
@@ -193,6 +250,48 @@ def test_page_with_a_failing_command_or_wrong_output_fails(page: str, tmp_path: 
 def test_malformed_page_is_rejected(page: str, tmp_path: Path) -> None:
     with pytest.raises(PageInvalid):
         run_page(page, tmp_path)
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh"])
+def test_interactive_shell_keeps_its_state_and_hides_job_notices(
+    shell: str, tmp_path: Path
+) -> None:
+    require_shell(shell)
+    page = in_console(
+        "$ tail -f /dev/null & job=$!",
+        "$ kill $job; wait $job; echo ended \\",
+        "  on 7001",
+        "...",
+        "ended on 7001",
+        "$ true & echo started",
+        "started",
+        "$ false",
+        "$ echo $?",
+        "1",
+    )
+    with terminal(tmp_path, shell) as session:
+        run_blocks(page, session)
+
+
+@pytest.mark.parametrize(
+    ("shell", "lines"),
+    [
+        ("bash", ["$ false"]),
+        ("bash", ["$ echo one", "two"]),
+        ("bash", ['$ echo "hello!world"']),
+        ("zsh", ['$ echo "hello!world"']),
+        ("zsh", ["$ echo one # a comment", "one"]),
+        ("zsh", ["$ true # it's a comment"]),
+        ("zsh", ["$ echo localhost/stock?count=1"]),
+        ("zsh", ["$ words='a b'; printf '%s\\n' $words", "a", "b"]),
+    ],
+)
+def test_command_that_breaks_in_an_interactive_shell_fails(
+    shell: str, lines: list[str], tmp_path: Path
+) -> None:
+    require_shell(shell)
+    with terminal(tmp_path, shell) as session, pytest.raises(OutputMismatch):
+        run_blocks(in_console(*lines), session)
 
 
 @pytest.mark.parametrize(

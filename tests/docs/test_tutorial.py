@@ -1,18 +1,49 @@
-"""The tutorial is short and complete. ``test_pages.py`` runs the page itself."""
+"""The tutorial builds ``examples/shop``, in commands that can be pasted.
 
-from tests.docs.pages import ROOT
+``test_pages.py`` runs the chapters.
+"""
 
-PAGE = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
-SOURCES = [
-    (ROOT / "examples" / "shop" / name).read_text(encoding="utf-8")
-    for name in ("shop.py", "app.py", "test_shop.py")
-]
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.docs.clean_install import CLEAN_INSTALL_PAGES
+from tests.docs.edits import after_edit, edited_file
+from tests.docs.pages import CHAPTERS, ROOT, Block, blocks_of, commands_of
+
+SHOP = ROOT / "examples" / "shop"
+SERVICE = ("shop.py", "app.py", "test_shop.py")
+
+
+def blocks_in(*pages: Path) -> list[Block]:
+    return [block for page in pages for block in blocks_of(page.read_text(encoding="utf-8"))]
 
 
 def test_tutorial_service_and_its_test_have_under_150_lines() -> None:
-    assert "".join(SOURCES).count("\n") < 150
+    assert sum((SHOP / name).read_text(encoding="utf-8").count("\n") for name in SERVICE) < 150
 
 
-def test_tutorial_shows_the_whole_service_in_at_most_1400_words() -> None:
-    assert all(source in PAGE for source in SOURCES)
-    assert len(PAGE.split()) <= 1400
+def test_edits_of_all_chapters_produce_the_example() -> None:
+    files: dict[str, str] = {}
+    for block in blocks_in(*CHAPTERS):
+        if name := edited_file(block):
+            files[name] = after_edit(block, files.get(name, ""))
+    for name in (*SERVICE, "helpers.sh"):
+        assert files[name] == (SHOP / name).read_text(encoding="utf-8")
+
+
+def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() -> None:
+    overview, *later = CHAPTERS
+    linked = re.findall(r"^\| \d\. \[.*\]\((.*)\)", overview.read_text("utf-8"), re.MULTILINE)
+    assert [overview.parent / link for link in linked] == later
+    assert set(later) == set((ROOT / "docs" / "tutorial").glob("*.md"))
+
+
+@pytest.mark.parametrize("page", sorted({*CHAPTERS, *map(ROOT.joinpath, CLEAN_INSTALL_PAGES)}))
+def test_first_pages_have_no_job_number_sed_comment_or_hidden_command(page: Path) -> None:
+    # An interactive zsh passes a comment to the command as arguments, which may go unnoticed.
+    consoles = [block for block in blocks_in(page) if block.language == "console"]
+    commands = [command.text for block in consoles for command in commands_of(block)]
+    assert [text for text in commands if re.search(r"%\d|\bsed\b|(^|\s)#", text)] == []
+    assert "<!-- setup:" not in page.read_text(encoding="utf-8")
