@@ -4,13 +4,15 @@
 """
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES
+from tests.docs.consoles import console
 from tests.docs.edits import after_edit, edited_file
-from tests.docs.pages import CHAPTERS, ROOT, Block, blocks_of, commands_of
+from tests.docs.pages import CHAPTERS, ROOT, Block, Command, blocks_of, commands_of
 
 SHOP = ROOT / "examples" / "shop"
 SERVICE = ("shop.py", "app.py", "test_shop.py")
@@ -31,6 +33,19 @@ def test_edits_of_all_chapters_produce_the_example() -> None:
             files[name] = after_edit(block, files.get(name, ""))
     for name in (*SERVICE, "helpers.sh"):
         assert files[name] == (SHOP / name).read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+def test_bug_that_chapter_2_suggests_gives_the_report_that_it_shows(tmp_path: Path) -> None:
+    blocks = blocks_in(*CHAPTERS[:2])
+    files = {block.comments["save"]: block.text for block in blocks if "save" in block.comments}
+    bug, report = blocks[-2:]
+    files["shop.py"] = after_edit(replace(bug, comments={"edit": "shop.py"}), files["shop.py"])
+    shown = ("...", *report.text.splitlines(), "...")
+    with console(tmp_path) as session:
+        for name, text in files.items():
+            (session.working_directory() / name).write_text(text, encoding="utf-8")
+        session.run([Command(report.line, "! pytest -q test_shop.py --paxos-budget 20", shown)])
 
 
 def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() -> None:
