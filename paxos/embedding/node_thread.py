@@ -247,9 +247,11 @@ async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioN
         opener.abandon()
         raise
     node = AsyncioNode(opener, thread)
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
     assert task is not None
-    is_inside_with_block, is_cancelled = True, False
+    is_inside_with_block = True
+    is_cancelled = False
 
     def cancel() -> None:
         nonlocal is_cancelled

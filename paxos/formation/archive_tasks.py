@@ -64,7 +64,8 @@ async def restore_node(
         entry: The log to create.
         makers: Creates each of the node's state machines.
     """
-    request, started_at = parse_restore_setting(check.restore), trio.current_time()
+    request = parse_restore_setting(check.restore)
+    started_at = trio.current_time()
     action = printable(f"restoring {check.restore} from {location}")
     check.objection = check.failure or action  # a retry most likely ends like the last attempt
 

@@ -217,7 +217,9 @@ class NodeDirectory:
     def _install(self, step: Install) -> None:
         """Turn the candidate into a node with a log. After a crash, this starts over."""
         assert self.me.record is not None
-        files, node, url = self._files, step.member.node, self._placement.url
+        files = self._files
+        node = step.member.node
+        url = self._placement.url
         # A predecessor keeps its entry, because its log may still come back.
         known = {self.file.voter(each.id): each.url for each in self.file.entries}
         members = [m._replace(url=m.url or known.get(m.voter, "")) for m in step.members]
@@ -364,7 +366,9 @@ class NodeDirectory:
     def _become_successor(self) -> None:
         record = record_from_file(self.file)
         self._write_new_candidate(Candidate(0, record, was_member=True, is_successor=True))
-        self.node, self.may_open, self._home = None, False, Home(self._placement.url)
+        self.node = None
+        self.may_open = False
+        self._home = Home(self._placement.url)
 
     def _write_new_candidate(self, template: Candidate) -> None:
         incarnation = self._rng.getrandbits(62) + 1
@@ -400,12 +404,15 @@ class NodeDirectory:
         return (others[-1].incarnation, str(self._path / self._log_name)) if others else None
 
     def _assume_identity(self, node: NodeId) -> None:
-        self.node, entry, placement = node, self.file.node(node), self._placement
+        self.node = node
+        entry = self.file.node(node)
+        placement = self._placement
         joining = self._read_if_valid(JOINING_FILE, decode_candidate)
         is_successor = joining is not None and joining.is_successor
         self.me = Candidate(entry.incarnation, record_from_file(self.file), False, is_successor)
         stored = self._read_if_valid(f"{entry.data}/{HOME_FILE}", decode_home)
-        self._home, home = stored or Home(""), stored or Home(entry.url)
+        self._home = stored or Home("")
+        home = stored or Home(entry.url)
         if not (home.original or home.is_replaced or placement.is_at(home.url)):
             latest = self._files.read_configuration(self.file, node)
             member = latest and latest.member(node)
@@ -486,7 +493,8 @@ class NodeDirectory:
             ) from cause
 
     def _check_cluster(self, lineage: Lineage) -> None:
-        expected, cluster = self._placement.cluster, lineage.cluster
+        expected = self._placement.cluster
+        cluster = lineage.cluster
         if cluster and not self._placement.admits(lineage):
             raise ConfigurationInvalid(
                 f"{self._path} belongs to cluster {cluster}, not to {expected}: correct the cluster"

@@ -84,7 +84,8 @@ class DisplacedRules(Survey):
 
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
         """See ``Survey``."""
-        home, url = self._home, self._placement.url
+        home = self._home
+        url = self._placement.url
         separate_cluster = "To make a separate cluster from a copy, see `paxos recover --help`"
         if home.original:
             return Wait(

@@ -75,7 +75,8 @@ class FormationDriver:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 while True:
-                    probes_done, deadline = trio.Event(), trio.current_time() + pause_s
+                    probes_done = trio.Event()
+                    deadline = trio.current_time() + pause_s
                     view = own_view()
                     for url in rules.urls_to_probe(trio.current_time(), view):
                         if url not in in_flight:

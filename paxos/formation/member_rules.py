@@ -130,7 +130,8 @@ class MemberRules(Survey):
     def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
         """See ``Survey``. A settled node probes only peers that it has no connection to."""
         assert own_view is not None
-        configuration, placement = own_view.configuration, self._placement
+        configuration = own_view.configuration
+        placement = self._placement
         is_audit_due = now >= self._next_audit
         if is_audit_due:
             self._next_audit = now + AUDIT_INTERVAL_S
@@ -173,7 +174,8 @@ class MemberRules(Survey):
     ) -> ProbeResponse:
         """See ``Survey``. A node that has not moved answers with the URL that its peers know."""
         assert own_view is not None
-        response, me = super().answer(probe, now, own_view), self._own_member(own_view)
+        response = super().answer(probe, now, own_view)
+        me = self._own_member(own_view)
         is_current = self._phase(now) is Phase.MEMBER
         return replace(response, url=me.url) if me and me.url and is_current else response
 
@@ -209,7 +211,8 @@ class MemberRules(Survey):
                     " the original. Stop the copy, and move its directory aside",
                     False,
                 )
-        me, url = self._settled_member, self._placement.url
+        me = self._settled_member
+        url = self._placement.url
         if me and me.url and not self._placement.is_at(me.url) and self._has_failed(me.url):
             return (
                 f"the cluster has the URL {me.url} for this node, but it runs at {url}. Move it"
@@ -272,7 +275,8 @@ class MemberRules(Survey):
             return self._wait_for_leader(latest, self._returned_log_fix(latest))
         url, view = leader
         # The URLs of the bootstrap configuration may differ between the nodes.
-        latest, me = view.configuration, self._own_member(view)
+        latest = view.configuration
+        me = self._own_member(view)
         if me is None:
             if own_view.node >= latest.next_node or not view.is_settled:
                 return Wait(f"configuration {latest.version} does not list this node")
@@ -304,7 +308,8 @@ class MemberRules(Survey):
         return f" One voter's log is next to this node's: move {path} away, and restart this node."
 
     def _decide_move(self, url: str, view: ClusterView, own_view: ClusterView, me: Member) -> Step:
-        latest, placement = view.configuration, self._placement
+        latest = view.configuration
+        placement = self._placement
         if placement.is_at(me.url):
             own_member = self._own_member(own_view)
             if own_member is not None and placement.is_at(own_member.url):

@@ -237,7 +237,8 @@ def decode_response(body: bytes) -> ProbeResponse:
     """
     with _wrap_format_errors():
         fields = json.loads(body)
-        record, view = fields["record"], fields["view"]
+        record = fields["record"]
+        view = fields["view"]
         if view is not None and record is None:
             raise ValueError("a running node without a record")
         return ProbeResponse(

@@ -20,7 +20,8 @@ def reason_to_retire(me: Lineage, own_view: ClusterView, peer: ProbeResponse) ->
     """Return why a running node must stop after this answer, or "" if it may continue."""
     if peer.record is None:
         return ""
-    other, members = peer.record.lineage, own_view.configuration.members
+    other = peer.record.lineage
+    members = own_view.configuration.members
     if other.cluster == me.cluster:
         return peer.retired if any(m.incarnation == peer.incarnation for m in members) else ""
     if peer.view is None:

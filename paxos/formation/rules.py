@@ -105,7 +105,8 @@ class CandidateRules(Survey):
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
-        response, archive = super().answer(probe, now), self._archive
+        response = super().answer(probe, now)
+        archive = self._archive
         return replace(response, restore=archive.restore, objection=archive.objection)
 
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
@@ -190,7 +191,8 @@ class CandidateRules(Survey):
 
     def _decide_founding(self, now: float) -> Step:
         """Decide among peers that are all empty. The archive of each one counts."""
-        placement, archive = self._placement, self._archive
+        placement = self._placement
+        archive = self._archive
         is_due = self._may_bootstrap and now >= self._started_at + CALL_WINDOW_S
         if archive.objection:
             is_final = is_due and archive.is_used

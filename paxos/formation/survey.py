@@ -87,7 +87,8 @@ class Survey(ABC):
         """Answer a probe."""
         self.record_call(probe, now)
         calls = self._recent_calls(now)
-        url, peers = self._placement.url, self._placement.peers
+        url = self._placement.url
+        peers = self._placement.peers
         return ProbeResponse(
             url,
             self._me.incarnation,
@@ -120,7 +121,8 @@ class Survey(ABC):
             self._responses.pop(key, None)
             self._errors[key] = response
         else:
-            self._responses[key], self._response_epochs[key] = response, epoch
+            self._responses[key] = response
+            self._response_epochs[key] = epoch
 
     def forget_leader(self) -> None:
         """Discard the leader's answer, which is out of date after a ``Propose``."""

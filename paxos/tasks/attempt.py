@@ -47,7 +47,9 @@ class RunningTask:
         on_awaited: Callable[[Sequence[str]], None] = lambda _task_ids: None,
     ) -> None:
         job = work if isinstance(work, Job) else work.job
-        self.id, self.attempt, self.token = job.id, job.attempt, job.token
+        self.id = job.id
+        self.attempt = job.attempt
+        self.token = job.token
         self.cancelled = False
         self._on_progress = on_progress
         self._on_awaited = on_awaited

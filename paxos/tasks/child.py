@@ -48,7 +48,8 @@ _TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 
 def serve(connection: socket.socket, modules: Iterable[str]) -> None:
     """Run the jobs that arrive, until the supervisor closes the connection."""
-    lock, pid = threading.Lock(), os.getpid()
+    lock = threading.Lock()
+    pid = os.getpid()
 
     def send(*message: object) -> None:
         if os.getpid() == pid:  # a process that a task has forked does not speak for it

@@ -86,7 +86,8 @@ class BatchIncomplete(PaxosError):
 
 
 def _to_status(task: Task) -> TaskStatus:
-    progress, spec = task.progress.decode(errors="replace"), task.spec
+    progress = task.progress.decode(errors="replace")
+    spec = task.spec
     return TaskStatus(
         STATE_NAMES[task.state], task.attempt, progress, task.reason, spec.id, spec.kind
     )
@@ -121,7 +122,8 @@ class TaskHandle(Generic[R]):
             TaskUnknown: The task does not exist, or is no longer retained.
             TimeoutError: The task is still unfinished. It is not cancelled.
         """
-        tasks, log = self._tasks, self._tasks.log
+        tasks = self._tasks
+        log = self._tasks.log
         if timeout is not None:
             log = TaskLogClient(_DeadlineClient(tasks._client, self.id, timeout), tasks._machine)
         after = None
@@ -134,7 +136,8 @@ class TaskHandle(Generic[R]):
                 on_progress(message.decode(errors="replace"))
 
         with waiting_for(self.id):
-            data, details = await wait_result(log, self.id, report, after=after), b""
+            data = await wait_result(log, self.id, report, after=after)
+            details = b""
         if self._function._needs_result_details(data):
             if (task := (await log.get_detailed(self.id)).task) is None:
                 raise TaskUnknown(self.id)
@@ -269,7 +272,8 @@ class TaskQueue:
                     f"only the first {len(handles)} of {len(calls)} calls are known to be"
                     f" submitted: {error}. To continue, pass this error's .remaining to submit_many"
                 )
-                incomplete.handles, incomplete.remaining = handles, calls[len(handles) :]
+                incomplete.handles = handles
+                incomplete.remaining = calls[len(handles) :]
                 raise incomplete from error
             handles += [TaskHandle(self, call.function, call.spec.id) for call in group]
         return handles
@@ -361,7 +365,8 @@ def _group_calls(calls: Iterable[TaskCall[Any]]) -> Iterator[list[TaskCall[Any]]
     size = dependencies = 0
     waits_for_node = False
     for call in calls:
-        spec, waits = call.spec, call.function.settings.get("wait_for_node", False)
+        spec = call.spec
+        waits = call.function.settings.get("wait_for_node", False)
         if group and (
             len(group) == limits.submit_tasks_max
             or size > GROUP_BYTES_MAX
@@ -370,8 +375,11 @@ def _group_calls(calls: Iterable[TaskCall[Any]]) -> Iterator[list[TaskCall[Any]]
             or spec.id in group
         ):
             yield list(group.values())
-            group, size, dependencies = {}, 0, 0
-        group[spec.id], waits_for_node = call, waits
+            group = {}
+            size = 0
+            dependencies = 0
+        group[spec.id] = call
+        waits_for_node = waits
         size += len(spec.payload) + len(spec.details)
         dependencies += len(spec.depends_on)
     if group:

@@ -27,7 +27,8 @@ class LegacyOrigin(NamedTuple):
 @lru_cache(maxsize=1024)
 def has_moved(origin: LegacyOrigin, function: Callable[..., Any]) -> bool:
     """Return whether ``function`` has the code of a function that has left ``origin.module``."""
-    name, function = function.__name__, inspect.unwrap(function)
+    name = function.__name__
+    function = inspect.unwrap(function)
     return origin.checksum == _checksum(function) and not _is_defined_in(
         origin.module, name, function.__module__
     )

@@ -53,7 +53,8 @@ class Relay:
         self, client: MachineClient, machine: str, functions: Iterable[TaskFunction[..., Any]]
     ) -> None:
         self._client = client
-        self._log, self._log_name = TaskLogClient(client, machine), machine
+        self._log = TaskLogClient(client, machine)
+        self._log_name = machine
         self._functions = {each.kind: each for each in functions}
         self._known_machines = {machine, ""}
         self._warnings: dict[str, str] = {}
@@ -74,10 +75,12 @@ class Relay:
         """Relay one machine's outbox. Return if it turns out to have none."""
         # Paused kinds resume together. Each resumption restarts the watch, so with a time for each
         # of many kinds, a watch over a slow link would never finish.
-        paused, resume_at = set[str](), math.inf
+        paused = set[str]()
+        resume_at = math.inf
         while True:
             if trio.current_time() >= resume_at:
-                paused, resume_at = set(), math.inf
+                paused = set()
+                resume_at = math.inf
             try:
                 with trio.move_on_at(resume_at) as pause:
                     rows = await self._watch(source, self._functions.keys() - paused)
@@ -126,7 +129,8 @@ class Relay:
         self, source: str, kind: str, origin: Origin | LegacyOrigin | None, entries: list[Entry]
     ) -> int:
         """Move tasks of one kind, and return how many were new. After an error, they stay."""
-        function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
+        function = self._functions[kind]
+        prefix = f"{kind}-{zlib.crc32(source.encode()):08x}"
         subject = f"{source} ({kind})"
         if origin is not None and not function._has_origin(origin):
             self._warn(

@@ -40,7 +40,8 @@ def allow_long_reads() -> None:
 
 def fail_call(reason: str) -> NoReturn:
     """Raise ``StateError``, and fail the current call even if it catches that."""
-    error, access = StateError(reason), CURRENT_CALL.get()
+    error = StateError(reason)
+    access = CURRENT_CALL.get()
     if access is not None:
         access.failure = access.failure or error
     raise error

@@ -157,9 +157,11 @@ def _find_moved_task(active: SchemaDescription, local: SchemaDescription) -> str
     A task may move together with the state class. For example, an upgrade test imports the deployed
     code under another name.
     """
-    old, new = active.get("task_modules", {}), local.get("task_modules", {})
+    old = active.get("task_modules", {})
+    new = local.get("task_modules", {})
     for kind in sorted(old.keys() & new.keys()):
-        was, now = old[kind], new[kind]
+        was = old[kind]
+        now = new[kind]
         paths = _relative(was, active["state_module"]), _relative(now, local["state_module"])
         if not _is_same_module(was, now) and paths[0] != paths[1]:
             return (
@@ -183,7 +185,8 @@ def _is_same_module(one: str, other: str) -> bool:
 def _find_reencoded_field(active: Schema, local: Schema) -> str:
     """Return a container whose items one schema keeps as plain data, and the other one encoded."""
     for name, (old, _) in schema_content(active).items():
-        kind, new = schema_kind(old), schema_content(local)[name][0]
+        kind = schema_kind(old)
+        new = schema_content(local)[name][0]
         if kind.startswith("state_"):
             items = [schema_content(each) for each in (old, new)]
             if len({is_plain(each if kind == "state_list" else each[1]) for each in items}) > 1:
@@ -221,7 +224,8 @@ def _find_renamed_task(
 
     A name that is only missing or only new is no reason, because the scan can overlook a task.
     """
-    old, new = active.get("tasks", {}), local.get("tasks", {})
+    old = active.get("tasks", {})
+    new = local.get("tasks", {})
     hint = (
         "or keep the old classes and declare a new version with typed.Machine(...,"
         f" version={next_version}, previous=the_old_machine)"
@@ -241,7 +245,8 @@ def _find_renamed_task(
 
 
 def _find_renaming(old: Iterable[str], new: Iterable[str]) -> tuple[str, str] | None:
-    removed, added = set(old) - set(new), set(new) - set(old)
+    removed = set(old) - set(new)
+    added = set(new) - set(old)
     return (min(removed), min(added)) if removed and added else None
 
 

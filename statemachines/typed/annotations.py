@@ -80,7 +80,8 @@ def unwrap_annotation(annotation: Any) -> Any:
     For example, ``EmailStr`` is ``str``, and ``Sequence[X]`` is ``list[X] | tuple[X, ...]``.
     """
     for _ in range(NESTING_MAX):
-        kind, inner = get_origin(annotation) or annotation, get_args(annotation)
+        kind = get_origin(annotation) or annotation
+        inner = get_args(annotation)
         if inner and (kind in (Annotated, Final) or _is_key_qualifier(kind)):
             annotation = inner[0]
         elif isinstance(annotation, NewType):

@@ -213,7 +213,9 @@ def arms_overlap(a: Schema, b: Schema) -> bool:
     a, b = outline_of(a), outline_of(b)
     if not any(each in wire_types(b) for each in wire_types(a)):
         return False
-    kinds, first, second = (schema_kind(a), schema_kind(b)), schema_content(a), schema_content(b)
+    kinds = (schema_kind(a), schema_kind(b))
+    first = schema_content(a)
+    second = schema_content(b)
     if "tagged" in kinds:
         return kinds[0] == kinds[1] and first[0] == second[0]
     if kinds == ("fields", "fields"):

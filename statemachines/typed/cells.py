@@ -64,8 +64,11 @@ class Cell:
     """
 
     def __init__(self, field: StateField, default: Any, access: Access) -> None:
-        self.field, self._default, self._access = field, default, access
-        self.form, self._seed = field.value_form, field.checksum_seed
+        self.field = field
+        self._default = default
+        self._access = access
+        self.form = field.value_form
+        self._seed = field.checksum_seed
         self._has_defaultdict = defaultdict in (type(default), *self.form.classes)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
         self._warning = _SlowFieldWarning(field.path)
@@ -119,7 +122,8 @@ class _SlowFieldWarning:
     """Logs once that a field has grown slow."""
 
     def __init__(self, path: str) -> None:
-        self._path, self.is_logged = path, False
+        self._path = path
+        self.is_logged = False
 
     def check(self, stored: Any, what: str) -> None:
         if not self.is_logged and _size(stored) > SLOW_VALUE_ITEMS:
@@ -152,7 +156,8 @@ class ListCell(Cell):
 
     def install(self, stored: Any, items: list[Any] | None = None) -> None:
         """Replace the committed value with one in the stored form, and its decoded items."""
-        self.stored, self._items = stored, items
+        self.stored = stored
+        self._items = items
 
     def copy_value(self) -> list[Any]:
         """Return the committed value as objects that share nothing with the cell."""
@@ -236,7 +241,8 @@ class DictCell(Cell):
         self._copy_key = key_form.copy_key if key_form.load else key_form.encode
         self._has_time_zones = any(each in (datetime, time) for each in key_form.classes)
         self._factory = getattr(default, "default_factory", None)
-        form, warning = self.form, self._warning
+        form = self.form
+        warning = self._warning
 
         def store(value: Any, owners: Owners) -> Any:  # a method would make a reference cycle
             stored = form.store(value, field.path, owners)
@@ -247,7 +253,8 @@ class DictCell(Cell):
 
     def install(self, stored: Any, trees: Trees | None = None) -> None:
         """Replace the committed value with one in the stored form, and any known index entries."""
-        self.stored, indexes = stored, self.field.indexes
+        self.stored = stored
+        indexes = self.field.indexes
         self._opened = self.table = make_table(
             stored,
             self._default,
@@ -263,7 +270,8 @@ class DictCell(Cell):
 
     def copy_value(self) -> Any:
         """Return the committed value as objects that share nothing with the cell."""
-        value, stored = self._default.copy(), self.stored.copy()
+        value = self._default.copy()
+        stored = self.stored.copy()
         value.clear()
         update = dict.update if isinstance(value, dict) else SortedMap.update  # not ``Counter``'s
         update(value, zip(stored, self.form.load_all(stored.values()), strict=True))
@@ -299,7 +307,8 @@ class DictCell(Cell):
     def prepare(self, value: Any, owners: Owners) -> Change | None:
         """Validate the field's value after a call. Return None if it has not changed."""
         if value is not self._opened:
-            stored, pack_key = self.encode(value, owners), self.field.key_form.pack_key
+            stored = self.encode(value, owners)
+            pack_key = self.field.key_form.pack_key
             return self.install, stored, dict_checksum(self.stored, stored, pack_key, self._seed)
         changes, checksum = self.encode_changes(self.table, owners)
         return (self.commit, changes, checksum) if changes or self.table._removed else None
@@ -339,7 +348,9 @@ class _StoredSortedMap(SortedMap[Any, Any]):
     _values: Table
 
     def __init__(self, table: Table, copy_key: Convert) -> None:
-        self._values, self._index, self._copy_key = table, KeyIndex(sorted(table._stored)), copy_key
+        self._values = table
+        self._index = KeyIndex(sorted(table._stored))
+        self._copy_key = copy_key
         self._added_keys: dict[Any, None] = {}
         self._removed_keys: list[Any] = []
 

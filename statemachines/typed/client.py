@@ -205,7 +205,8 @@ class _ClientBase:
         self._fallback_encodings.pop(kind, None)  # the format was not the cause
         if is_denied:
             raise failure
-        name, stored_name = type(request).__name__, wire_name(type(request))
+        name = type(request).__name__
+        stored_name = wire_name(type(request))
         wire_name_hint = "" if stored_name == name else f" (wire name {stored_name!r})"
         raise _unknown_request_error(
             f"state machine {self._machine!r} does not know {name}{wire_name_hint}"

@@ -101,7 +101,9 @@ def _type_change_message(old: Schema, new: Schema, path: str) -> str:
 
 def _pair_children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema, str]] | None:
     """Pair up the items of two collections or tagged arms. Return None if their shapes differ."""
-    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    kind = schema_kind(old)
+    before = schema_content(old)
+    after = schema_content(new)
     if kind != schema_kind(new):
         return None
     if kind in SINGLE_ITEM_KINDS:
@@ -179,7 +181,9 @@ def _intersect_arms(a: Schema, b: Schema, product: _Product) -> Schema | None:
     if "recursive" in (schema_kind(a), schema_kind(b)):
         return product.reference(a, b) if arms_overlap(a, b) else None
     a, b = _as_tuple(a, b), _as_tuple(b, a)
-    kind, first, second = schema_kind(a), schema_content(a), schema_content(b)
+    kind = schema_kind(a)
+    first = schema_content(a)
+    second = schema_content(b)
     if kind == schema_kind(b) and kind in RECORD_KINDS:
         fields = _intersect_fields(first, second, product)
         return None if fields is None else {kind: fields}
@@ -206,7 +210,8 @@ def _intersect_fields(
             if (a.get(name) or b[name])[1] is None:
                 return None
             continue
-        (first, default), (second, other) = a[name], b[name]
+        (first, default) = a[name]
+        (second, other) = b[name]
         inner = _intersect(first, second, product)
         if inner is None:
             return None
@@ -328,7 +333,9 @@ def _arm_conflicts(
     if old == new or not _enter(old, new, seen):
         return
     old, new = unfold(old), unfold(new)
-    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    kind = schema_kind(old)
+    before = schema_content(old)
+    after = schema_content(new)
     if kind == schema_kind(new) and kind in RECORD_KINDS:
         missing = "has no default" if kind == "fields" else "is required"
         yield from _field_conflicts(before, after, path, allow_removals, seen, missing)
@@ -388,7 +395,9 @@ def _iter_differences(old: Schema, new: Schema, path: str, seen: _Seen) -> Itera
     if not _enter(old, new, seen):
         return
     old, new = unfold(old), unfold(new)
-    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    kind = schema_kind(old)
+    before = schema_content(old)
+    after = schema_content(new)
     same_kind = kind == schema_kind(new)
     if same_kind and kind == "optional":
         yield from _iter_differences(before, after, path, seen)

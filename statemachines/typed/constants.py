@@ -74,7 +74,8 @@ class SharedConstants:
 
 def _mutable_parts(values: Iterable[Any]) -> Iterator[Any]:
     """Yield the mutable objects in values. An invalid value may contain itself."""
-    pending, visited = list(values), dict[int, None]()
+    pending = list(values)
+    visited = dict[int, None]()
     for value in pending:
         kind = type(value)
         if kind in SCALARS or identity(value) in visited:

@@ -24,7 +24,8 @@ def check_state(layout: StateLayout, requests: Iterable[type]) -> None:
 
     A plain dataclass is refused only if the attribute is evidently not a constant or a cache.
     """
-    cls, is_strict = layout.cls, layout.is_transactional
+    cls = layout.cls
+    is_strict = layout.is_transactional
     name = cls.__qualname__
     if is_strict and cls.__dataclass_params__.frozen:
         raise TypeError(f"{name} is frozen, but commands must change it: remove frozen=True")

@@ -61,8 +61,19 @@ _FORBIDDEN_BY_ARGUMENT_COUNT = {
 }
 _FILE_METHODS = ("read_text", "read_bytes", "write_text", "write_bytes", "iterdir", "is_file")
 _MUTATING_METHODS = (
-    *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
-    *("pop", "popleft", "popitem", "remove", "discard", "clear"),
+    "append",
+    "appendleft",
+    "extend",
+    "insert",
+    "add",
+    "update",
+    "setdefault",
+    "pop",
+    "popleft",
+    "popitem",
+    "remove",
+    "discard",
+    "clear",
 )
 _CONTAINER_TYPES = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
 _FUNCTION_TYPES = (FunctionType, MethodType, BuiltinFunctionType)
@@ -100,7 +111,9 @@ def scan_code(
             scanned code names it.
         methods: The classes and names of methods that replicas call.
     """
-    functions, classes, methods = list(functions), list(classes), list(methods)
+    functions = list(functions)
+    classes = list(classes)
+    methods = list(methods)
     roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
     scan = _Scan({_package(each) for each in roots if not _is_standard(_package(each))})
     for each in classes:
@@ -342,7 +355,9 @@ class _FunctionScan:
     """Follows the chains of names and attributes in one function, such as ``uuid.uuid4``."""
 
     def __init__(self, scan: _Scan, function: FunctionType, owner: type | None) -> None:
-        self._scan, self._function, self._owner = scan, function, owner
+        self._scan = scan
+        self._function = function
+        self._owner = owner
         self._variables: dict[str, Any] = {}
         code = function.__code__
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -365,7 +380,8 @@ class _FunctionScan:
         codes = [function.__code__]
         for code in codes:
             codes += [each for each in code.co_consts if isinstance(each, CodeType)]
-            value, text = None, ""
+            value = None
+            text = ""
             for each in _instructions(code, code.co_filename):
                 self._check_use(each, value, text)
                 self._position = each.positions or dis.Positions()
@@ -386,7 +402,8 @@ class _FunctionScan:
         """Check what the next instruction does with a value that was just loaded."""
         if value is None or value is _SELF or _is_task(value):
             return
-        operation, name = instruction.opname, instruction.argval
+        operation = instruction.opname
+        name = instruction.argval
         is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
         if (is_attribute or operation in ("GET_ITER", "CONTAINS_OP")) and _is_flat(value):
             self._constants.pop(self._start, None)

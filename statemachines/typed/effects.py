@@ -72,7 +72,8 @@ def dict_checksum(
         return key if type(key) in EXACT_TYPES else pack_key(find_stored_key(old, key))
 
     removed = _find_removed_keys(old, new)
-    total, added_count = sum(checksum_of(to_bytes((plain(key),)), seed) for key in removed), 0
+    total = sum(checksum_of(to_bytes((plain(key),)), seed) for key in removed)
+    added_count = 0
     for key, value in new.items():
         if key not in old or key in removed:
             added_count += 1

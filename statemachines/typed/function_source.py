@@ -19,7 +19,9 @@ class FunctionSource:
     """
 
     def __init__(self, name: str, parameters: str, subject: str, **names: Any) -> None:
-        self._name, self._file, self._globals = name, f"<{name} {subject}>", names
+        self._name = name
+        self._file = f"<{name} {subject}>"
+        self._globals = names
         self._lines = [f"def {name}({parameters}):"]
 
     def refer_to(self, value: object) -> str:

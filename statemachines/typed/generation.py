@@ -64,7 +64,8 @@ class Generation:
         previous: Generation | None,
         migrate: Migration | Mapping[int, Migration] | None,
     ) -> None:
-        self.first_version, self.last_version = first_version, last_version
+        self.first_version = first_version
+        self.last_version = last_version
         self.layout = StateLayout(state)
         self.requests = index_requests(requests)
         self._state_classes: list[type] = [
@@ -166,7 +167,8 @@ class Generation:
     @cached_property
     def _scans(self) -> dict[str, ScanResult]:
         """The scan of each way in which a replica calls the user's code, by a stable name."""
-        state, classes = self.layout.cls, self._scanned_classes
+        state = self.layout.cls
+        classes = self._scanned_classes
         hooks = ["due", "pass_time"] if self.hooks.has_timers else []
         methods = {name: (state, name) for name in (*hooks, "skip_numbers", "__post_init__")}
         methods |= {f"{n}.apply": (each, "apply") for n, each in self.requests.commands.items()}

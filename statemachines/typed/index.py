@@ -64,7 +64,9 @@ class Index(Generic[V]):
                     'typed.Index takes names, as in typed.Index("orders", "email", "created"), not'
                     f" {each!r}. To sort by a computed value, store it in a field"
                 )
-        self._field, self._attributes, self._name = field, attributes, ""
+        self._field = field
+        self._attributes = attributes
+        self._name = ""
         self._specs: dict[type, IndexSpec] = {}  # a subclass may annotate the field differently
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -115,7 +117,8 @@ class BoundIndex(Ranges[Any, V]):
     """
 
     def __init__(self, spec: IndexSpec, state: object) -> None:
-        self._spec, self._state = spec, state
+        self._spec = spec
+        self._state = state
         self._attributes = [*spec.attributes, spec.key]
         # ``_entries`` sets both, because the command may assign another dictionary at any time.
         self._items: Mapping[Any, V] = {}
@@ -198,8 +201,10 @@ class BoundIndex(Ranges[Any, V]):
         if type(value) is tuple and not self._holds_tuples(len(values)):
             value = next(iter(value), None)
         if value is not None:
-            leading, (first, end) = b"".join(map(sort_key, values)), comparable_keys(value)
-            low, high = max(low or b"", leading + first), min(high or b"\xff", leading + end)
+            leading = b"".join(map(sort_key, values))
+            (first, end) = comparable_keys(value)
+            low = max(low or b"", leading + first)
+            high = min(high or b"\xff", leading + end)
         return low, high
 
     def _key_of(self, entry: bytes) -> Any:
@@ -220,7 +225,8 @@ class BoundIndex(Ranges[Any, V]):
         return any(issubclass(each, tuple) for each in self._attribute(position).classes)
 
     def _next_value(self, entry: bytes, values: Parts) -> Any:
-        attribute, key = self._attribute(len(values)), self._key_of(entry)
+        attribute = self._attribute(len(values))
+        key = self._key_of(entry)
         if attribute is self._spec.key:
             return key
         rest = entry[len(b"".join(map(sort_key, values))) :]
@@ -234,7 +240,8 @@ class BoundIndex(Ranges[Any, V]):
         """Also refuse a value that Python could not compare, instead of finding nothing."""
         bound = b""
         for position, value in enumerate(parts):
-            attribute, key = self._attribute(position), sort_key(value)
+            attribute = self._attribute(position)
+            key = sort_key(value)
             if value is not None and not attribute.accepts(key):
                 classes = " or ".join(dict.fromkeys(each.__name__ for each in attribute.classes))
                 raise self._mismatch_error(attribute, value, f"is {classes}")

@@ -107,7 +107,8 @@ class IndexEntries:
     ) -> None:
         """Follow a commit, before it changes ``stored``; see ``Table._commit``."""
         self.undo()
-        old, new = {}, {}
+        old = {}
+        new = {}
         for key in removed:
             old[find_stored_key(stored, key)] = stored[key]
         for key, value in changes.items():
@@ -173,8 +174,11 @@ class _UncommittedChanges:
     """
 
     def __init__(self, index: StoredIndex, tree: LargeKeyIndex[bytes], table: Table) -> None:
-        self._index, self._tree, self._table = index, tree, table
-        self._log, self._log_position = table._start_log(), 0
+        self._index = index
+        self._tree = tree
+        self._table = table
+        self._log = table._start_log()
+        self._log_position = 0
         # By key: the entries before the command, and those that are in the tree now.
         self._committed: dict[Any, list[bytes]] = {}
         self._shown: dict[Any, list[bytes]] = {}

@@ -54,9 +54,11 @@ class Attribute:
     """
 
     def __init__(self, annotation: Any, path: str, *, is_key: bool = False) -> None:
-        self.path, self.fields = path, list[tuple[type, str]]()
+        self.path = path
+        self.fields = list[tuple[type, str]]()
         self._steps: list[_Step] = []
-        arms, may_be_none = list(alternatives(annotation)), False
+        arms = list(alternatives(annotation))
+        may_be_none = False
         for name in path.split(".") if path else ():
             arms = self._enter_collections(arms, methodcaller("values"))
             may_be_none |= NoneType in arms
@@ -96,7 +98,8 @@ class Attribute:
         return arms
 
     def _enter_field(self, arms: list[Any], name: str) -> list[Any]:
-        inner, wire_names = list[Any](), []
+        inner = list[Any]()
+        wire_names = []
         records = [arm for arm in arms if arm is not NoneType]
         for arm in records:
             cls = get_origin(arm) or arm
@@ -133,7 +136,8 @@ class Attribute:
     def _read_all(self, record: Any) -> list[Any]:
         values = [record]
         for convert, is_many, _ in self._steps:
-            outer, values = values, []
+            outer = values
+            values = []
             for each in outer:
                 if not is_many:
                     values.append(None if each is None else convert(each))
@@ -167,7 +171,8 @@ class IndexSpec:
     """
 
     def __init__(self, state: type, name: str, field: str, paths: Sequence[str]) -> None:
-        self.label, self.field = f"{state.__qualname__}.{name}", field
+        self.label = f"{state.__qualname__}.{name}"
+        self.field = field
         try:
             declared = _find_dictionary(state, field)
             key, record = (*get_args(unwrap_annotation(declared.annotation)), int)[:2]
@@ -195,7 +200,8 @@ class IndexSpec:
             columns: Caches the attributes' sort keys for other indexes of the same records.
         """
         before: list[Any] = [repeat(b"")]
-        after, many = list[Any](), None
+        after = list[Any]()
+        many = None
         for attribute in self.attributes:
             if attribute.signature not in columns:
                 encode = _encode_distinct if attribute.is_many else sort_key
@@ -271,7 +277,8 @@ def _describe_order(arm: Any, subject: str) -> str:
     Classes that read the same bytes may sort them differently: a named tuple can gain a field, and
     an ``IntEnum`` sorts by numbers that are not stored.
     """
-    schema, classes = form_of(arm).schema, list(classes_in(arm))
+    schema = form_of(arm).schema
+    classes = list(classes_in(arm))
     if any(hasattr(each, "get_secret_value") for each in classes):
         raise TypeError(f"{subject} has a secret, which a cursor would reveal: use its hash")
     if "recursive" in kinds_in(schema):

@@ -72,7 +72,8 @@ def generate_encode_changes(
         copy_key: Validates a new key, and returns it as it is stored.
         store: Does the same for a mutable value, and records it in the ``Owners``.
     """
-    keys, values = field.key_form, field.value_form
+    keys = field.key_form
+    values = field.value_form
     code = FunctionSource(
         "encode_changes",
         "table, owners",

@@ -206,7 +206,8 @@ class _JsonUnion:
         self.schemas: list[Schema] = []
         name_counts = Counter(each.name for each in arms)
         for position, arm in enumerate(arms):
-            schema, others = arm.serializer.schema, [*arms[:position], *arms[position + 1 :]]
+            schema = arm.serializer.schema
+            others = [*arms[:position], *arms[position + 1 :]]
             # Records need their defaults added, so the schema alone must identify them.
             needs_tag = "fields" in kinds_in(schema) and any(_overlaps(arm, e) for e in others)
             may_be_misread = any(_overlaps(arm, each) for each in arms[:position])

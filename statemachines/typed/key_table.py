@@ -110,7 +110,8 @@ class KeyTable:
             apply: Applies the command.
             level: The feature level in force.
         """
-        full_name, is_current = _full_name(at.caller, keyed.key), level >= FEATURE_KEY_QUOTA
+        full_name = _full_name(at.caller, keyed.key)
+        is_current = level >= FEATURE_KEY_QUOTA
         digests = keyed.digest
         if is_current:
             digests = _shorten(digests) + fields_digest
@@ -140,7 +141,8 @@ class KeyTable:
 
     def purge(self) -> None:
         """Erase every result, and the keys that are stored in full. The keys stay in force."""
-        entries, full_names = self._entries, []
+        entries = self._entries
+        full_names = []
         for name, entry in entries.items():
             end = _ENTRY_HEADER.size + entry[_ENTRY_HEADER.size - 1]
             entries[name] = entry[:end] + _PURGED_RESULT
@@ -261,7 +263,8 @@ def _is_same_command(entry: bytes, digests: bytes, is_current: bool) -> bool:
     stored = _unpack(entry)[1]
     if not is_current:
         return stored == digests
-    client_digest, fields_digest = digests[:DIGEST_BYTES], digests[DIGEST_BYTES:]
+    client_digest = digests[:DIGEST_BYTES]
+    fields_digest = digests[DIGEST_BYTES:]
     return _shorten(stored) == client_digest or bool(
         fields_digest and stored[DIGEST_BYTES:] == fields_digest
     )

@@ -126,7 +126,8 @@ class StateLayout:
     """
 
     def __init__(self, factory: Callable[..., Any]) -> None:
-        state, other = factory(), factory()
+        state = factory()
+        other = factory()
         self.factory = factory
         self.cls = cls = type(state)
         self.is_transactional = isinstance(state, State)
@@ -273,7 +274,8 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
     item = key = _build_value_codec(inner[-1] if kind else annotation)
     form = key_form = StoredForm(inner[-1] if kind else annotation)
     if kind in (dict, SortedMap):
-        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0], is_key=True)
+        key = _build_value_codec(inner[0])
+        key_form = StoredForm(inner[0], is_key=True)
     if origin is defaultdict:
         form.encode(value.default_factory())
     schema = item.serializer.schema
@@ -291,7 +293,8 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
 
 def _build_value_codec(annotation: Any) -> ValueCodec:
     serializer = form_of(annotation)
-    pack, unpack = serializer.pack, serializer.unpack
+    pack = serializer.pack
+    unpack = serializer.unpack
 
     def encode(value: Any) -> bytes:
         return to_bytes(pack(value))

@@ -17,8 +17,22 @@ from statemachines.typed.state import State, read_only_error
 _get_attributes = vars(State)["__dict__"].__get__
 
 _MUTATING_METHODS = (
-    *("__setitem__", "__delitem__", "__iadd__", "__imul__", "__ior__", "append", "clear", "extend"),
-    *("insert", "pop", "popitem", "remove", "reverse", "setdefault", "sort", "update"),
+    "__setitem__",
+    "__delitem__",
+    "__iadd__",
+    "__imul__",
+    "__ior__",
+    "append",
+    "clear",
+    "extend",
+    "insert",
+    "pop",
+    "popitem",
+    "remove",
+    "reverse",
+    "setdefault",
+    "sort",
+    "update",
 )
 
 
@@ -51,7 +65,8 @@ def _lazy_class(cls: Any, attributes: tuple[str, ...], is_writable: bool) -> Any
 
     def load_all(state: Any) -> Any:
         # ``vars`` lists the fields in their order, whichever was used first.
-        values, loaded = {name: getattr(state, name) for name in attributes}, _get_attributes(state)
+        values = {name: getattr(state, name) for name in attributes}
+        loaded = _get_attributes(state)
         values |= loaded
         loaded.clear()
         loaded |= values

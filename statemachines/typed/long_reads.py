@@ -37,7 +37,9 @@ class LongRead:
     """
 
     def __init__(self, stored: dict[Any, Any], form: StoredForm, values: dict[Any, Any]) -> None:
-        self._stored, self._form, self._values = stored, form, values
+        self._stored = stored
+        self._form = form
+        self._values = values
         self._kept_max = _KEPT_VALUES_MIN
 
     def get(self, key: Any) -> Any:
@@ -52,7 +54,9 @@ class LongRead:
         return chain.from_iterable(self._batches())
 
     def _batches(self) -> Iterator[list[Any]]:
-        keys, items, size = iter(self._stored), iter(self._stored.values()), 1
+        keys = iter(self._stored)
+        items = iter(self._stored.values())
+        size = 1
         while batch := list(islice(keys, size)):
             stored = list(islice(items, size))
             if self._values.keys().isdisjoint(batch):

@@ -154,14 +154,16 @@ class Machine(Generic[S]):
         self.machine_version = version
         self.oldest_version = self._generations[0].first_version
         self._tables = SideTables()
-        self._watch_index, self._idle_watches = WatchIndex(), set[bytes]()
+        self._watch_index = WatchIndex()
+        self._idle_watches = set[bytes]()
         self._set_level(FEATURE)
         try:
             self._store = _new_store(self._generation)
         except StateError as error:
             raise TypeError(str(error)) from None
         self._switch_version(version)
-        self._checks_determinism, self._repeats_commands = check_determinism, False
+        self._checks_determinism = check_determinism
+        self._repeats_commands = False
         self.nondeterminism = self._generation.find_nondeterminism() if check_determinism else []
         for finding in self.nondeterminism:
             warnings.warn(finding, RuntimeWarning, stacklevel=2)
@@ -190,12 +192,14 @@ class Machine(Generic[S]):
             if name in _BUILT_IN_LEVELS and self._level >= _BUILT_IN_LEVELS[name]:
                 if name != KEYED_COMMAND:
                     return self._apply_built_in(name, fields, at)
-                keyed, apply = _parse_keyed(fields), partial(Machine.apply, self)
+                keyed = _parse_keyed(fields)
+                apply = partial(Machine.apply, self)
                 digest = self._digest_for_key(keyed.command)
                 return self._tables.keys.apply_once(keyed, digest, at, apply, self._level)
             if at.version != self._version or at._is_used:  # only without a node, as in a unit test
                 at = at.at_version(self._version)
-            store, outbox = self._store, self._tables.outbox
+            store = self._store
+            outbox = self._tables.outbox
             try:
                 if type(store) is not ObjectStore or self._level < FEATURE_OBJECT_STATE:
                     legacy = LegacyCommand(self, name, fields, is_format_2, at)
@@ -230,7 +234,8 @@ class Machine(Generic[S]):
         outbox = self._tables.outbox
 
         def try_command(state: Any) -> bytes:
-            request, stamp = self._decode_command(*parse(command)), at.moved_to(at.position)
+            request = self._decode_command(*parse(command))
+            stamp = at.moved_to(at.position)
             return apply_command(state, request, stamp, None, True, outbox) + to_bytes(
                 outbox.staged
             )
@@ -247,7 +252,8 @@ class Machine(Generic[S]):
         return adapt_result(fields, convert) if has_zones else convert
 
     def _commit_outbox(self, at: Stamp) -> None:
-        store, outbox = self._store, self._tables.outbox
+        store = self._store
+        outbox = self._tables.outbox
         assert isinstance(store, ObjectStore)
         store.checksum += checksum_of(to_bytes(outbox.staged))
         outbox.commit(at)
@@ -264,7 +270,8 @@ class Machine(Generic[S]):
         store = self._store
         if type(store) is not ObjectStore:
             return 0
-        checksum, store.checksum = store.checksum, 0
+        checksum = store.checksum
+        store.checksum = 0
         return checksum % EFFECT_MODULUS if self._level >= FEATURE_EFFECTS else 0
 
     def _replicated_code(self) -> Iterator[object]:
@@ -347,7 +354,8 @@ class Machine(Generic[S]):
     def _capture(self, table_records: Iterable[tuple[Any, ...]]) -> Callable[[], Machine[S]]:
         """Capture the state, and return a function that builds a machine from it."""
         assert isinstance(self._store, ObjectStore)
-        clone, build_store = copy.copy(self), self._store.capture()
+        clone = copy.copy(self)
+        build_store = self._store.capture()
 
         def build() -> Machine[S]:
             with clone._level_scope:
@@ -425,7 +433,9 @@ class Machine(Generic[S]):
         self._store = store
 
     def _set_tables(self, tables: SideTables) -> None:
-        self._tables, self._watch_index, self._idle_watches = tables, WatchIndex(), set()
+        self._tables = tables
+        self._watch_index = WatchIndex()
+        self._idle_watches = set()
 
     @property
     def _is_transactional(self) -> bool:
@@ -560,7 +570,8 @@ class Machine(Generic[S]):
 
     def _set_level(self, level: int) -> None:
         """Follow the rules of a feature level; see ``active_schema.level_of``."""
-        self._level, self._has_objects = level, level >= FEATURE_OBJECT_STATE
+        self._level = level
+        self._has_objects = level >= FEATURE_OBJECT_STATE
         self._level_scope: AbstractContextManager[None] = (
             LoweredLevel(level) if level < FEATURE else nullcontext()
         )
@@ -592,7 +603,8 @@ class Machine(Generic[S]):
         self._switch_version(version)
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
-            self._has_timers, self._custom_acl_commands = False, {}
+            self._has_timers = False
+            self._custom_acl_commands = {}
             self._switch_store(active_schema.level_of({}), is_transactional=False)
             return
         try:
@@ -640,7 +652,8 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        generation, old = self._find_generation(at.version), self._store
+        generation = self._find_generation(at.version)
+        old = self._store
         with self._level_scope, postpone_full_collections():
             self._store = new = generation.migrate_store(old, at, self._has_objects)
         self._switch_version(at.version)

@@ -22,13 +22,29 @@ from statemachines.typed.names import is_record
 
 _SOCKET_MODULES = ("socket", "_socket", "ssl", "_ssl")
 _SOCKET_NAMES = (
-    *("socket", "create_connection", "create_server", "getaddrinfo", "gethostbyname"),
-    *("SSLContext", "create_default_context"),
+    "socket",
+    "create_connection",
+    "create_server",
+    "getaddrinfo",
+    "gethostbyname",
+    "SSLContext",
+    "create_default_context",
 )
 _SKIPPED_PACKAGES = (
-    *("logging", "warnings"),  # a handler may use the network, but cannot affect the command
-    *("asyncio", "concurrent", "multiprocessing", "pdb", "pydoc"),  # their sockets are internal
-    *("builtins", "importlib", "inspect", "typing"),  # these are everywhere, and lead nowhere
+    # A handler may use the network, but cannot affect the command:
+    "logging",
+    "warnings",
+    # Their sockets are internal:
+    "asyncio",
+    "concurrent",
+    "multiprocessing",
+    "pdb",
+    "pydoc",
+    # These are everywhere, and lead nowhere:
+    "builtins",
+    "importlib",
+    "inspect",
+    "typing",
 )
 _LOGGER_METHODS = ("debug", "info", "warning", "error")
 _OBJECT_DEPTH_MAX = 4  # an SDK's client has an endpoint, which has a session, which has a pool
@@ -127,7 +143,8 @@ def _parts(code: FunctionType | type) -> Iterator[Any]:
         return
     yield vars(code).get("__wrapped__")
     names = _used_names(code.__code__)
-    namespaces, modules = [code.__globals__], list[ModuleType]()
+    namespaces = [code.__globals__]
+    modules = list[ModuleType]()
     if any(name.startswith(f"{_package(code)}.") for name in names):
         # It imports from its own package to avoid a cycle. What the package exports is loaded.
         namespaces.append(getattr(sys.modules.get(_package(code)), "__dict__", {}))

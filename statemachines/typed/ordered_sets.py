@@ -24,8 +24,19 @@ from statemachines.typed.text_values import as_plain
 _SELF_ORDERING_TYPES = (str, int, bytes, UUID, date, timedelta)
 
 _DERIVING_METHODS = (
-    *("__and__", "__or__", "__sub__", "__xor__", "__rand__", "__ror__", "__rsub__", "__rxor__"),
-    *("copy", "difference", "intersection", "symmetric_difference", "union"),
+    "__and__",
+    "__or__",
+    "__sub__",
+    "__xor__",
+    "__rand__",
+    "__ror__",
+    "__rsub__",
+    "__rxor__",
+    "copy",
+    "difference",
+    "intersection",
+    "symmetric_difference",
+    "union",
 )
 _ADDING_METHODS = ("__init__", "__ior__", "__ixor__", "symmetric_difference_update", "update")
 

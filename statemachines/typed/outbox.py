@@ -87,7 +87,8 @@ class Outbox:
         """Start a call. It must run in a context of its own."""
         _current_outbox.set(self)
         if self.staged:
-            self.staged, self._staged_bytes = [], 0
+            self.staged = []
+            self._staged_bytes = 0
 
     def stage(self, kind: str, entry: Entry) -> None:
         """Add a task to the running call, or raise ``CommandFailed`` if the outbox is full."""
@@ -105,7 +106,8 @@ class Outbox:
             # The time keeps the numbers rising if a machine of this name is created again.
             self._last_number = max(self._last_number + 1, at.time)
             self._append(kind, entry._replace(number=self._last_number))
-        self.staged, self._staged_bytes = [], 0
+        self.staged = []
+        self._staged_bytes = 0
 
     def _append(self, kind: str, entry: Entry) -> None:
         self._queues.setdefault(kind, deque()).append(entry)
@@ -115,7 +117,8 @@ class Outbox:
         """Answer ``watch_query`` with the first tasks of each kind, or None if there are none."""
         if type(kinds) is not tuple:
             fail_malformed("the kinds are not a list")
-        rows, waiting = [], [each for each in self._queues if each in kinds]
+        rows = []
+        waiting = [each for each in self._queues if each in kinds]
         for kind in waiting:
             entries: list[Entry] = []
             bytes_left = RESPONSE_BYTES_MAX // len(waiting)  # a backlog must not starve other kinds

@@ -70,7 +70,8 @@ class PendingFields:
     def run(self, state: Any, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state, and raise ``RetryLater`` if it reads such a field."""
         try:
-            _call.fields, _call.used = self._fields, ""
+            _call.fields = self._fields
+            _call.used = ""
             result = function(state, *arguments)
         except Exception:
             if not _call.used:
@@ -102,7 +103,8 @@ def end_guarded_call() -> None:
 
 def _records_in(schemas: list[Schema]) -> list[dict[str, Any]]:
     """Return the fields of the outermost records in schemas, through any containers and unions."""
-    pending, records = [each for n, each in enumerate(schemas) if each not in schemas[:n]], []
+    pending = [each for n, each in enumerate(schemas) if each not in schemas[:n]]
+    records = []
     for each in map(unfold, pending):  # it grows
         if schema_kind(each) in RECORD_KINDS:
             records.append(schema_content(each))

@@ -96,7 +96,8 @@ class PlainStore:
         )
 
     def _check_extra_attributes(self) -> None:
-        state, cls = self.state, self.layout.cls
+        state = self.state
+        cls = self.layout.cls
         names = [
             name
             for name in self.layout.undeclared_attributes(state)
@@ -121,7 +122,8 @@ class PlainStore:
         self, values: dict[str, Any], keep_set_fields: bool
     ) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
-            value, pack = values[field.attribute], snapshot_serializer(field, keep_set_fields).pack
+            value = values[field.attribute]
+            pack = snapshot_serializer(field, keep_set_fields).pack
             try:
                 if field.kind is not None and not isinstance(value, field.kind):
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")

@@ -103,7 +103,8 @@ class Ranges(ABC, Generic[K, V]):
             (entry,) = entries.between(position, position + 1)
             value = self._next_value(entry, values)
             following = entries.rank(self._bound_after((*values, value)))
-            counts[value], position = following - position, following
+            counts[value] = following - position
+            position = following
         return counts
 
     def page(

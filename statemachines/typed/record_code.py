@@ -146,7 +146,8 @@ def generate_unpack(
             default = code.refer_to(from_bytes(field.default_bytes))
             code.add(f"v{i} = plain.get({keys[i]}, {default})", *lines)
         else:
-            is_decoded, read = f"{keys[i]} in plain", f"plain[{keys[i]}]"
+            is_decoded = f"{keys[i]} in plain"
+            read = f"plain[{keys[i]}]"
             if field.default_has_sets:
                 is_decoded += f" or {code.refer_to(orders_sets)}()"
                 read = (

@@ -72,7 +72,8 @@ def _keep_fields_set(
     names = {field.wire_name: field.name for field in fields}
 
     def pack(value: Any) -> Any:
-        packed, fields_set = base.pack(value), value.model_fields_set
+        packed = base.pack(value)
+        fields_set = value.model_fields_set
         plain = {
             f.wire_name: packed[f.wire_name]
             if f.wire_name in packed
@@ -106,7 +107,8 @@ def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
             )
 
     def pack(value: Any) -> Any:
-        plain, attributes = base.pack(value), getattr(value, "__dict__", ())
+        plain = base.pack(value)
+        attributes = getattr(value, "__dict__", ())
         if not names.issuperset(attributes):
             copy = base.unpack(plain)  # a frozen record's constructor may derive the attribute
             for name, item in [(n, v) for n, v in vars(value).items() if n not in names]:

@@ -86,7 +86,8 @@ class _Group:
 
     def __init__(self, root: Any, build: Build, outline: Outline) -> None:
         self.annotations = [root]
-        self._build, self._outline = build, outline
+        self._build = build
+        self._outline = outline
         self._outlines: dict[int, Schema] = {}
         self._mutable: dict[int, str] = {}
         self._built: dict[int, Serializer] = {}
@@ -96,7 +97,8 @@ class _Group:
         """Return a serializer that looks up a definition when it is used."""
         if annotation not in self.annotations:
             self.annotations.append(annotation)
-        index, built = self.annotations.index(annotation), self._built
+        index = self.annotations.index(annotation)
+        built = self._built
         if index not in self._outlines:
             self._outlines[index] = self._outline(annotation)
         return Serializer(
@@ -117,7 +119,8 @@ class _Group:
     def finish(self) -> None:
         """Build all definitions, again if a collection turns out to be one, or one is mutable."""
         while True:
-            self._built, self._started = {}, []
+            self._built = {}
+            self._started = []
             try:
                 parts = [
                     self._built.get(n) or self._define(n) for n, _ in enumerate(self.annotations)

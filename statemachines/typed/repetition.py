@@ -20,8 +20,13 @@ from statemachines.typed.store import ObjectStore
 _RESULT = "its result"
 
 _NETWORK_EVENTS = (
-    *("socket.connect", "socket.sendto", "socket.sendmsg", "socket.getaddrinfo"),
-    *("socket.gethostbyname", "http.client.send", "smtplib.send"),
+    "socket.connect",
+    "socket.sendto",
+    "socket.sendmsg",
+    "socket.getaddrinfo",
+    "socket.gethostbyname",
+    "http.client.send",
+    "smtplib.send",
 )
 _LOGGING_PACKAGES = ("logging", "loguru", "structlog")
 

@@ -192,7 +192,8 @@ def request_bytes(request: Request) -> bytes:
     """
     if isinstance(request, type):
         raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
-    data, codec = encode(request, Encoding.COMPACT), get_codec(type(request))
+    data = encode(request, Encoding.COMPACT)
+    codec = get_codec(type(request))
     if codec.has_models or codec.has_datetimes:
         exact = encode(request, Encoding.EXACT)
         if to_bytes((codec.name, codec.serializer.pack(request))) != data:

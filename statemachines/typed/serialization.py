@@ -142,7 +142,8 @@ def _cached_form(annotation: Any, decoding: Decoding, _text: str, _level: int) -
 def _compound_serializer(
     annotation: Any, within: Within, decoding: Decoding, default: Any
 ) -> Serializer:
-    kind, inner = get_origin(annotation) or annotation, get_args(annotation)
+    kind = get_origin(annotation) or annotation
+    inner = get_args(annotation)
     if is_typed_dict(kind):
         items = {f.name: f.serializer for f in record_fields(annotation, within, decoding)}
         return typed_dict_serializer(kind.__name__, items, required_keys(kind))
@@ -222,7 +223,8 @@ def _default_factory(annotation: Any, default: Any) -> Any:
 
 def annotation_of_default(annotation: Any, default: object) -> Any:
     """Return ``defaultdict[K, V]`` for ``dict[K, V]`` if the default is one, and so on."""
-    kind, inner = type(default), get_args(unwrap_annotation(annotation))
+    kind = type(default)
+    inner = get_args(unwrap_annotation(annotation))
     if get_origin(unwrap_annotation(annotation)) is dict and kind in _MAPPING_TYPES[1:] and inner:
         return cast("Any", kind)[inner[0] if kind is Counter else inner]
     return annotation
@@ -230,7 +232,8 @@ def annotation_of_default(annotation: Any, default: object) -> Any:
 
 def classes_in(annotation: Any) -> Iterator[type]:
     """Yield the classes in an annotation that ``form_of`` accepts, and in its records."""
-    pending, visited = [annotation], []
+    pending = [annotation]
+    visited = []
     while pending:
         annotation = unwrap_annotation(pending.pop())
         if annotation in visited:
@@ -301,7 +304,8 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
     plain: list[Serializer] = []
     classes: dict[type, Serializer] = {}
     for each in (each for each in types if each is not NoneType):
-        serializer, kind = build(each), value_class(get_origin(each) or each)
+        serializer = build(each)
+        kind = value_class(get_origin(each) or each)
         if kind in SCALARS:
             plain.append(serializer)
         elif classes.setdefault(kind, serializer).schema != serializer.schema:
@@ -374,7 +378,9 @@ def record_fields(
     name = cls.__qualname__
     if is_pydantic_model(cls):
         _check_pydantic_model(cls)
-    fields, errors, within = [], [], enclosing_types or Within([])
+    fields = []
+    errors = []
+    within = enclosing_types or Within([])
     for declared_field in declared_fields(record):
         try:
             fields.append(_build_field(cls, declared_field, within, decoding))
@@ -393,7 +399,8 @@ def _accept_generic_model(base: Serializer, cls: Any) -> Serializer:
 
     def pack(value: Any) -> Any:
         if type(value) is generic and level_in_force() >= FEATURE_TYPED_RULES:
-            state, value = value.__getstate__(), object.__new__(cls)
+            state = value.__getstate__()
+            value = object.__new__(cls)
             value.__setstate__(state)
         return base.pack(value)
 
@@ -443,7 +450,8 @@ def has_fixed_factory(cls: type, field: DeclaredField) -> bool:
     In a request, a factory runs once, in the client, and the value is always sent. Other records
     may be created by ``apply``, where it must return the same value on every replica.
     """
-    factory, is_request = field.default_factory, getattr(cls, "__sent_by_clients__", False)
+    factory = field.default_factory
+    is_request = getattr(cls, "__sent_by_clients__", False)
     return _is_empty_factory(factory) or (factory is not dataclasses.MISSING and not is_request)
 
 

@@ -85,7 +85,8 @@ def _join_schemas(schemas: Iterable[Schema]) -> Schema:
 
 def scalar_serializer(kind: type) -> Serializer:
     """Return the serializer for a type in ``SCALARS``."""
-    name, types = kind.__name__, SCALARS[kind]
+    name = kind.__name__
+    types = SCALARS[kind]
 
     def check(value: Any) -> Any:
         if type(value) in types:
@@ -269,9 +270,11 @@ def dict_serializer(
     """Return the serializer for mappings like ``empty``, which are stored as pairs in order."""
     if key.mutable:
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
-    pack_item, unpack_pairs = item.pack, _convert_items(_convert_each([key.unpack, item.unpack]))
+    pack_item = item.pack
+    unpack_pairs = _convert_items(_convert_each([key.unpack, item.unpack]))
     key_types, item_types = plain_types(key.unpack), plain_types(item.unpack)
-    kind, factory = type(empty), getattr(empty, "default_factory", None)
+    kind = type(empty)
+    factory = getattr(empty, "default_factory", None)
     # Only a state of feature level 10 is strict and has sets.
     decoded_factory = OrderedSet if is_strict and _function_key(factory) is set else factory
 

@@ -21,8 +21,25 @@ from statemachines.typed.names import is_pydantic_model
 
 _SET_METHODS = ("union", "intersection", "difference", "symmetric_difference", "copy")
 _ITERATING_CALLS = (
-    *("list", "tuple", "deque", "dict", "Counter", "enumerate", "zip", "map", "filter", "iter"),
-    *("next", "reversed", "islice", "fromkeys", "join", "str", "repr", "choice", "sample"),
+    "list",
+    "tuple",
+    "deque",
+    "dict",
+    "Counter",
+    "enumerate",
+    "zip",
+    "map",
+    "filter",
+    "iter",
+    "next",
+    "reversed",
+    "islice",
+    "fromkeys",
+    "join",
+    "str",
+    "repr",
+    "choice",
+    "sample",
 )
 _INSERTING_METHODS = ("append", "appendleft", "extend", "insert", "setdefault", "enqueue")
 _SET_ANNOTATION = re.compile(r"(?:typing\.)?((?:frozen)?set)\[", re.IGNORECASE)
@@ -96,14 +113,17 @@ class _Flow:
 
     def __init__(self, annotations: Mapping[str, str], are_fields_ordered: bool) -> None:
         self.findings: list[HashOrder] = []
-        self._annotations, self._are_fields_ordered = annotations, are_fields_ordered
+        self._annotations = annotations
+        self._are_fields_ordered = are_fields_ordered
         # By the text of a variable, or "name()" for what a function returns:
         self._sets: dict[str, str] = {}  # "set" or "frozenset", if it is a built-in one
         self._orders: dict[str, HashOrder] = {}  # the set whose order it has
 
     def scan(self, function: FunctionType, definition: ast.FunctionDef, is_entry: bool) -> None:
         """Add the findings of a function, and note what it returns."""
-        self._function, self._is_entry, self._source = function, is_entry, ast.unparse(definition)
+        self._function = function
+        self._is_entry = is_entry
+        self._source = ast.unparse(definition)
         self._new_objects: list[str] = []  # the variables that are no part of the state
         self._orders = {name: each for name, each in self._orders.items() if name.endswith("()")}
         self._sets = {name: each for name, each in self._sets.items() if name.endswith("()")}
@@ -181,7 +201,8 @@ class _Flow:
         return None
 
     def _order_of_call(self, call: ast.Call) -> HashOrder | None:
-        name, keywords = _last_name(call), {each.arg: each.value for each in call.keywords}
+        name = _last_name(call)
+        keywords = {each.arg: each.value for each in call.keywords}
         owner = call.func.value if isinstance(call.func, ast.Attribute) else None
         if name in ("pop", "items", "keys", "values") and not call.args and owner:
             order = self._iterated_order(owner)
@@ -203,7 +224,8 @@ class _Flow:
             case ast.Raise() | ast.Assert() | ast.FunctionDef():
                 return  # replicas do not compare the text of an error
             case ast.For(target, iterated, body) if order := self._iterated_order(iterated):
-                loop, items = order, _names(target)
+                loop = order
+                items = _names(target)
                 if any(isinstance(each, ast.Break) for part in body for each in ast.walk(part)):
                     self._orders |= dict.fromkeys(items, order)
             case ast.Assign([target, *_], value) | ast.AnnAssign(target, _, ast.expr() as value):
@@ -224,7 +246,8 @@ class _Flow:
             self._visit(child, loop, items)
 
     def _assign(self, target: ast.expr, value: ast.expr, loop: HashOrder | None) -> None:
-        text, order = ast.unparse(target), self._order(value)
+        text = ast.unparse(target)
+        order = self._order(value)
         self._sets[text] = self._set_kind(value)
         model: Any = self._function.__globals__.get(_last_name(value))
         if (

@@ -29,7 +29,9 @@ class SideTables:
     """An outbox, a key table and a mark table, which are empty or hold the given records."""
 
     def __init__(self, records: Iterable[tuple[Any, ...]] = ()) -> None:
-        self.outbox, self.keys, self.marks = Outbox(), KeyTable(), MarkTable()
+        self.outbox = Outbox()
+        self.keys = KeyTable()
+        self.marks = MarkTable()
         for record in records:
             if record[0].startswith("key"):
                 self.keys.load(record)

@@ -27,13 +27,16 @@ def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, byt
         pack_key = key.pack_key if isinstance(key, StoredForm) else key.serializer.pack
         keys = items if key.load is None else map(pack_key, items)
         values = chain.from_iterable(zip(keys, items.values(), strict=True))
-    pack, batch, length = packer(), bytearray(), 0
+    pack = packer()
+    batch = bytearray()
+    length = 0
     while group := tuple(islice(values, _VALUES_PER_GROUP)):
         batch += memoryview(pack(group))[1:]  # without the header of the array
         length += len(group)
         if len(batch) >= CHUNK_BYTES_MAX:
             yield name, bytes(batch), length
-            batch, length = bytearray(), 0
+            batch = bytearray()
+            length = 0
     if length:
         yield name, bytes(batch), length
 

@@ -161,7 +161,8 @@ class _After:
     """Is just greater than a value, or with ``is_start`` than all values that begin with it."""
 
     def __init__(self, value: Any, is_start: bool) -> None:
-        self._value, self._is_start = value, is_start
+        self._value = value
+        self._is_start = is_start
 
     def __gt__(self, other: Any) -> bool:
         return bool((other[: len(self._value)] if self._is_start else other) <= self._value)

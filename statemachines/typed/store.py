@@ -51,14 +51,17 @@ class ObjectStore:
     """
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
-        self.layout, self._access, self.checksum = layout, Access(), 0
+        self.layout = layout
+        self._access = Access()
+        self.checksum = 0
         self.orders_sets = level_in_force() >= FEATURE_TYPED_RULES
         # Each call has its own context variables, such as the precision of ``Decimal``.
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
         self._new_context = context.copy
         self._cached_results: dict[object, Any] = {}
-        default, owners = layout.factory(), Owners()
+        default = layout.factory()
+        owners = Owners()
         cells = self._cells = {
             f.attribute: make_cell(f, getattr(default, f.attribute), self._access)
             for f in layout.fields.values()
@@ -118,7 +121,8 @@ class ObjectStore:
 
     def capture(self) -> Callable[[], ObjectStore]:
         """Capture the state, and return a function that any thread may call once for a ``copy``."""
-        layout, values = self.layout, self._stored_values(in_place=False)
+        layout = self.layout
+        values = self._stored_values(in_place=False)
         trees = {name: cell.copy_trees() for name, cell in self._dict_cells.items()}
 
         def build() -> ObjectStore:
@@ -134,7 +138,9 @@ class ObjectStore:
         The result is that of a snapshot and a restore. But the containers share their items, which
         do not depend on the class unless their keys are records or only one class encodes them.
         """
-        values, shared, trees = self._stored_values(in_place=True), {}, {}
+        values = self._stored_values(in_place=True)
+        shared = {}
+        trees = {}
         for name, old in self.layout.fields.items():
             new = layout.fields[name]
             if old.kind is None or self._is_default(old.attribute, values[old.attribute]):
@@ -189,7 +195,10 @@ class ObjectStore:
         return self._new_context().run(self._call, "discard", function, *arguments)
 
     def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
-        access, layout, used, has_returned = self._access, self.layout, None, False
+        access = self._access
+        layout = self.layout
+        used = None
+        has_returned = False
         setcontext(layout.decimal_context.copy())
         access.is_writing = is_writing = mode != "read"
         if constants := is_writing and layout.constants:
@@ -211,7 +220,9 @@ class ObjectStore:
                 raise StateError(str(error)) from None
             raise
         finally:
-            access.is_writing, access.long_reads, access.failure = False, None, None
+            access.is_writing = False
+            access.long_reads = None
+            access.failure = None
             for table in self._indexed_tables:
                 table._end_log()
             if mode != "write" or not has_returned:
@@ -223,7 +234,8 @@ class ObjectStore:
 
     def _commit(self) -> None:
         """Validate every change of the call, and only then store them all. End the call."""
-        attributes, prepared = self._attributes, []
+        attributes = self._attributes
+        prepared = []
         owners: Owners = {}
         has_other_fields = len(attributes) != len(self._tables)
         for name, cell, table, value in self._tables:
@@ -244,7 +256,8 @@ class ObjectStore:
 
     def _commit_whole_values(self, owners: Owners) -> None:
         """Finish the validation, and store the fields that were not changed item by item."""
-        used, tables = self._find_used_fields(), self._dict_cells
+        used = self._find_used_fields()
+        tables = self._dict_cells
         whole = {n: v for n, v in used.items() if n not in tables or tables[n].is_assigned(v)}
         changes = self._prepare(whole, owners)
         if self.layout.constants:  # before the commit drops the call's objects
@@ -270,7 +283,9 @@ class ObjectStore:
 
     def _find_used_fields(self) -> dict[str, Any]:
         """Return the attributes that the call may have changed."""
-        attributes, idle_values, used = self._attributes, self._idle_values, {}
+        attributes = self._attributes
+        idle_values = self._idle_values
+        used = {}
         for name, _, table, value in self._tables:
             if table._touched or table._removed or len(table) != len(table._stored):
                 used[name] = value
@@ -323,7 +338,8 @@ class ObjectStore:
         }
 
     def _is_default(self, attribute: str, stored: Any) -> bool:
-        field, default = self._cells[attribute].field, self._defaults[attribute]
+        field = self._cells[attribute].field
+        default = self._defaults[attribute]
         if field.kind is None:
             return to_bytes(stored) == to_bytes(default)
         return len(stored) == len(default) and list(
@@ -352,7 +368,8 @@ class ObjectStore:
             ConfigurationInvalid: The class lacks a field of the snapshot, or its type differs.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
-        store, restored = cls(layout, layout.factory()), dict[str, Any]()
+        store = cls(layout, layout.factory())
+        restored = dict[str, Any]()
         for name, data, *batch in read_records(chunks):
             try:
                 field = layout.fields[name]

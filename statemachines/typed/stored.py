@@ -135,7 +135,8 @@ def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
 
 def inline_copy(schema: Schema, variable: str, function: str) -> str:
     """Return source that calls a copier, or for the most common types does the same itself."""
-    is_tuple, call = schema_kind(schema) == "tuple", f"{function}({variable})"
+    is_tuple = schema_kind(schema) == "tuple"
+    call = f"{function}({variable})"
     parts = schema_content(schema) if is_tuple else [schema]
     if any(each not in ("str", "int") for each in parts):
         return call

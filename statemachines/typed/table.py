@@ -34,15 +34,29 @@ _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
 
 _MISSING: Any = object()
-_get_item, _set_item, _delete_item = dict.__getitem__, dict.__setitem__, dict.__delitem__
+_get_item = dict.__getitem__
+_set_item = dict.__setitem__
+_delete_item = dict.__delitem__
 _has_item = dict.__contains__
 
 # Slots are read several times faster than other attributes of a ``dict``. A base class of a
 # ``defaultdict`` cannot have any, so each class that has instances declares them.
 _SLOTS = (
-    *("_path", "_annotation", "_access", "_form", "_load", "_fix_key", "_stored", "_touched"),
-    *("_removed", "_key_changes", "_index_entries", "_log", "_is_unordered"),
-    *("__dict__", "__weakref__"),
+    "_path",
+    "_annotation",
+    "_access",
+    "_form",
+    "_load",
+    "_fix_key",
+    "_stored",
+    "_touched",
+    "_removed",
+    "_key_changes",
+    "_index_entries",
+    "_log",
+    "_is_unordered",
+    "__dict__",
+    "__weakref__",
 )
 
 
@@ -137,7 +151,9 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def _commit(self, changes: dict[Any, Any]) -> None:
         """Store the call's deletions, and the stored form of its new and changed items. End it."""
-        stored, touched, removed = self._stored, self._touched, self._removed
+        stored = self._stored
+        touched = self._touched
+        removed = self._removed
         if self._index_entries is not None and (changes or removed):
             self._index_entries.commit(stored, changes, removed)
         if removed:
@@ -161,7 +177,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         off until something depends on the order, which nothing can without calling its methods. But
         compiled code, such as a JSON encoder, may read other values directly.
         """
-        stored, removed = self._stored, self._removed
+        stored = self._stored
+        removed = self._removed
         for key in self._touched:
             if key in stored and key not in removed:
                 self._show_stored(key)
@@ -271,7 +288,8 @@ class Table(dict[Any, Any], metaclass=_TableType):
         self._key_changes += bool(self)
         if self._log is not None:
             self._log += dict.keys(self)
-        self._touched, self._removed = {}, dict.fromkeys(self._stored)
+        self._touched = {}
+        self._removed = dict.fromkeys(self._stored)
         dict.clear(self)
 
     def update(self, other: Any = (), /, **items: Any) -> None:
@@ -374,8 +392,21 @@ def _make_level_9_attribute(name: str) -> property:
 
 
 for _name in (
-    *("access", "annotation", "builtin", "check_writing", "commit", "find_key", "fix_key", "guard"),
-    *("load", "path", "removed", "reset", "show_stored", "stored", "touched"),
+    "access",
+    "annotation",
+    "builtin",
+    "check_writing",
+    "commit",
+    "find_key",
+    "fix_key",
+    "guard",
+    "load",
+    "path",
+    "removed",
+    "reset",
+    "show_stored",
+    "stored",
+    "touched",
 ):
     setattr(Table, _name, _make_level_9_attribute(_name))
 
@@ -471,7 +502,10 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
         )
     for name, value in attributes.items():
         setattr(table, f"_{name}", value)
-    table._stored, table._touched, table._removed, table._key_changes = stored, {}, {}, 0
+    table._stored = stored
+    table._touched = {}
+    table._removed = {}
+    table._key_changes = 0
     table._log = None
     table._reset()
     return table

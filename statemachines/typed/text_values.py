@@ -104,7 +104,8 @@ def _format_ip(value: Any) -> str:
 
 def _load_url(cls: Any, has_one_host: bool, text: str) -> Any:
     """Create a URL with exactly this text. Its constructor would validate and normalize it."""
-    core, parsed = sys.modules["pydantic_core"], None
+    core = sys.modules["pydantic_core"]
+    parsed = None
     with suppress(ValueError):
         parsed = (core.Url if has_one_host else core.MultiHostUrl)(text)
     url = object.__new__(cls)

@@ -42,7 +42,10 @@ class PinnedZone(tzinfo):
 
     def __init__(self, label: str, wall: datetime, offset: timedelta, has_rules: bool) -> None:
         self.key = label[1:]
-        self._label, self._wall, self._offset, self._has_rules = label, wall, offset, has_rules
+        self._label = label
+        self._wall = wall
+        self._offset = offset
+        self._has_rules = has_rules
 
     def __reduce__(self) -> tuple[Any, ...]:
         return PinnedZone, (self._label, self._wall, self._offset, self._has_rules)
@@ -114,7 +117,9 @@ def label_of(value: datetime) -> str:
 
 def attach_zone(value: datetime, label: str) -> datetime:
     """Return the inverse of ``label_of`` for a value with a fixed offset, or raise ValueError."""
-    kind, name, offset = label[:1], label[1:], value.utcoffset()
+    kind = label[:1]
+    name = label[1:]
+    offset = value.utcoffset()
     if offset is not None and kind == _FIXED:
         return value.replace(tzinfo=timezone(offset, name))
     if offset is None or kind not in (_RULES, _PINNED) or not _KEY_PATTERN.fullmatch(name):
