@@ -25,7 +25,7 @@ SYNONYMS: Final = {
     "describe": ("show", "get", "explain"),
     "dump": ("export", "backup"),
     "edit": ("put", "update"),
-    "erase": ("snapshot",),
+    "erase": ("snapshot --purge",),
     "fetch": ("get", "show"),
     "follow": ("watch",),
     "found": ("init",),
@@ -40,7 +40,7 @@ SYNONYMS: Final = {
     "ls": ("list", "status"),
     "new": ("init", "submit", "add"),
     "ps": ("status", "list"),
-    "purge": ("snapshot",),
+    "purge": ("snapshot --purge",),
     "read": ("get", "show"),
     "rm": ("delete", "remove", "cancel"),
     "remove": ("delete", "cancel"),
@@ -60,7 +60,7 @@ SYNONYMS: Final = {
 }
 """Maps other tools' command names to their equivalents in this CLI.
 
-The first equivalent that exists in the current command group is suggested.
+The first equivalent that exists in the current command group is suggested. It may have options.
 """
 
 
@@ -74,7 +74,7 @@ def suggest_commands(name: str, names: Sequence[str], ctx: click.Context) -> lis
     """
     name = name.lower()
     prefix = " ".join(["paxos", *_command_path(ctx)])
-    synonyms = [other for other in SYNONYMS.get(name, ()) if other in names][:1]
+    synonyms = [other for other in SYNONYMS.get(name, ()) if other.split()[0] in names][:1]
     matches = synonyms or ([name] if name in names else get_close_matches(name, names, n=1))
     return [f"{prefix} {each}" for each in matches] or _find_in_all_groups(name, ctx.find_root())
 

@@ -13,6 +13,8 @@ from tests.cli.replicas import paxos
         ("sttaus", "paxos status"),
         ("Status", "paxos status"),
         ("start", "paxos serve"),
+        ("purge", "paxos snapshot --purge"),
+        ("erase", "paxos snapshot --purge"),
         ("config set k 1", "paxos config put"),
         ("config rm k", "paxos config delete"),
         ("config lsit", "paxos config list"),
