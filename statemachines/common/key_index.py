@@ -171,10 +171,6 @@ class KeyIndex(Generic[Key]):
             index &= index - 1
         return count
 
-    def rank_and_predecessor(self, key: Key) -> tuple[int, Key | None]:
-        """Return the number of keys that are less than ``key``, and the greatest of them."""
-        return self.rank(key), self.before(key)
-
     def between(self, first: int, end: int, *, reverse: bool = False) -> Iterator[Key]:
         """Yield the keys at the positions ``[first, end)``. The set must not change meanwhile."""
         if first >= end:

@@ -52,7 +52,8 @@ class WaitQueueIndex:
         count, predecessors = 0, []
         for mode in (False,) if shared else (False, True):
             if queue := self._queues.get((prefix, mode)):
-                older_key_count, predecessor = queue.rank_and_predecessor((create_revision, ""))
-                count += older_key_count
-                predecessors += [] if predecessor is None else [predecessor]
+                bound = (create_revision, "")
+                count += queue.rank(bound)
+                if (predecessor := queue.before(bound)) is not None:
+                    predecessors.append(predecessor)
         return count, max(predecessors)[1] if predecessors else None

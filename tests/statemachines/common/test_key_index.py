@@ -112,7 +112,8 @@ def test_key_index_counts_the_smaller_keys_across_blocks() -> None:
     index = KeyIndex(list(range(0, 3000, 2)))
     for key in range(3002):
         count = min((key + 1) // 2, 1500)
-        assert index.rank_and_predecessor(key) == (count, 2 * count - 2 if count else None)
+        assert index.rank(key) == count
+        assert index.before(key) == (2 * count - 2 if count else None)
 
 
 @given(
