@@ -55,9 +55,22 @@ class Index(Generic[V]):
         attributes: The names of the records' fields, such as ``"email"`` or ``"address.city"``. One
             of them may be, or lead through, a list, set or dictionary: a record then has an entry
             for each different item. Without any, the values themselves are sorted.
+        unsupported: An index has no options. One such as ``unique=True`` raises a ``TypeError``
+            that says what to do instead.
     """
 
-    def __init__(self, field: str, *attributes: str) -> None:
+    def __init__(self, field: str, *attributes: str, **unsupported: NoReturn) -> None:
+        if "unique" in unsupported:
+            raise TypeError(
+                "typed.Index has no unique=. Commands run one at a time, so check in the command"
+                " instead, as in `if state.by_email.count(self.email): raise ...`"
+            )
+        if unsupported:
+            raise TypeError(
+                f"typed.Index has no {min(unsupported)}=. It takes only names, as in"
+                ' typed.Index("orders", "email"). For a descending order, pass reverse=True to the'
+                " lookup. To sort by a computed value, store it in a field"
+            )
         for each in (field, *attributes):
             if type(each) is not str or not each:
                 raise TypeError(
@@ -66,7 +79,7 @@ class Index(Generic[V]):
                 )
         self._field = field
         self._attributes = attributes
-        self._name = ""
+        self._name = ""  # of the class attribute, once the class body has run
         self._specs: dict[type, IndexSpec] = {}  # a subclass may annotate the field differently
 
     def __set_name__(self, owner: type, name: str) -> None:

@@ -96,6 +96,14 @@ def test_index_needs_a_dictionary_of_a_transactional_state():
         typed.Index("orders", lambda order: order.email)
 
 
+@pytest.mark.parametrize(
+    ("option", "advice"), [("unique", r"\.count\("), ("descending", "reverse=True")]
+)
+def test_index_with_an_option_says_what_to_do_instead(option, advice):
+    with pytest.raises(TypeError, match=f"has no {option}=.*{advice}"):
+        typed.Index("orders", "email", **{option: True})
+
+
 class Category(NamedTuple):
     parent: "Category | None"
 
