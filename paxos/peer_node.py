@@ -307,7 +307,8 @@ class _MemberSupervisor:
                     nursery.start_soon(watch_archive, settings.archive.location, check)
                 while not directory.may_open:
                     record = directory.me.record
-                    step = await driver.next_step(rules, record.cluster if record else "", on_wait)
+                    cluster = record.cluster if record else ""
+                    step = await driver.next_step(rules, cluster, on_wait, lambda: None)
                     if isinstance(step, Restore):
                         if (record := await self._restore(check, driver)) is None:
                             rules = directory.rules(trio.current_time(), check)

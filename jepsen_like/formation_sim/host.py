@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
+from typing import Any
 
 from jepsen_like.formation_sim.archive import Archiver
 from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount, Violation
@@ -48,7 +49,7 @@ class Process:
         defaults = replace(_DEFAULT_CLUSTER_FILE, tls=self._tls)
         self.directory = NodeDirectory(self._files, host.placement, defaults, rng)
         self.log: Log | None = None
-        self.rules: Survey
+        self.rules: Survey[Any]
         self.has_exited = False
         self.started_at = now
         self.called_at = float("-inf")

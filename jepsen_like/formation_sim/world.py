@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
+from typing import Any
 
 from jepsen_like.formation_sim.archive import LOCATION, Archiver, Bucket, replay
 from jepsen_like.formation_sim.consensus import Cluster, LogsByVoter, State
@@ -39,7 +40,7 @@ class Probe:
 
     sender: Host
     process: Process
-    rules: Survey
+    rules: Survey[Any]
     url: str
     epoch: int
     body: bytes

@@ -58,7 +58,6 @@ from paxos.formation.records import (
 from paxos.formation.retirement import RETIRED_FILE
 from paxos.formation.rules import ArchiveCheck, CandidateRules
 from paxos.formation.steps import Bind, Copied, Install, Open, Refuse, Step
-from paxos.formation.survey import Survey
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
 from paxos.storage.directory import (
@@ -101,8 +100,10 @@ class NodeDirectory:
     Attributes:
         file: The directory's cluster file, or ``defaults``.
         node: The ID of the node's log, or None while the node is a candidate.
-        me: The node's incarnation and record.
-        may_open: Whether there is a log, and it belongs at the node's URL.
+        me: The node's incarnation and record. A candidate stores them before they change here, so
+            it never tells a peer anything that a crash could undo.
+        may_open: Whether there is a log, it belongs at the node's URL, and no check of the peers
+            is pending. It implies that ``node`` is set.
 
     Raises:
         ConfigurationInvalid: The directory belongs to another cluster or to several nodes.
@@ -116,7 +117,10 @@ class NodeDirectory:
         self._placement = placement
         self._rng = rng
         self._path = defaults.path.parent
+        # Tells this process from one that runs on a copy of the directory. It is never 0.
         self._boot = rng.getrandbits(62) + 1
+        # What the log's home file says. ``_write_home`` changes the file first, and skips the write
+        # if this is equal. A candidate has no such file, and is at home at its own URL.
         self._home = Home(placement.url)
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
@@ -142,6 +146,7 @@ class NodeDirectory:
         if self._home.is_replaced:
             text = f"node {self.node} was replaced. To rejoin, give it the other nodes as peers"
             self.abandon_log(StorageError(text))
+        # The files as this node last left them. Any difference is another process's work.
         self._contents = self._read_contents()
 
     @property
@@ -149,7 +154,7 @@ class NodeDirectory:
         """Whether the node has a log, and has yet to get its vote."""
         return self.node is not None and self._files.exists(JOINING_FILE)
 
-    def rules(self, now: float, archive: ArchiveCheck) -> Survey:
+    def rules(self, now: float, archive: ArchiveCheck) -> CandidateRules | DisplacedRules:
         """Return the rules of a node that may not open a log yet, without any answers."""
         arguments = (self._placement, self.me, self._boot, now)
         if self.node is None:
@@ -404,14 +409,14 @@ class NodeDirectory:
         return (others[-1].incarnation, str(self._path / self._log_name)) if others else None
 
     def _assume_identity(self, node: NodeId) -> None:
-        self.node = node
         entry = self.file.node(node)
+        self.node = node
         placement = self._placement
         joining = self._read_if_valid(JOINING_FILE, decode_candidate)
         is_successor = joining is not None and joining.is_successor
         self.me = Candidate(entry.incarnation, record_from_file(self.file), False, is_successor)
         stored = self._read_if_valid(f"{entry.data}/{HOME_FILE}", decode_home)
-        self._home = stored or Home("")
+        self._home = stored or Home("")  # without a valid file, ``_write_home`` below must write
         home = stored or Home(entry.url)
         if not (home.original or home.is_replaced or placement.is_at(home.url)):
             latest = self._files.read_configuration(self.file, node)

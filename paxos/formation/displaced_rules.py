@@ -18,7 +18,7 @@ from pathlib import Path
 
 from paxos.cluster import FILE_NAME
 from paxos.core.ids import NodeId
-from paxos.formation.messages import Candidate, ClusterView, Home, Phase, Probe, ProbeResponse
+from paxos.formation.messages import Candidate, Home, Phase, Probe, ProbeResponse
 from paxos.formation.placement import Placement
 from paxos.formation.retirement import describe_retirement
 from paxos.formation.steps import Copied, Open, Step, Wait
@@ -29,7 +29,7 @@ OWN_URL_TIMEOUT_S = 1.0
 """How long a restart waits to see who answers at its own URL. DNS may still have an old address."""
 
 
-class DisplacedRules(Survey):
+class DisplacedRules(Survey[None]):
     """The decision whether a log may be opened at this node's URL.
 
     Args:
@@ -68,21 +68,19 @@ class DisplacedRules(Survey):
         is_home = self._placement.is_at(self._home.url) and not self._home.original
         return Phase.MEMBER if is_home else Phase.DISPLACED
 
-    def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
+    def urls_to_probe(self, now: float, own_view: None = None) -> tuple[str, ...]:
         """See ``Survey``. The log's old address is only checked for the original."""
         if self._home.original or self._retired:
             return ()
         if self._placement.is_at(self._home.url):
             return self._placement.peers if self._is_restored else (self._placement.url,)
-        return unique_urls(self._home.url, *super().urls_to_probe(now))
+        return unique_urls(self._home.url, *super().urls_to_probe(now, own_view))
 
-    def answer(
-        self, probe: Probe, now: float, own_view: ClusterView | None = None
-    ) -> ProbeResponse:
+    def answer(self, probe: Probe, now: float, own_view: None = None) -> ProbeResponse:
         """See ``Survey``."""
-        return replace(super().answer(probe, now), retired=self._retired)
+        return replace(super().answer(probe, now, own_view), retired=self._retired)
 
-    def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
+    def decide(self, now: float, own_view: None = None) -> Step:
         """See ``Survey``."""
         home = self._home
         url = self._placement.url

@@ -12,9 +12,8 @@ from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
-from paxos.formation.messages import ClusterView
 from paxos.formation.steps import Propose, Step, Wait
-from paxos.formation.survey import Survey
+from paxos.formation.survey import Survey, View
 from paxos.logging.setup import logger
 
 PROBE_INTERVAL_MIN_S = 0.05
@@ -46,10 +45,10 @@ class FormationDriver:
 
     async def next_step(
         self,
-        rules: Survey,
+        rules: Survey[View],
         cluster: str,
         on_wait: Callable[[Wait], None],
-        own_view: Callable[[], ClusterView | None] = lambda: None,
+        own_view: Callable[[], View],
     ) -> Step:
         """Probe, wait and make membership changes, until another kind of step is due.
 
@@ -57,13 +56,13 @@ class FormationDriver:
             rules: The rules.
             cluster: The ID of the node's cluster, if it has one.
             on_wait: Called after each round of probes that leads to no step.
-            own_view: Returns the node's view, once it runs.
+            own_view: Returns the node's view, or None for rules whose log is not open.
         """
         self._last_logged = ("", trio.current_time())
         in_flight: set[str] = set()
         probes_done = trio.Event()
 
-        async def probe_peer(url: str, view: ClusterView | None) -> None:
+        async def probe_peer(url: str, view: View) -> None:
             epoch = rules.epoch
             response = await probes.probe(url, self._transport_for, rules.probe_for(url, view))
             rules.record_response(url, epoch, response)

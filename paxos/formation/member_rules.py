@@ -34,7 +34,7 @@ AUDIT_INTERVAL_S = 5.0
 """How often an idle node probes: a settled one its own URL and strangers, a learner everyone."""
 
 
-class MemberRules(Survey):
+class MemberRules(Survey[ClusterView]):
     """The decisions of one node while its log is open.
 
     Args:
@@ -57,14 +57,23 @@ class MemberRules(Survey):
         find_returned_log: Callable[[], tuple[int, str] | None] = lambda: None,
     ) -> None:
         super().__init__(placement, me, boot, now)
+        # These two only change from True to False. Both hold if a node moves before it has its
+        # vote, and the move is then finished first.
         self._is_joining = is_joining
         self._is_moving = is_moving
         self._find_returned_log = find_returned_log
+        # When this learner was first connected and caught up, or infinity. Its probation starts
+        # then, and does not start again if it falls behind.
         self._serving_since = float("inf")
-        self._settled_member: Member | None = None  # this node's entry, once it has joined or moved
+        # This node's entry at the last decision. None while it is joining, moving or not listed.
+        self._settled_member: Member | None = None
+        # When it next probes the URLs that it otherwise skips; see ``AUDIT_INTERVAL_S``.
         self._next_audit = now
-        self._is_idle = False  # whether it is a learner that may wait for a long time
-        # Where each member was found running, and the configuration that may not have that URL.
+        # Whether the last decision was that this learner, past its probation, still waits for a
+        # vote. That may last indefinitely, so it probes only at audits while it has a leader.
+        self._is_idle = False
+        # By incarnation, the URL at which a member was last found running, and the latest
+        # configuration version at that time. A later configuration overrides the URL.
         self._locations: dict[int, tuple[str, int]] = {}
 
     def finish(self) -> None:
@@ -127,9 +136,8 @@ class MemberRules(Survey):
 
     # --- probes -----------------------------------------------------------------------------------
 
-    def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
+    def urls_to_probe(self, now: float, own_view: ClusterView) -> tuple[str, ...]:
         """See ``Survey``. A settled node probes only peers that it has no connection to."""
-        assert own_view is not None
         configuration = own_view.configuration
         placement = self._placement
         is_audit_due = now >= self._next_audit
@@ -141,7 +149,7 @@ class MemberRules(Survey):
         callers = [c.url for c in self._recent_calls(now) if c.url and self._is_foreign(c.cluster)]
         if not self._is_settled(own_view):
             own_urls = () if self._is_joining or self._is_moving else member_urls(configuration)
-            return unique_urls(*callers, *own_urls, *super().urls_to_probe(now))
+            return unique_urls(*callers, *own_urls, *super().urls_to_probe(now, own_view))
         me = configuration.member(own_view.node)
         assert me is not None
         connected = [m.url for m in configuration.members if m.node in own_view.connected]
@@ -160,20 +168,16 @@ class MemberRules(Survey):
             if url in callers or (url != me.url and self._is_member(own_view, url))
         )
 
-    def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
+    def probe_for(self, url: str, own_view: ClusterView) -> Probe:
         """See ``Survey``."""
-        assert own_view is not None
         assert self._me.record is not None
         is_expected = self._is_member(own_view, url) or self._is_listed_relative(url)
         cluster = self._me.record.cluster if is_expected else ""
         is_new = self._is_joining and not self._me.is_successor
         return Probe(url=self._placement.url, cluster=cluster, is_new=is_new)
 
-    def answer(
-        self, probe: Probe, now: float, own_view: ClusterView | None = None
-    ) -> ProbeResponse:
+    def answer(self, probe: Probe, now: float, own_view: ClusterView) -> ProbeResponse:
         """See ``Survey``. A node that has not moved answers with the URL that its peers know."""
-        assert own_view is not None
         response = super().answer(probe, now, own_view)
         me = self._own_member(own_view)
         is_current = self._phase(now) is Phase.MEMBER
@@ -234,7 +238,7 @@ class MemberRules(Survey):
         if not clusters:
             return "", False
         peers = ", ".join(
-            f"{url} is in {'the retired ' * (url in retired)}cluster {each}"
+            f"{url} is in {'the retired cluster' if url in retired else 'cluster'} {each}"
             for url, each in sorted(clusters.items())
         )
         return (
@@ -245,9 +249,8 @@ class MemberRules(Survey):
 
     # --- decisions --------------------------------------------------------------------------------
 
-    def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
-        """See ``Survey``."""
-        assert own_view is not None
+    def decide(self, now: float, own_view: ClusterView) -> Step:
+        """See ``Survey``. The reasons to stop come first, because they need no leader."""
         assert self._me.record is not None
         for response in self._responses.values():
             if reason := reason_to_retire(self._me.record.lineage, own_view, response):
@@ -260,20 +263,31 @@ class MemberRules(Survey):
         self._settled_member = me if self._phase(now) is Phase.MEMBER else None
         if self._is_settled(own_view):
             return Wait("")
-        for url in (self._placement.url, me.url if me and not self._is_moving else ""):
-            # Of two processes with one identity, only one that is cut off and behind gives way.
-            twin = self._responses.get(address(url))
-            twin_view = twin.view if twin and self._is_twin(twin) else None
-            if (
-                twin_view
-                and twin_view.leader
-                and twin_view.applied_through >= own_view.applied_through
-            ):
-                return Copied(url)
+        if copied := self._yield_to_twin(own_view, me):
+            return copied
         leader = self._find_leader()
         if leader is None or leader[1].configuration.version != latest.version:
             return self._wait_for_leader(latest, self._returned_log_fix(latest))
         url, view = leader
+        return self._decide_with_leader(now, url, view, own_view)
+
+    def _yield_to_twin(self, own_view: ClusterView, me: Member | None) -> Copied | None:
+        """Of two processes with one identity, only one that is cut off and behind gives way."""
+        recorded_url = me.url if me and not self._is_moving else ""
+        for url in (self._placement.url, recorded_url):
+            twin = self._responses.get(address(url))
+            view = twin.view if twin and self._is_twin(twin) else None
+            if view and view.leader and view.applied_through >= own_view.applied_through:
+                return Copied(url)
+        return None
+
+    def _decide_with_leader(
+        self, now: float, url: str, view: ClusterView, own_view: ClusterView
+    ) -> Step:
+        """Return the next step toward being settled, given the leader's ``url`` and ``view``.
+
+        The order is: be listed, record a new address, clean up after replacements, get a vote.
+        """
         # The URLs of the bootstrap configuration may differ between the nodes.
         latest = view.configuration
         me = self._own_member(view)

@@ -16,7 +16,6 @@ from paxos.core.config import Member, Part
 from paxos.formation.messages import (
     BootstrapRecord,
     Candidate,
-    ClusterView,
     Phase,
     Probe,
     ProbeResponse,
@@ -52,7 +51,7 @@ class ArchiveCheck:
     failure: str = ""
 
 
-class CandidateRules(Survey):
+class CandidateRules(Survey[None]):
     """The decisions of one node, from an empty directory until it has a log.
 
     Create a new instance after each durable step, so that the next decision uses new answers.
@@ -93,23 +92,21 @@ class CandidateRules(Survey):
     def _expects_cluster(self) -> bool:
         return bool(self._placement.cluster) and not self._archive.restore
 
-    def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
+    def probe_for(self, url: str, own_view: None = None) -> Probe:
         """See ``Survey``."""
         return Probe(self._may_bootstrap, self._placement.url, is_new=not self._me.is_successor)
 
-    def answer(
-        self, probe: Probe, now: float, own_view: ClusterView | None = None
-    ) -> ProbeResponse:
+    def answer(self, probe: Probe, now: float, own_view: None = None) -> ProbeResponse:
         """See ``Survey``."""
         if probe.may_bootstrap and not self._may_bootstrap:
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
-        response = super().answer(probe, now)
+        response = super().answer(probe, now, own_view)
         archive = self._archive
         return replace(response, restore=archive.restore, objection=archive.objection)
 
-    def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
+    def decide(self, now: float, own_view: None = None) -> Step:
         """See ``Survey``."""
         record = self._me.record
         if record is None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
+from typing import Generic, TypeVar
 
 from paxos.core.config import Configuration, Member, Part
 from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
@@ -30,8 +31,11 @@ CALLERS_MAX = 32
 
 _NO_ANSWER_YET = "no answer yet"
 
+View = TypeVar("View", bound=ClusterView | None)
+"""A node's own view of its cluster: a ``ClusterView`` while its log is open, and None before."""
 
-class Survey(ABC):
+
+class Survey(ABC, Generic[View]):
     """The answers to a node's probes, and the probes that it has received.
 
     Args:
@@ -42,6 +46,7 @@ class Survey(ABC):
 
     Attributes:
         epoch: Read it before sending a probe, and pass it to ``record_response`` with the answer.
+            It only rises. A candidate binds to no record from a probe of an earlier epoch.
     """
 
     def __init__(self, placement: Placement, me: Candidate, boot: int, now: float) -> None:
@@ -50,22 +55,28 @@ class Survey(ABC):
         self._me = me
         self._boot = boot
         self._started_at = now
-        self._responses: dict[str, ProbeResponse] = {}  # all three by address
+        # By address, the answer to the latest probe that has ended. A failed probe removes it.
+        self._responses: dict[str, ProbeResponse] = {}
+        # By address, why a probe last failed. A later answer leaves it in place, so it counts only
+        # while the address is not in ``_responses``.
         self._errors: dict[str, str] = {}
+        # For each key of ``_responses``, the ``epoch`` at which its probe was sent.
         self._response_epochs: dict[str, int] = {}
-        self._calls: dict[Probe, float] = {}  # when each was last received, oldest first
+        # When each probe was last received, oldest first. It has at most ``CALLERS_MAX`` entries,
+        # which may have expired; see ``_recent_calls``.
+        self._calls: dict[Probe, float] = {}
         self.epoch = 0
 
     @abstractmethod
-    def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
-        """Return the next step. ``own_view`` is this node's view, once it runs."""
+    def decide(self, now: float, own_view: View) -> Step:
+        """Return the next step."""
 
     @abstractmethod
     def _phase(self, now: float) -> Phase: ...
 
     # --- probes -----------------------------------------------------------------------------------
 
-    def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
+    def urls_to_probe(self, now: float, own_view: View) -> tuple[str, ...]:
         """Return the listed URLs, and those of the members that the nodes there know."""
         views = [
             response.view
@@ -77,13 +88,11 @@ class Survey(ABC):
         latest = max((each.configuration for each in views), key=_version, default=None)
         return unique_urls(*member_urls(latest), *self._placement.peers)
 
-    def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
+    def probe_for(self, url: str, own_view: View) -> Probe:
         """Return the probe to send to ``url``."""
         return Probe(url=self._placement.url)
 
-    def answer(
-        self, probe: Probe, now: float, own_view: ClusterView | None = None
-    ) -> ProbeResponse:
+    def answer(self, probe: Probe, now: float, own_view: View) -> ProbeResponse:
         """Answer a probe."""
         self.record_call(probe, now)
         calls = self._recent_calls(now)
@@ -140,7 +149,9 @@ class Survey(ABC):
         listed = {each.record.cluster for each in self._responses.values() if each.record}
         cluster = next((c for c in clusters if self._is_foreign(c) and c not in listed), "")
         urls = ", ".join(sorted({each.url for each in calls if each.url}))
-        return cluster and f"members of cluster {cluster}" + (urls and f" ({urls})")
+        if not cluster:
+            return ""
+        return f"members of cluster {cluster} ({urls})" if urls else f"members of cluster {cluster}"
 
     # --- clusters and members ---------------------------------------------------------------------
 
