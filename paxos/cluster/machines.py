@@ -34,9 +34,14 @@ class MachineClaim:
         MachineInvalid: A node has acquired one of ``machines``.
     """
 
+    # The instances that a node of this process has acquired, by ``id``. An entry outlives its node,
+    # because the instance keeps the state, and ends with the instance or with ``release``.
     _used: ClassVar[WeakValueDictionary[int, StateMachine]] = WeakValueDictionary()
-    # The used instances whose ``__slots__`` allow no weak reference.
+    # The same for instances whose ``__slots__`` allow no weak reference. Released versions accept
+    # those, so they cannot be refused. The strong reference keeps the ``id`` from being reused. No
+    # instance is in both registries.
     _retained: ClassVar[dict[int, StateMachine]] = {}
+    # Nodes may start in several threads, so ``acquire`` must check and record atomically.
     _lock = threading.Lock()
 
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:

@@ -252,8 +252,7 @@ async def _open_with_client(
         others = [entry for entry in cluster.entries if entry.id != replica.id]
         if isinstance(source, NodeSettings):
             # The file of a directory that has moved has the URLs of another deployment.
-            peers = [url for url in source.placement.peers if not source.placement.is_at(url)]
-            others = [NodeEntry(replica.id + n, url, "", 0) for n, url in enumerate(peers, 1)]
+            others = _peer_entries(source, replica.id)
         target = replace(cluster, nodes=(own_entry, *others), joined=())
         read_replica_url = None if replica.part is Part.WITNESS else replica.url
         # A custom transport may authenticate, record or partition, so it is never bypassed.
@@ -267,6 +266,16 @@ async def _open_with_client(
             replica.client = client
             replica.lifecycle.on_failure = partial(_report_failure, replica, options)
             yield replica
+
+
+def _peer_entries(settings: NodeSettings, own_id: NodeId) -> list[NodeEntry]:
+    """Return the other peers as endpoints for the node's client.
+
+    A peer list has no node IDs, so these are placeholders that differ from ``own_id``.
+    """
+    placement = settings.placement
+    urls = [url for url in placement.peers if not placement.is_at(url)]
+    return [NodeEntry(node, url, "", 0) for node, url in enumerate(urls, own_id + 1)]
 
 
 def _report_failure(node: Node, options: StartOptions, error: BaseException) -> None:

@@ -50,7 +50,9 @@ class _NodeOpener:
     def __init__(self, node_factory: NodeFactory) -> None:
         self._node_factory = node_factory
         self._scope = trio.CancelScope()
+        # Whether the caller has stopped waiting. Only the caller's thread sets it, for good.
         self._is_abandoned = False
+        # The node's trio run, or None until that has started. Only the node's thread sets it.
         self.token: trio.lowlevel.TrioToken | None = None
         self.node: Node
         """The node, once it is open."""

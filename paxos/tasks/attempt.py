@@ -53,7 +53,10 @@ class RunningTask:
         self.cancelled = False
         self._on_progress = on_progress
         self._on_awaited = on_awaited
+        # The IDs of the tasks that it is waiting for, once for each wait. They may use its slot.
         self._awaited: list[str] = []
+        # When it first polled each unstarted task, on the monotonic clock. Infinity once it has
+        # been warned about that task.
         self._first_polls: dict[str, float] = {}
 
     def progress(self, message: object) -> None:

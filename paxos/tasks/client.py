@@ -159,6 +159,8 @@ class TaskHandle(Generic[R]):
         try:
             await self._tasks.log.cancel(self.id)
         except CommandFailed as failure:
+            # The task log reports this only as text. Reading the state instead would race with a
+            # retry of the dead task.
             if str(failure) not in (f"task {self.id} is done", f"task {self.id} is dead"):
                 raise
             return False

@@ -36,7 +36,7 @@ from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
 from statemachines.typed.access import CURRENT_CALL, fail_call
 from statemachines.typed.annotations import resolve
-from statemachines.typed.arms import kinds_in
+from statemachines.typed.arms import Schema, children, kinds_in, schema_content, schema_kind
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import may_have_aware_datetime
 from statemachines.typed.level import level_in_force
@@ -70,6 +70,8 @@ class TaskFunction(Generic[P, R_co]):
         is_async: Whether it is an ``async def``.
     """
 
+    __runs_in_worker__ = True  # so ``statemachines.typed.determinism`` does not scan its body
+
     def __init__(self, function: Callable[P, R_co], kind: str, options: TaskOptions) -> None:
         if not inspect.isroutine(inspect.unwrap(function)):
             raise TypeError(f"@task decorates a function, not {function!r}; options are keywords")
@@ -83,7 +85,7 @@ class TaskFunction(Generic[P, R_co]):
         self._signature = inspect.signature(function)
         self._serializers = _build_serializers(function, self._signature)
         schemas = {name: each.schema for name, each in self._serializers.items()}
-        self._has_datetimes = any(each in repr(schemas) for each in ("'datetime'", "'json'"))
+        self._has_datetimes = any(map(_may_hold_datetime, schemas.values()))
         self._encode_payload = encode_with_zones if self._has_datetimes else to_bytes
         self._default_adders = {name: make_default_adder(each) for name, each in schemas.items()}
         self._resolvers = {
@@ -287,6 +289,12 @@ class TaskFunction(Generic[P, R_co]):
             raise TypeError(
                 f"{_describe_parameter(self.kind, 'return')} has another type: {error}"
             ) from None
+
+
+def _may_hold_datetime(schema: Schema) -> bool:
+    if schema_content(schema) == "datetime" or schema_kind(schema) == "json":
+        return True
+    return any(map(_may_hold_datetime, children(schema)))
 
 
 def _timeout_s(options: TaskOptions) -> float | None:

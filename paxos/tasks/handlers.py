@@ -121,6 +121,8 @@ class _ProgressPublisher:
     def __init__(self, work: Work) -> None:
         self._work = work
         self._trio_token = trio.lowlevel.current_trio_token()
+        # The newest message. A thread replaces it before it notifies, so ``run`` may skip messages,
+        # but never sends an older one after a newer one.
         self._latest = b""
         self._changed = Notifier()
 

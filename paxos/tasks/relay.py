@@ -56,7 +56,10 @@ class Relay:
         self._log = TaskLogClient(client, machine)
         self._log_name = machine
         self._functions = {each.kind: each for each in functions}
+        # The names that ``run`` skips, so that no machine has two followers. A name stays if its
+        # machine has no outbox, and is removed if the machine is gone.
         self._known_machines = {machine, ""}
+        # The last warning about each machine or kind, which is not logged twice in a row.
         self._warnings: dict[str, str] = {}
 
     async def run(self) -> None:

@@ -97,7 +97,9 @@ class EmbeddedWorker:
             speed=to_micro_units(options.get("speed", 1), "speed"),
             price=to_micro_units(options.get("price", 0), "price"),
         )
+        # The caller's asyncio loop, in which async functions run. None in other programs.
         self._loop: asyncio.AbstractEventLoop | None = None
+        # Set once, at the worker's first event.
         self._started: Future[None] = _uncancellable_future()
         # Set on exit: whether to finish the running tasks.
         self._should_drain: Future[bool] = _uncancellable_future()

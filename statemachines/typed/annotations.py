@@ -171,11 +171,19 @@ def _map_leaves(annotation: Any, convert: Callable[[Any], Any]) -> Any:
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is None:
         return convert(annotation)
-    count = 0 if kind is Literal else 1 if kind is Annotated else len(inner)
+    count = len(inner)  # of the leading arguments that are types, and not values or metadata
+    if kind is Literal:
+        count = 0
+    elif kind is Annotated:
+        count = 1
     new = (*(_map_leaves(each, convert) for each in inner[:count]), *inner[count:])
     if all(a is b for a, b in zip(inner, new, strict=True)):
         return annotation
-    generic = _UNION if kind is UnionType else _ANNOTATED if kind is Annotated else kind
+    generic = kind
+    if kind is UnionType:
+        generic = _UNION
+    elif kind is Annotated:
+        generic = _ANNOTATED
     return generic[new if len(new) > 1 else new[0]]
 
 

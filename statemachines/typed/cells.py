@@ -152,6 +152,8 @@ class ListCell(Cell):
     again. ``stored`` is replaced and never changed.
     """
 
+    # The decoded items, in the order of ``stored``, or None until a call needs them. Only immutable
+    # items are cached, and a call gets a copy of this list.
     _items: list[Any] | None = None
 
     def install(self, stored: Any, items: list[Any] | None = None) -> None:
@@ -351,6 +353,9 @@ class _StoredSortedMap(SortedMap[Any, Any]):
         self._values = table
         self._index = KeyIndex(sorted(table._stored))
         self._copy_key = copy_key
+        # The keys that the running call has added to ``_index``, and the committed ones that it has
+        # removed from it. A key that was deleted and added again is in both, so a rollback must
+        # undo the additions first. Both are empty between calls.
         self._added_keys: dict[Any, None] = {}
         self._removed_keys: list[Any] = []
 

@@ -144,6 +144,7 @@ class _Product:
     """
 
     def __init__(self) -> None:
+        # ``definitions[n]`` is the intersection of ``_pairs[n]``. The two lists grow together.
         self._pairs: list[tuple[Schema, Schema]] = []
         self.definitions: list[Schema | None] = []
 
@@ -177,7 +178,9 @@ def _intersect(a: Schema, b: Schema, product: _Product) -> Schema | None:
 
 def _intersect_arms(a: Schema, b: Schema, product: _Product) -> Schema | None:
     if is_scalar_or_literal(a) or is_scalar_or_literal(b):
-        return b if is_supertype(a, b) else a if is_supertype(b, a) else None
+        if is_supertype(a, b):
+            return b
+        return a if is_supertype(b, a) else None
     if "recursive" in (schema_kind(a), schema_kind(b)):
         return product.reference(a, b) if arms_overlap(a, b) else None
     a, b = _as_tuple(a, b), _as_tuple(b, a)

@@ -113,7 +113,7 @@ def _compile(
         return _restrict_to_type(dict, compile_record(fields))
     if kind == "recursive" and "fields" in kinds_in(schema):
         key = json.dumps(schema), compile_record, validate_input
-        return lambda plain: call_with_stack(_compile_unfolded(*key), plain)
+        return lambda plain: call_with_stack(_compile_recursive_converter(*key), plain)
     if kind == "typed_dict":
         return _keys_converter({name: inner(each) for name, (each, _) in content.items()})
     if kind == "object":
@@ -141,9 +141,10 @@ def _compile(
 
 
 @lru_cache(1024)
-def _compile_unfolded(
+def _compile_recursive_converter(
     text: str, compile_record: Callable[[_FieldConverters], Convert], validate_input: bool
 ) -> Convert:
+    """Compile one level of a recursive schema. Compiling all levels in advance would never end."""
     return _compile(unfold(json.loads(text)), compile_record, validate_input=validate_input)
 
 

@@ -155,7 +155,8 @@ def _qualified_name(value: Any) -> str:
     """Return a name like ``time.time``. A method is named after the class of its object."""
     if not (inspect.isroutine(value) or isinstance(value, type)):
         return f"{type(value).__module__}.{type(value).__qualname__}."
-    owner, name = getattr(value, "__self__", None), getattr(value, "__name__", "")
+    owner = getattr(value, "__self__", None)
+    name = getattr(value, "__name__", "")
     if owner is None or isinstance(owner, ModuleType):
         return f"{getattr(value, '__module__', '')}.{name}"
     cls = owner if isinstance(owner, type) else type(owner)
@@ -201,9 +202,13 @@ class _Scan:
         self.fallbacks: list[Any] = []
         self.aliased: list[Any] = []
         self.instances: dict[type, Any] = {}  # a shared instance of each of the user's classes
+        # The user's functions that are yet to be scanned, each with the class of its ``self``.
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
+        # Every such pair that was reached, a library's too. None is added to ``pending`` twice.
         self._visited: dict[tuple[FunctionType, type | None], None] = {}
+        # The user's classes that the code may hold, and the attribute names that it uses. Types are
+        # not tracked, so each name is visited on each class, whichever of the two is found first.
         self.classes: list[type] = []
         self._attributes: dict[str, None] = {}
 
@@ -324,7 +329,9 @@ def _is_field(cls: type, name: str) -> bool:
 
 
 def _is_task(value: object) -> bool:
-    return type(value).__name__ == "TaskFunction"  # of paxos.tasks, which is a higher layer
+    # ``paxos.tasks`` is a higher layer, so its class declares itself. ``getattr`` could run the
+    # code of a user's metaclass.
+    return "__runs_in_worker__" in vars(type(value))
 
 
 def _is_subscript(operation: str, argument: object) -> bool:
@@ -358,6 +365,7 @@ class _FunctionScan:
         self._scan = scan
         self._function = function
         self._owner = owner
+        # The last value that the scan has seen in each local or enclosing variable.
         self._variables: dict[str, Any] = {}
         code = function.__code__
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -365,6 +373,7 @@ class _FunctionScan:
                 self._variables[name] = cell.cell_contents
         if owner is not None and code.co_argcount:
             self._variables[code.co_varnames[0]] = _SELF
+        # The source position of the instruction that is being scanned.
         self._position = dis.Positions()
         self._module: Any = None  # that of the last ``from ... import``
         self._arguments: deque[Any] = deque(maxlen=2)  # those of the previous instructions

@@ -68,10 +68,9 @@ class Generation:
         self.last_version = last_version
         self.layout = StateLayout(state)
         self.requests = index_requests(requests)
-        self._state_classes: list[type] = [
-            self.layout.cls,
-            *(previous._state_classes if previous else ()),
-        ]
+        self._state_classes: list[type] = [self.layout.cls]
+        if previous:
+            self._state_classes += previous._state_classes
         classes = [each for group in self.requests for each in group.values()]
         check_state(self.layout, classes)
         for each in classes:

@@ -79,8 +79,11 @@ class IndexEntries:
         self._distinct = list({each.spec.signature: each for each in reversed(indexes)}.values())
         missing = [each for each in self._distinct if each.spec.signature not in trees]
         trees = _build(missing, stored) | trees
+        # The entries of each index, by signature. They match the committed items, except for the
+        # changes in ``_uncommitted``.
         self._trees = {each.spec.signature: trees[each.spec.signature] for each in indexes}
-        self._uncommitted: dict[Any, _UncommittedChanges] = {}  # by signature
+        # By signature, the running command's changes that a tree shows. It is empty between calls.
+        self._uncommitted: dict[Any, _UncommittedChanges] = {}
 
     def copy_trees(self) -> Trees:
         """Return copies of the committed entries, which take almost no time or memory."""
@@ -178,8 +181,10 @@ class _UncommittedChanges:
         self._tree = tree
         self._table = table
         self._log = table._start_log()
+        # The tree shows the changes of the keys in ``_log`` before this position.
         self._log_position = 0
-        # By key: the entries before the command, and those that are in the tree now.
+        # By key: the entries before the command, and those that are in the tree now. The two have
+        # the same keys, so ``undo`` can exchange one for the other.
         self._committed: dict[Any, list[bytes]] = {}
         self._shown: dict[Any, list[bytes]] = {}
         # The mutable records in use. Each attribute has their values, with the keys in this order.

@@ -73,7 +73,10 @@ class Attribute:
             self.is_many or may_be_none or any(is_typed_dict(c) for c, _ in self.fields)
         ):
             self.read = attrgetter(path)
-        subject = repr(path) if path else "the key" if is_key else "the value"
+        if path:
+            subject = repr(path)
+        else:
+            subject = "the key" if is_key else "the value"
         self.signature = (
             tuple(step.wire_name for step in self._steps),
             tuple(sorted(_describe_order(arm, subject) for arm in arms)),

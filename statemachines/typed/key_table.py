@@ -58,13 +58,20 @@ class KeyTable:
     """The keys of one machine. Each belongs to the caller that used it."""
 
     def __init__(self) -> None:
-        # One object for each key: ``_ENTRY_HEADER``, the digests of its command, and its result.
+        # One object for each key: ``_ENTRY_HEADER``, the digests of its command, and its result. An
+        # expired entry counts as absent, but stays until a later keyed command removes it.
         self._entries: dict[bytes, bytes] = {}
-        # The names in the order of expiry. No bucket is empty, and the index has their numbers.
+        # Each name of ``_entries`` exactly once, under ``expiry // _BUCKET_US``. No bucket is
+        # empty. Each is sorted by expiry and name, so a restored replica removes the same keys
+        # first.
         self._buckets: dict[int, list[bytes]] = {}
+        # The keys of ``_buckets``, in order.
         self._bucket_numbers: KeyIndex[int] = KeyIndex()
+        # The sum of ``_charge`` over the entries. It can exceed the quota, which is checked before
+        # a command's result is known.
         self._size = 0
-        self._quota: int | None = None  # None until it is set
+        # The limit in bytes that an operator has set, or None for the feature level's default.
+        self._quota: int | None = None
 
     @property
     def is_unused(self) -> bool:

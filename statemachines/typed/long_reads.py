@@ -39,7 +39,10 @@ class LongRead:
     def __init__(self, stored: dict[Any, Any], form: StoredForm, values: dict[Any, Any]) -> None:
         self._stored = stored
         self._form = form
+        # The decoded values by key. One is dropped only if the query has no reference to it, so the
+        # query never holds two objects for one key.
         self._values = values
+        # The size of ``_values`` at which unused ones are dropped next.
         self._kept_max = _KEPT_VALUES_MIN
 
     def get(self, key: Any) -> Any:

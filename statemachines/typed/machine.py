@@ -149,20 +149,31 @@ class Machine(Generic[S]):
         first = _first_version(version, previous, oldest_version)
         old_generations: list[Generation] = [] if previous is None else previous._generations
         predecessor = old_generations[-1] if old_generations else None
+        # The classes that serve ``_version``. It is always one of ``_generations``, which are in
+        # the order of their versions and never change.
         self._generation = Generation(state, requests, first, version, predecessor, migrate)
         self._generations: list[Generation] = [*old_generations, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first_version
+        # The replicated state besides the user's. Snapshots include it.
         self._tables = SideTables()
+        # The pending watches that the replica must poll again. This is local, like the next field,
+        # and both are reset whenever ``_tables`` is replaced.
         self._watch_index = WatchIndex()
+        # The outbox watches that have found no task since the last one was enqueued, so they need
+        # no poll. There are at most ``_IDLE_WATCHES_MAX``.
         self._idle_watches = set[bytes]()
         self._set_level(FEATURE)
         try:
+            # The user's state, in the classes of ``_generation``. Its own class follows the
+            # cluster's schema and feature level; see ``Generation.store_class``.
             self._store = _new_store(self._generation)
         except StateError as error:
             raise TypeError(str(error)) from None
         self._switch_version(version)
         self._checks_determinism = check_determinism
+        # Whether each command is first tried twice, to find nondeterminism. It implies
+        # ``_checks_determinism``.
         self._repeats_commands = False
         self.nondeterminism = self._generation.find_nondeterminism() if check_determinism else []
         for finding in self.nondeterminism:
@@ -560,16 +571,23 @@ class Machine(Generic[S]):
 
     def _switch_version(self, version: int) -> None:
         """Run the classes of ``version``, with all their commands and hooks."""
+        # The version in force. Every field below is derived from it, and ``adopt`` then narrows
+        # them to what the cluster's schema allows.
         self._version = version
         self._generation = self._find_generation(version)
         self._commands, self._queries, self._watches = self._generation.requests
         self._has_timers = self._generation.hooks.has_timers
         self._custom_acl_commands = self._generation.hooks.custom_acl_commands
+        # Checks commands against the cluster's schema. None until one is adopted for this version.
         self._schema_gate: SchemaGate | None = None
+        # Keeps queries from the fields that are not in force yet. None unless a schema is adopted
+        # and these classes have a migration ahead.
         self._pending_fields: PendingFields | None = None
 
     def _set_level(self, level: int) -> None:
         """Follow the rules of a feature level; see ``active_schema.level_of``."""
+        # The feature level whose rules commands follow. It comes from the adopted schema, and is
+        # the newest until there is one. Only this method sets it and the two derived fields.
         self._level = level
         self._has_objects = level >= FEATURE_OBJECT_STATE
         self._level_scope: AbstractContextManager[None] = (

@@ -72,15 +72,22 @@ class Outbox:
     """The tasks that no worker has relayed yet, by kind.
 
     Attributes:
-        staged: The tasks of the running call.
+        staged: The tasks of the running call. They are not replicated state, and those of a failed
+            call stay here until the next ``begin`` discards them.
     """
 
     def __init__(self) -> None:
+        # The waiting tasks of each kind, in rising order of their numbers. No queue is empty.
         self._queues: dict[str, deque[Entry]] = {}
+        # The sum of ``Entry.size`` in each queue. It has the same keys as ``_queues``.
         self._sizes: dict[str, int] = {}
+        # The task log to which a kind is relayed, so that workers of two logs cannot both relay one
+        # task. An assignment ends when the kind's queue becomes empty.
         self._task_logs: dict[str, str] = {}
+        # The highest number that any task has had, or 0. It never falls, so no number is reused.
         self._last_number = 0
         self.staged: list[tuple[str, Entry]] = []
+        # The sum of ``Entry.size`` in ``staged``, of all kinds.
         self._staged_bytes = 0
 
     def begin(self) -> None:

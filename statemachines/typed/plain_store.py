@@ -127,7 +127,10 @@ class PlainStore:
             try:
                 if field.kind is not None and not isinstance(value, field.kind):
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
-                items = value.items() if field.kind is dict else value if field.kind else (value,)
+                if field.kind is dict:
+                    items = value.items()
+                else:
+                    items = value if field.kind else (value,)
                 for item in items:
                     data = _encode_item(pack, item)
                     if data != field.default_bytes:

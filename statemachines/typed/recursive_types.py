@@ -85,11 +85,16 @@ class _Group:
     """The definitions of a recursive type. The first one is that of the type itself."""
 
     def __init__(self, root: Any, build: Build, outline: Outline) -> None:
+        # The types in the cycle. The list only grows, and a position in it is the key below.
         self.annotations = [root]
         self._build = build
         self._outline = outline
+        # What a reference tells about a definition that may not be built yet.
         self._outlines: dict[int, Schema] = {}
+        # The definitions that the last round of ``finish`` has found mutable.
         self._mutable: dict[int, str] = {}
+        # The definitions that this round has finished, and those that it has started. One that is
+        # only started is being built further up the stack.
         self._built: dict[int, Serializer] = {}
         self._started: list[int] = []
 

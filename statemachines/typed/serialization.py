@@ -341,7 +341,9 @@ def _json_union_serializer(
     for each in (e for n, e in enumerate(members) if e is not NoneType and e not in members[:n]):
         kind = value_class(get_origin(each) or each)
         has_one_class = kind not in (Any, Literal, *SCALARS)
-        cls = dict if is_typed_dict(kind) else kind if has_one_class else None
+        cls = kind if has_one_class else None
+        if is_typed_dict(kind):
+            cls = dict
         name = wire_name(kind) if isinstance(kind, type) else "Literal"
         arms.append(Alternative(name, cls, build(each), is_json(each)))
     if Decoding.DECLARED_ORDER not in decoding:

@@ -83,7 +83,8 @@ def _parse(function: FunctionType) -> ast.FunctionDef | None:
     try:
         lines, first_line = inspect.getsourcelines(function.__code__)
         is_indented = lines[0][0].isspace()
-        tree = ast.parse("if True:\n" * is_indented + "".join(lines))
+        header = "if True:\n" if is_indented else ""  # a method parses only inside a block
+        tree = ast.parse(header + "".join(lines))
     except (OSError, SyntaxError):  # it has no file, or is a lambda inside a longer statement
         return None
     ast.increment_lineno(tree, first_line - 1 - is_indented)
@@ -165,7 +166,9 @@ class _Flow:
                 # The left operand makes the result, unless the right one is of a subclass.
                 made = self._set_kind(left)
                 is_subclass = self._are_fields_ordered and self._field_kind(right) == made
-                return "set" if _last_name(left) == "keys" else "" if is_subclass else made
+                if _last_name(left) == "keys":
+                    return "set"
+                return "" if is_subclass else made
             case ast.Attribute() if not self._are_fields_ordered:
                 return self._field_kind(node)
         return self._sets.get(ast.unparse(node), "")

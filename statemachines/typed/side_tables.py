@@ -64,6 +64,7 @@ class SnapshotReader:
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
+        # Whether ``state_chunks`` has reached the separator. Without one, the tables are empty.
         self._has_tables = False
 
     def state_chunks(self) -> Iterator[bytes]:

@@ -29,6 +29,7 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
 
     def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = ()) -> None:
         self._values: dict[K, V] = dict(items)
+        # Exactly the keys of ``_values``, in sorted order.
         self._index: KeyIndex[Any] = KeyIndex(sorted(map(_check_ordered, self._values)))
 
     def __len__(self) -> int:
@@ -123,7 +124,9 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
     def _parts_of_any_key(self) -> Parts | None:
         """Return the items of a key, or None if the keys are not tuples."""
         key = self._index.first()
-        return () if key is None else key if type(key) is tuple else None
+        if key is None:
+            return ()
+        return key if type(key) is tuple else None
 
     def _holds_tuples(self, position: int) -> bool:
         parts = self._parts_of_any_key() or ()

@@ -3,6 +3,18 @@
 A value is decoded when the call first reads it, and is then the same object for the rest of the
 call. When the call returns, what it has used is validated and encoded, and the objects are dropped.
 A call that fails has therefore changed nothing. ``cells`` holds the fields.
+
+Four kinds of object only pass for ordinary ones. Each reports the ordinary class as its
+``__class__``, because dataclasses, pydantic and the user's own code compare classes:
+
+- The state is of a subclass that decodes a field on first use; see ``lazy_state``.
+- A top-level ``dict``, ``defaultdict`` or ``Counter`` is a ``table.Table``, which records the keys
+  that a call touches. Its metaclass also makes ``type(value) == dict`` true.
+- A top-level ``SortedMap`` keeps its values in such a table; see ``cells``.
+- From feature level 10 on, a set iterates in sorted order; see ``ordered_sets``.
+
+``type(value) is dict`` still tells them apart. So library code that must know uses ``type`` or
+``isinstance(value, Table)``, and never ``__class__``.
 """
 
 from __future__ import annotations
@@ -59,9 +71,12 @@ class ObjectStore:
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
         self._new_context = context.copy
+        # The results of ``read_cached``, by function. A commit that may change the state clears
+        # them.
         self._cached_results: dict[object, Any] = {}
         default = layout.factory()
         owners = Owners()
+        # The committed value of each field, by attribute. The same cells serve every call.
         cells = self._cells = {
             f.attribute: make_cell(f, getattr(default, f.attribute), self._access)
             for f in layout.fields.values()
@@ -75,7 +90,10 @@ class ObjectStore:
             require_call(layout.cls.__qualname__)
             return cells[name].open()
 
+        # The instance that every call gets, and its ``__dict__``. Between calls, that holds only
+        # the dictionary fields.
         self._live_state, self._attributes = make_lazy_state(layout, open_field, is_writable=True)
+        # The instance for ``state``, and the copies that it has made since the last change.
         self._view, self._viewed_attributes = make_lazy_state(
             layout, lambda name: read_only_copy(cells[name]), is_writable=False
         )
@@ -103,11 +121,16 @@ class ObjectStore:
     def _reset_attributes(self) -> None:
         """Leave only the dictionaries in the state that calls get. They cost nothing to open."""
         self._attributes.clear()
+        # For each dictionary field: its name, its cell, its table, and what a call gets. A cell's
+        # ``install`` replaces the last two, so this method must run after it.
         self._tables = [(name, c, c.table, c.open()) for name, c in self._dict_cells.items()]
         for name, _, _, value in self._tables:
             self._attributes[name] = value
         self._indexed_tables = [t for _, _, t, _ in self._tables if t._index_entries is not None]
+        # The values of ``_attributes`` between calls. Any difference shows that the running call
+        # has loaded or assigned a field.
         self._idle_values = tuple(self._attributes.values())
+        # Whether ``_find_used_fields`` has seen such a difference, which ``_close`` must undo.
         self._has_other_attributes = False
 
     @property

@@ -109,9 +109,14 @@ class Table(dict[Any, Any], metaclass=_TableType):
         _touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
             their order in the dictionary.
         _removed: The keys of ``_stored`` that the call has deleted. It may have added them again.
+        _key_changes: A counter that rises whenever a call adds or deletes a key, and never falls.
+            An iterator compares it to notice such a change.
         _index_entries: The entries of its declared indexes, if it has any.
         _log: Every key that the call loads, assigns or deletes, once it has read an index.
         _is_unordered: Whether only ``_stored`` has the order of the committed keys.
+
+    During a call, the dictionary's keys are those of ``_stored`` without ``_removed``, plus those
+    of ``_touched``. Between calls, ``_touched`` and ``_removed`` are empty and ``_log`` is None.
     """
 
     __slots__ = ()

@@ -175,11 +175,12 @@ def _compile_secret(name: str) -> _Validator:
 
 def _compile_recursive(content: Any) -> _Validator:
     text = json.dumps({"recursive": content})
-    return lambda *arguments: call_with_stack(_compile_unfolded(text), *arguments)
+    return lambda *arguments: call_with_stack(_compile_recursive_validator(text), *arguments)
 
 
 @lru_cache(1024)
-def _compile_unfolded(text: str) -> _Validator:
+def _compile_recursive_validator(text: str) -> _Validator:
+    """Compile one level of a recursive schema, once a value has reached that level."""
     return _compile(unfold(json.loads(text)))
 
 
