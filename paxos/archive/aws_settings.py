@@ -19,10 +19,23 @@ _SETTINGS = {
 
 
 _CLIENT_OPTIONS = (
-    *("allow_http", "allow_invalid_certificates", "proxy_url", "proxy_ca_certificate"),
-    *("proxy_excludes", "connect_timeout", "read_timeout", "timeout", "http1_only", "http2_only"),
-    *("http2_keep_alive_interval", "http2_keep_alive_timeout", "http2_keep_alive_while_idle"),
-    *("pool_idle_timeout", "pool_max_idle_per_host", "randomize_addresses", "user_agent"),
+    "allow_http",
+    "allow_invalid_certificates",
+    "proxy_url",
+    "proxy_ca_certificate",
+    "proxy_excludes",
+    "connect_timeout",
+    "read_timeout",
+    "timeout",
+    "http1_only",
+    "http2_only",
+    "http2_keep_alive_interval",
+    "http2_keep_alive_timeout",
+    "http2_keep_alive_while_idle",
+    "pool_idle_timeout",
+    "pool_max_idle_per_host",
+    "randomize_addresses",
+    "user_agent",
     "default_content_type",
 )
 

@@ -40,16 +40,24 @@ class Backlog:
     """A bounded queue of entries, in the order of their slots. It may have gaps.
 
     Attributes:
-        missed_since: The monotonic time of the oldest slot that was dropped or never seen, or None.
-            The uploader resets it once the archive has a later snapshot.
-        unseen_through: The last slot that this node applied without capturing it.
+        missed_since: The monotonic time of the first report that the archive may lack a slot which
+            is not in the queue, or None. Only ``SnapshotUploads`` resets it, once a listing shows
+            that both ``after`` and ``unseen_through`` can be restored.
+        unseen_through: The last slot that this node applied without capturing it. It is beyond
+            ``after`` while the queue has a gap.
         urgent_through: Up to this slot, ``IDLE_DELAY_S`` does not apply.
     """
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[Entry, float]] = deque()  # with the time when it was applied
+        # The entries, each with the time when it was applied. They leave only from the front.
+        self._queue: deque[tuple[Entry, float]] = deque()
+        # The memory of the queue's entries. No call leaves it above ``BACKLOG_BYTES_MAX``.
         self._size = 0
+        # The last slot that was queued or counted as unseen. Neither ``after``, ``unseen_through``
+        # nor any slot in the queue is beyond it.
         self._captured_through: Slot = 0
+        # The entry that left last, archived or dropped. If the next file continues it, that file
+        # records its checksum, so that a replay notices files from two histories.
         self._last_removed: Entry | None = None
         self.missed_since: float | None = None
         self.unseen_through: Slot = 0
@@ -62,7 +70,8 @@ class Backlog:
 
     def capture(self, replica: Replica, now: float) -> None:
         """Add the newly applied slots. Call it after each event loop iteration."""
-        executor, acceptor = replica.executor, replica.acceptor
+        executor = replica.executor
+        acceptor = replica.acceptor
         through = executor.applied_through
         if through == self._captured_through:
             return
@@ -135,7 +144,8 @@ class Backlog:
     def next_file(self, files: Iterable[FileInfo], purge_slot: Slot) -> tuple[list[Entry], int]:
         """Return the leading entries up to a gap or one of ``files``, and ``Header.previous``."""
         # A file expires with its last slot, so none may continue past a purge.
-        after, starts = self.after, {purge_slot + 1, *(file.first for file in files)}
+        after = self.after
+        starts = {purge_slot + 1, *(file.first for file in files)}
         entries: list[Entry] = []
         size = 0
         for slot, (entry, _) in enumerate(self._queue, after + 1):

@@ -61,7 +61,8 @@ class ChoiceAmbiguous(HistoryUnavailable):
     def __init__(self, clusters: Sequence[ArchivedCluster], reason: str) -> None:
         heading = f"{clusters[0].archive.root} holds several clusters, and {reason}; name one:"
         super().__init__("\n".join([heading, *map(str, clusters)]))
-        self.clusters, self.reason = clusters, reason
+        self.clusters = clusters
+        self.reason = reason
 
 
 def read_catalog(archives: Iterable[ClusterArchive]) -> list[ArchivedCluster]:
@@ -161,7 +162,8 @@ def _addresses(line: Sequence[ArchivedCluster]) -> set[str]:
 
 def _is_staging(line: Sequence[ArchivedCluster], original: Sequence[ArchivedCluster]) -> bool:
     """Whether a line is a copy of one that went on. Otherwise it may have replaced it elsewhere."""
-    first, last = line[0], original[-1]
+    first = line[0]
+    last = original[-1]
     if not first.lineage.is_copy or last.lineage.is_copy:
         return False
     return first.lineage.is_related_to(last.lineage) and last.ended_at > first.began_at

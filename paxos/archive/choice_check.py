@@ -32,7 +32,9 @@ class ChoiceCheck:
     """
 
     def __init__(self, location: str, file: ClusterFile, pinned: str) -> None:
-        self._location, self._file, self._pinned = location, file, pinned
+        self._location = location
+        self._file = file
+        self._pinned = pinned
         self._names: list[str] = []  # the clusters among which the last choice was made
         self._problem = ""  # its outcome
         self._next_choice_at = 0.0  # a choice lists every file, so it is paced like an audit
@@ -47,7 +49,8 @@ class ChoiceCheck:
             own = next((c for c in catalog if c.lineage.cluster == self._file.cluster), None)
             if own is None:
                 return ""  # its first upload is still to come
-            self._names, self._problem = names, self._assess(own, catalog)
+            self._problem = self._assess(own, catalog)
+            self._names = names
             pages = 1 + sum(len(each.files) for each in catalog) // PAGE_FILES
             self._next_choice_at = now + pages * intervals.AUDIT_INTERVAL_S
         return self._problem

@@ -50,22 +50,31 @@ class Fence:
 
     Attributes:
         record: The owner record when this node last held its key. The key is 0 before that.
-        next_key: The key that this node proposes for the record, or 0.
-        responded_at: When the archive last responded.
+        next_key: The key that this node proposes for the record, or 0. It is saved before it is
+            set here, so that a crash cannot lock the node out with its own key.
+        responded_at: When a read of the owner record last got a response, or else the start.
         has_conditional_puts: Whether the store enforces them, or None until that has been tested.
+            False is final, because the test would overwrite the record in such a store.
     """
 
     def __init__(
         self, archive: ClusterArchive, host: Host, keys: KeyRing, announce: Callable[[], None]
     ) -> None:
-        self._archive, self._host, self._keys, self._announce = archive, host, keys, announce
+        self._archive = archive
+        self._host = host
+        self._keys = keys
+        self._announce = announce
         now = host.view().now
         self.record = OwnerRecord(0)
         self.next_key = 0
         self.responded_at = now
         self.has_conditional_puts: bool | None = None
-        self._saved = keys.text  # what the node's disk has
-        self._valid_until = now  # until then, the node writes without reading the record again
+        # The keys as the node's disk has them. They lag behind ``_keys`` until ``save`` has run.
+        self._saved = keys.text
+        # Until then, the node writes without reading the record again. It counts from the start of
+        # a successful read, so a slow response cannot extend it. Each read first sets it to 0.
+        self._valid_until = now
+        # When a leader next replaces the key. A rotation that fails leaves it due.
         self._next_rotation_at = now
         self._next_put_at = now  # when a follower shows again that it may write
         # A follower first gives the leader time to create the record and announce its key.
@@ -126,7 +135,8 @@ class Fence:
 
     def _rotate(self) -> Steps[None]:
         yield from self.confirm()
-        is_alone, is_fenced = self._host.view().is_alone, self._can_fence
+        is_alone = self._host.view().is_alone
+        is_fenced = self._can_fence
         if is_alone:  # no peer has to learn it first, and a clone must not hold it
             yield from self._propose()
         key = self.next_key if is_fenced else 0
@@ -167,7 +177,8 @@ class Fence:
         if record.is_fenced and record.key not in self._keys:
             yield from self._refuse(_FOREIGN_TEXT)
         self.learn(record.key, 0)
-        self.record, self._keys.current = record, record.key
+        self.record = record
+        self._keys.current = record.key
         self._valid_until = started_at + intervals.OWNERSHIP_VALID_S
         return found
 

@@ -44,7 +44,8 @@ class ClusterArchive:
     """
 
     def __init__(self, location: str, cluster: str, store: Store | None = None) -> None:
-        self.cluster, self.root = cluster, location
+        self.cluster = cluster
+        self.root = location
         self.location = f"{location}/{cluster}"
         self._store = open_store(self.location) if store is None else store
         # The merged file that was read last. A reader needs it for many deleted files in a row.

@@ -159,7 +159,8 @@ def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[by
         raise HistoryCorrupt("its header is corrupt, or belongs to another file or cluster")
 
     def body() -> Iterator[bytes]:
-        checksum, tail = blake2b(MAGIC + line + b"\n", digest_size=CHECKSUM_BYTES), b""
+        checksum = blake2b(MAGIC + line + b"\n", digest_size=CHECKSUM_BYTES)
+        tail = b""
         for chunk in chain([rest], chunks):
             data = tail + chunk
             data, tail = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]

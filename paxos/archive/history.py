@@ -71,11 +71,14 @@ class LoggedCommand:
 
     def __str__(self) -> str:
         command = "a timer or migration" if self.command is None else format_value(self.command)
-        outcome = f"-> {format_value(self.result)}" if self.error is None else self.error
+        if self.error is None:
+            outcome = f"-> {format_value(self.result)}"
+        else:
+            outcome = f"failed: {self.error}"
         key = "" if self.key is None else f" (key {self.key!r})"
         return (
             f"slot {self.slot} {self.time:%Y-%m-%dT%H:%M:%S.%fZ} {self.caller or '-'}"
-            f" {self.machine}{key}: {command} {'failed: ' * (self.error is not None)}{outcome}"
+            f" {self.machine}{key}: {command} {outcome}"
         )
 
 
@@ -97,6 +100,8 @@ class _ObservedExecutor(Executor):
     """Called with the state machine, the sender, the command and its result."""
 
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
+        # The commands of this slot that were reported. A retry in the same batch has the same
+        # result, and must not be reported again.
         self._reported: set[tuple[SessionId, RequestNumber]] = set()
         self.batch_time = _EPOCH + timedelta(microseconds=Entry(slot, value).time)
         if self.on_batch is not None:
@@ -152,7 +157,8 @@ class History:
         That is your state class for a typed state machine, a dictionary of keys and values for a
         configuration store, and the instance itself for any other.
         """
-        source, slot = self._timeline.source, self._timeline.resolve(until)
+        source = self._timeline.source
+        slot = self._timeline.resolve(until)
         if not source.is_live or slot != self._timeline.last:
             return _view(self._replay_through(slot, machine, slot).machines[machine])
         instance = self._make_machine(machine)
@@ -207,7 +213,8 @@ class History:
                 f"the predicate is already true at {replay.position}, before the first command of"
                 " the range; use another `since`, or a narrower predicate"
             )
-        executor.stepped_machine, executor.on_batch = machine, on_batch
+        executor.stepped_machine = machine
+        executor.on_batch = on_batch
         executor.on_command = on_command
         for entry in replay.advance(last):
             if executor.versions.changed_at == entry.slot:
@@ -320,12 +327,15 @@ def _describe(
     executor: _ObservedExecutor, name: str, sender: str, data: bytes, result: Result
 ) -> LoggedCommand:
     text = result.data.decode(errors="backslashreplace").partition(ERROR_CLASS_SEPARATOR)[0]
-    command, outcome = data, None if result.status else result.data
-    machine, key = executor.versions.machines.get(name), None
+    command = data
+    outcome = None if result.status else result.data
+    machine = executor.versions.machines.get(name)
+    key = None
     if isinstance(machine, typed.Machine):
         with suppress(Exception):  # a command that is unknown or internal stays as bytes
             key = idempotency_key(data)
             command = decoded = decode_command(machine, data)
             outcome = None if result.status else decode_request_result(decoded, result.data)
-    time, error = executor.batch_time, text if result.status else None
+    time = executor.batch_time
+    error = text if result.status else None
     return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error, key)

@@ -1,9 +1,11 @@
 """The intervals of archiving, in seconds. They determine its lag and its cost in requests."""
 
-LEADER_DELAY_S, FOLLOWER_DELAY_S = 1.0, 3.0
+LEADER_DELAY_S = 1.0
+FOLLOWER_DELAY_S = 3.0
 """How long a slot waits for its upload. The difference is the time for the leader's request."""
 
-POLL_INTERVAL_S, RETRY_INTERVAL_S = 0.2, 1.0
+POLL_INTERVAL_S = 0.2
+RETRY_INTERVAL_S = 1.0
 
 CHECK_INTERVAL_S = 60.0
 """How often the leader checks what a restore of the latest state needs, and rotates the key."""

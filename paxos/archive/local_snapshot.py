@@ -20,7 +20,8 @@ from paxos.storage.snapshots import IO_CHUNK_BYTES, snapshot_file_name
 class _DiskWithOpenFile(RealDisk):
     def __init__(self, path: Path, descriptor: int) -> None:
         super().__init__()
-        self._open_path, self._open_descriptor = path, descriptor
+        self._open_path = path
+        self._open_descriptor = descriptor
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
         if path != self._open_path or length is None:

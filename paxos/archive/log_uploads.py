@@ -28,10 +28,13 @@ class LogUploads:
 
     Attributes:
         backlog: The slots that the archive may lack.
-        archived: The first and last slot of the latest run of slots that the archive has.
+        archived: The first and last slot of the latest run of slots that the archive has, or
+            (0, 0). The last one never falls. Earlier runs are forgotten.
         has_compared: Whether the node has listed the archive, and compared it with its own slots.
+            It never becomes False again. Until then, the node may be a stale copy, and so neither
+            checks the archive nor uploads a snapshot.
         merger: Merges the files later.
-        required_slot: The archive needs a snapshot at or after this slot.
+        required_slot: The archive needs a snapshot at or after this slot. It only rises.
     """
 
     def __init__(
@@ -42,16 +45,24 @@ class LogUploads:
         cluster_file: str,
         announce: Callable[[], None],
     ) -> None:
-        self._archive, self._host, self._fence = archive, host, fence
-        self._cluster_file, self._announce = cluster_file, announce
-        self.backlog, self.merger = Backlog(), Merger(archive, fence, host)
+        self._archive = archive
+        self._host = host
+        self._fence = fence
+        self._cluster_file = cluster_file
+        self._announce = announce
+        self.backlog = Backlog()
+        self.merger = Merger(archive, fence, host)
         self.archived: tuple[Slot, Slot] = (0, 0)
         self.has_compared = False
         # A deploy may have changed the code without a new version, so this code may be unable to
         # replay what other processes archived.
         self.required_slot = host.view().applied_through
-        self._uploaded_at: float | None = None  # when this process last wrote a log file
-        self._has_written_last = False  # if so, a listing would show nothing new
+        # When this process last wrote a log file, or None if it never has.
+        self._uploaded_at: float | None = None
+        # Whether this node's last upload is the newest file that it knows of. With a single writer,
+        # the next upload then needs no listing. It is cleared before each attempt, because a write
+        # that fails may still have stored its file.
+        self._has_written_last = False
 
     @property
     def is_uploading(self) -> bool:
@@ -72,7 +83,8 @@ class LogUploads:
 
     def upload(self, *, is_stopping: bool = False) -> Steps[None]:
         """Upload the slots that are due and that the archive lacks."""
-        backlog, view = self.backlog, self._host.view
+        backlog = self.backlog
+        view = self._host.view
         through = view().applied_through
         delay_s = intervals.LEADER_DELAY_S if view().is_leader else intervals.FOLLOWER_DELAY_S
         if is_stopping:

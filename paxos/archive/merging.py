@@ -81,18 +81,27 @@ def plan_merges(
                 size -= run.pop(0).size
             if len(run) >= (PARTS_MIN if following is None else 2):
                 yield run
-            run, size = [], 0
+            run = []
+            size = 0
 
 
 class Merger:
     """One node's merges."""
 
     def __init__(self, archive: ClusterArchive, fence: Fence, host: Host) -> None:
-        self._archive, self._fence, self._host = archive, fence, host
-        self._ends: set[Slot] = set()  # where the settings or the history have turned out to change
-        self._seen_at: dict[str, float] = {}  # when each file that contains others was first seen
-        self._recent: dict[str, Part] = {}  # this node's own uploads by key, oldest first
-        self._recent_bytes = 0  # their memory
+        self._archive = archive
+        self._fence = fence
+        self._host = host
+        # The slots after which the settings or the history have turned out to change. No merged
+        # file continues past one.
+        self._ends: set[Slot] = set()
+        # By key, when each file that contains others was first seen. Those are deleted only
+        # ``MERGE_GRACE_S`` later.
+        self._seen_at: dict[str, float] = {}
+        # This node's own small uploads by key, oldest first, which a merge need not download.
+        self._recent: dict[str, Part] = {}
+        # The sum of their ``_memory``. No call leaves it above ``RECENT_BYTES_MAX``.
+        self._recent_bytes = 0
 
     def remember(self, file: FileInfo, part: Part) -> None:
         """Keep the contents of a file that this node has uploaded, if it is small."""
@@ -118,7 +127,8 @@ class Merger:
             if is_due and (yield from verify(self._archive, self._fence, self._host, file)):
                 yield from self._fence.confirm()
                 yield from call(self._archive.delete, parts)
-        slots, view = [each.last for each in files if each.is_snapshot], self._host.view()
+        slots = [each.last for each in files if each.is_snapshot]
+        view = self._host.view()
         # Until a snapshot follows the latest purge, it is unknown which files expire together.
         if view.purge_slot <= max(slots, default=0):
             log = [each for each in contents if each.last <= view.applied_through]
@@ -168,7 +178,9 @@ def _write_merged(archive: ClusterArchive, parts: Sequence[Part]) -> FileInfo:
     for header, entries in parts:
         merged += entries[merged[-1].slot + 1 - entries[0].slot :] if merged else entries
         digests |= header.state_digests(entries[-1].slot)
-    file, first = describe_entries(merged), parts[0][0]
-    digest, body = digests.pop(file.last, ""), [encode_entries(merged)]
+    file = describe_entries(merged)
+    first = parts[0][0]
+    digest = digests.pop(file.last, "")
+    body = [encode_entries(merged)]
     archive.write(file, body, first.cluster_file, first.previous, digest, tuple(digests.items()))
     return file

@@ -24,7 +24,8 @@ def check_writable(location: str) -> PreflightResult:
     """Write and delete a file. This creates no directory, which may be a missing mount point."""
     try:
         if location.startswith(S3_PREFIX):
-            store, key = open_store(location, is_patient=False), f"doctor-{secrets.token_hex(4)}"
+            store = open_store(location, is_patient=False)
+            key = f"doctor-{secrets.token_hex(4)}"
             store.directories()
             store.write(key, [b"paxos doctor\n"])
             b"".join(store.read(key))

@@ -53,7 +53,10 @@ class Replay:
     ) -> None:
         self._timeline = timeline
         self._configurations = timeline.source.cluster.configurations()
+        # The value of the last slot that was replayed, which the next file must continue. None
+        # directly after a snapshot.
         self._last_value: Value | None = None
+        # The results of the last batch, if the source has a record to compare them with.
         self._pieces: list[bytes] = []
         limits = timeline.source.cluster.limits
         snapshots = (each for each in timeline.files if each.is_snapshot and each.last <= start)
@@ -62,7 +65,8 @@ class Replay:
             self.executor = executor_class(
                 self.machines, codec.unpack_batch, limits.sessions_max, limits.session_requests_max
             )
-            self.verified_through, self.time = (file.last, file.latest) if file else (0, 0)
+            self.verified_through = file.last if file else 0
+            self.time = file.latest if file else 0
             if file is None:
                 break
             try:
@@ -118,7 +122,8 @@ class Replay:
                     yield entry
 
     def _apply(self, entry: Entry, state_digest: str) -> None:
-        executor, (slot, value, digest) = self.executor, entry
+        executor = self.executor
+        (slot, value, digest) = entry
         executor.apply(slot, value, self._configurations.at(slot).feature)
         if value.change is not None:
             self._configurations.decide(slot, value.change)
@@ -135,7 +140,8 @@ class Replay:
                 + f"\n{_CODE_HINT}"
                 + self._next_snapshot_hint(slot)
             )
-        self._last_value, self.time = value, entry.time or self.time
+        self._last_value = value
+        self.time = entry.time or self.time
         if digest or recorded:
             self.verified_through = slot
 

@@ -62,10 +62,12 @@ def replay_archive(
         HistoryUnavailable: The point cannot be restored.
         MachineInvalid: A state machine that the cluster then ran cannot be loaded.
     """
-    source, slot = timeline.source, timeline.resolve(request.until)
+    source = timeline.source
+    slot = timeline.resolve(request.until)
     template = like or replace(source.settings_at(slot), tls=source.tls)
     wanted = {**(like.machines if like else {}), **classes}
-    locations, missing = {**template.machines, **classes}, None
+    locations = {**template.machines, **classes}
+    missing = None
     if makers is None:
         makers, missing = _find_makers(locations, wanted)
     try:

@@ -17,11 +17,11 @@ from paxos.core.ids import Slot
 LISTING_TIME_FRACTION = 0.1
 """The largest share of the time that the checks take."""
 
-REPLAY_BYTES_MIN, FILE_COST_BYTES = 64 * 1024 * 1024, 64 * 1024
-"""A snapshot is due once the log after the last one costs more than this, and more than its size.
+REPLAY_BYTES_MIN = 64 * 1024 * 1024
+"""A snapshot is due once the log after the last one costs more than this and than its size."""
 
-Each file costs its size, plus a fixed amount for its request.
-"""
+FILE_COST_BYTES = 64 * 1024
+"""What the request for a log file costs a restore, in addition to the file's size."""
 
 CONFLICT_HINT = (
     "A copy of this cluster may be running, or its data was rolled back. Stop any copy, and move"
@@ -37,8 +37,10 @@ class SnapshotUploads:
     Attributes:
         snapshots: The intact snapshots at the last check, oldest first.
         log: The log files that continued the newest of them.
-        damage: Why the latest state could not be restored then, or "".
-        repairs: How often the archive has become restorable, at first or again.
+        damage: Why the latest state could not be restored then, or "". A check on a node that is
+            not uploading clears it.
+        repairs: How often the archive has become restorable, at first or again. It is 0 until a
+            check has found it so, and verification, audits and merging wait for that.
     """
 
     def __init__(
@@ -50,16 +52,29 @@ class SnapshotUploads:
         cluster_file: str,
         retention_us: int,
     ) -> None:
-        self._archive, self._host, self._fence, self._uploads = archive, host, fence, uploads
-        self._cluster_file, self._retention_us = cluster_file, retention_us
+        self._archive = archive
+        self._host = host
+        self._fence = fence
+        self._uploads = uploads
+        self._cluster_file = cluster_file
+        self._retention_us = retention_us
         self.snapshots: list[FileInfo] = []
         self.log: list[FileInfo] = []
-        self.damage, self.repairs = "", 0
-        self._next_check_at = 0.0  # when a check is due even if nothing has happened
-        self._next_list_at = 0.0  # no check starts earlier, whatever has happened
-        self._awaited_slot: Slot = 0  # the node is taking a snapshot at or after it, for upload
-        self._is_restorable = False  # at the last check
-        self._corrupt: tuple[str, ...] = ()  # the files that the last check has left out
+        self.damage = ""
+        self.repairs = 0
+        # When a check is due even if nothing has happened. It is 0 from the start of a check until
+        # one finds no snapshot due, so a check that fails or uploads is followed by another.
+        self._next_check_at = 0.0
+        # No check starts before this time, whatever has happened. It limits the cost of listings.
+        self._next_list_at = 0.0
+        # The node is taking a snapshot at or after this slot, for upload. 0 if none is awaited.
+        self._awaited_slot: Slot = 0
+        # Whether ``base`` and ``log`` reached ``backlog.after`` as of the start of the last
+        # listing.
+        self._is_restorable = False
+        # The files that the last listing has left out. If the owner record names others,
+        # ``snapshots`` and ``log`` are out of date.
+        self._corrupt: tuple[str, ...] = ()
 
     @property
     def base(self) -> FileInfo:
@@ -72,7 +87,9 @@ class SnapshotUploads:
 
     def check(self) -> Steps[None]:
         """Check the archive if that is due. If this node is uploading, add a snapshot if needed."""
-        uploads, backlog, view = self._uploads, self._uploads.backlog, self._host.view()
+        uploads = self._uploads
+        backlog = self._uploads.backlog
+        view = self._host.view()
         uploads.required_slot = max(
             uploads.required_slot,
             view.version_slot,  # later times then need only the new code
@@ -80,17 +97,21 @@ class SnapshotUploads:
             view.revocation_slot,  # a restore of an earlier time reads the revocations there
         )
         if not uploads.is_uploading:
-            self.damage, self._next_check_at, self._awaited_slot = "", 0.0, 0
+            self.damage = ""
+            self._next_check_at = 0.0
+            self._awaited_slot = 0
         if self._awaited_slot:  # this needs no listing, which may have to wait
             yield from self._upload(max(self._awaited_slot, uploads.required_slot))
         if not self._is_check_due(view.now):
             return
-        self._next_check_at, self._awaited_slot = 0.0, 0
+        self._next_check_at = 0.0
+        self._awaited_slot = 0
         if uploads.is_uploading:
             yield from self._fence.confirm()
         needed = backlog.after  # before the listing, which then includes every upload through it
         yield from self._list()
-        view, started_at = self._host.view(), view.now
+        started_at = view.now
+        view = self._host.view()
         # A check may repeat while it waits for a snapshot. A long listing then slows it down.
         pause_s = (view.now - started_at) / LISTING_TIME_FRACTION
         if not uploads.is_uploading:
@@ -127,21 +148,24 @@ class SnapshotUploads:
             if (slot := max(snapshots, default=_NO_SNAPSHOT).last) >= after:
                 break
             after = slot
-        self.snapshots, self.log = snapshots, list(log_chain(files, slot, 2**63))
+        self.log = list(log_chain(files, slot, 2**63))
+        self.snapshots = snapshots
         self._corrupt = corrupt
 
     def _assess(self, needed: Slot, now: float) -> Slot:
         """Take note of whether the archive reaches ``needed``. Return the slot that it reaches."""
-        backlog, view = self._uploads.backlog, self._host.view()
+        backlog = self._uploads.backlog
+        view = self._host.view()
         reach = restorable_ranges([self.base, *self.log])[0]
         is_restorable = reach.last >= max(needed, 1)
         if is_restorable and not self._is_restorable:
             self.repairs += 1
-        self._is_restorable, self.damage = is_restorable, ""
+        self._is_restorable = is_restorable
+        self.damage = ""
         if reach.last < needed:
             backlog.mark_missed(now)
             if self._uploads.is_uploading:
-                end = f" after {describe_point(reach.last, reach.until)}" * bool(reach.last)
+                end = f" after {describe_point(reach.last, reach.until)}" if reach.last else ""
                 self.damage = (
                     f"nothing{end} can be restored until the next snapshot, which is under way"
                 )
@@ -154,7 +178,8 @@ class SnapshotUploads:
 
     def _is_snapshot_due(self) -> bool:
         """Whether a snapshot would shorten restores, free them of old code, or let files expire."""
-        base, moment = self.base, self._host.view().moment
+        base = self.base
+        moment = self._host.view().moment
         cost = sum(file.size + FILE_COST_BYTES for file in self.log)
         # Without a snapshot, the calendar must do. An early snapshot does no harm.
         oldest = next((file.earliest for file in self.log if file.earliest), moment.calendar)

@@ -170,7 +170,8 @@ def _open_backup(path: Path) -> Source:
 
 def _open_data_directory(path: Path) -> Source:
     history = read_history(path)
-    run, beside = history.record.run, path.absolute().parent / FILE_NAME
+    run = history.record.run
+    beside = path.absolute().parent / FILE_NAME
     cluster = cluster_file.load(beside) if beside.exists() else None
     if cluster is None or cluster.cluster != read_identity(RealDisk(), path).cluster:
         if run is None:

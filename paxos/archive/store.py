@@ -74,6 +74,8 @@ class DirectoryStore:
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        # Whether a record was ever read. From then on, a missing root is an error, and is never
+        # created again.
         self._has_seen_root = False
 
     @contextmanager

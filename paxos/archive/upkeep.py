@@ -35,7 +35,8 @@ class Upkeep:
     """One node's part in that care.
 
     Attributes:
-        verified_at: When it last read back files that a restore of the latest state needs.
+        verified_at: When it last read back files that a restore of the latest state needs, or None
+            if it never has. An attempt that fails leaves it unchanged.
     """
 
     def __init__(
@@ -47,20 +48,34 @@ class Upkeep:
         checks: SnapshotUploads,
         retention_us: int,
     ) -> None:
-        self._archive, self._host, self._fence = archive, host, fence
-        self._uploads, self._checks, self._retention_us = uploads, checks, retention_us
+        self._archive = archive
+        self._host = host
+        self._fence = fence
+        self._uploads = uploads
+        self._checks = checks
+        self._retention_us = retention_us
         self._snapshot_scrubber = Scrubber(archive, fence, host)
         self._log_scrubber = Scrubber(archive, fence, host)
         # A random start lets a cluster that restarts often still reach every file.
         start = host.random_key() % (host.view().applied_through + 1)
         self._history_scrubber = Scrubber(archive, fence, host, start)
         self.verified_at: float | None = None
-        self._verified_base: FileInfo | None = None  # a newer snapshot is read back at once
-        self._verified_through: Slot = 0  # the large log files up to here have been read back
-        self._expired_base: FileInfo | None = None  # everything before it has been deleted
-        self._audited_damage: object = None  # what the last audit knew; a change repeats it
+        # The snapshot that ``_snapshot_scrubber`` has read. Another one gets a new scrubber, so
+        # that it is read back at once.
+        self._verified_base: FileInfo | None = None
+        # The last slot of the newest large log file that was read back. It only rises.
+        self._verified_through: Slot = 0
+        # The snapshot before which the last expiry has deleted everything. None makes the next
+        # attempt delete again, as it must after a file has arrived late.
+        self._expired_base: FileInfo | None = None
+        # The count of repairs and the corrupt files at the start of the last complete audit. If
+        # either changes, the next audit does not wait for ``_next_audit_at``.
+        self._audited_damage: object = None
+        # When the next audit is due. One that fails leaves it due.
         self._next_audit_at = 0.0
-        self._unmerged: list[FileInfo] | None = None  # the last audit's files, until ``merge`` ran
+        # The last audit's intact files, until ``merge`` has finished with them. A newer audit may
+        # replace the list during a merge, which must then leave it in place.
+        self._unmerged: list[FileInfo] | None = None
 
     @property
     def cutoff(self) -> Moment:
@@ -73,11 +88,13 @@ class Upkeep:
 
     def verify_latest(self) -> Steps[None]:
         """Read back the newest snapshot and the log after it."""
-        now, tools = self._host.view().now, (self._archive, self._fence, self._host)
+        now = self._host.view().now
+        tools = (self._archive, self._fence, self._host)
         is_due = self.verified_at is None or now >= self.verified_at + intervals.CHECK_INTERVAL_S
         if not (self._is_active and is_due):
             return
-        snapshots, log = self._checks.snapshots[-1:], self._checks.log
+        snapshots = self._checks.snapshots[-1:]
+        log = self._checks.log
         if snapshots and snapshots[0] != self._verified_base:
             self._snapshot_scrubber = Scrubber(*tools)
         yield from self._snapshot_scrubber.scrub(snapshots)
@@ -92,11 +109,13 @@ class Upkeep:
 
     def audit(self) -> Steps[None]:
         """List the whole archive, record its gaps, and read back some of its older files."""
-        now, damage = self._host.view().now, (self._checks.repairs, self._fence.record.corrupt)
+        now = self._host.view().now
+        damage = (self._checks.repairs, self._fence.record.corrupt)
         if not self._is_active or (now < self._next_audit_at and damage == self._audited_damage):
             return
         yield from self._fence.confirm()
-        through, before = self._uploads.backlog.after, self._fence.record
+        through = self._uploads.backlog.after
+        before = self._fence.record
         listed = yield from call(self._archive.list_files)
         files, record = yield from call(_assess, listed, before, through, self.cutoff.calendar)
         if record != before:
@@ -112,7 +131,8 @@ class Upkeep:
         pause_s = intervals.AUDIT_INTERVAL_S * (1 + len(listed) // PAGE_FILES)
         if new_gaps:  # a follower may be about to upload those slots
             pause_s = 2 * intervals.FOLLOWER_DELAY_S
-        self._next_audit_at, self._audited_damage = now + pause_s, damage
+        self._next_audit_at = now + pause_s
+        self._audited_damage = damage
 
     def merge(self) -> Steps[None]:
         """Merge the files that the last audit has listed."""
@@ -123,7 +143,8 @@ class Upkeep:
 
     def expire(self) -> Steps[None]:
         """Delete expired files. This does not wait for uploads, which may need the space."""
-        snapshots, cutoff = self._checks.snapshots, self.cutoff
+        snapshots = self._checks.snapshots
+        cutoff = self.cutoff
         base = expiry_base(snapshots, cutoff)
         if not self._uploads.is_uploading or base is None or base == self._expired_base:
             return
@@ -148,7 +169,8 @@ def _assess(
     listed: list[FileInfo], record: OwnerRecord, through: Slot, cutoff: int
 ) -> tuple[list[FileInfo], OwnerRecord]:
     """Return the intact files, and the record with what they lack. It may take long."""
-    by_key, known = {file.key: file for file in listed}, set(record.corrupt)
+    by_key = {file.key: file for file in listed}
+    known = set(record.corrupt)
     files = [file for key, file in by_key.items() if key not in known]
     ranges = restorable_ranges(files)
     if ranges and not record.first_slot:

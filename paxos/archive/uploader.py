@@ -112,16 +112,24 @@ class Uploader:
         restore: str,
         pinned: str,
     ) -> None:
-        self._node, self._replica, self._storage = node, node.replica, storage
+        self._node = node
+        self._replica = node.replica
+        self._storage = storage
         self._directory = cluster.data_directory(node.id)
-        self._log, self._clock = logger(node=node.id), trio.lowlevel.current_clock()
-        self._next_digest_at = 0.0  # see ``state_digest``
-        self._next_request_at = 0.0  # when it may ask the node for another snapshot
+        self._log = logger(node=node.id)
+        self._clock = trio.lowlevel.current_clock()
+        # Until then, log files get no digest of the state. Each digest delays the next in
+        # proportion to its own duration, because it blocks the event loop.
+        self._next_digest_at = 0.0
+        # When it may ask the node for another snapshot. 0 once the node has one that will do.
+        self._next_request_at = 0.0
         self._keys_path: Path | None = None  # None if the storage has no directory
+        # Several of the writer's tasks save the keys, each in a thread of its own.
         self._keys_lock = threading.Lock()
         store = open_store(f"{settings.location}/{cluster.cluster}", is_patient=False)
         archive = ClusterArchive(settings.location, cluster.cluster, store)
-        keys, text = self._load_keys(settings.location), _header_settings(cluster)
+        keys = self._load_keys(settings.location)
+        text = _header_settings(cluster)
         self.writer = ArchiveWriter(
             archive,
             settings.retention_us,
@@ -156,7 +164,8 @@ class Uploader:
 
     async def flush(self) -> None:
         """Upload the remaining slots of a node that stops, or log that the time ran out."""
-        deadline, backlog = trio.current_time() + intervals.STOP_TIMEOUT_S, self.writer.backlog
+        deadline = trio.current_time() + intervals.STOP_TIMEOUT_S
+        backlog = self.writer.backlog
         with trio.CancelScope(shield=True, deadline=deadline) as scope:
             await _run_in_threads(self.writer.flush())
         if scope.cancelled_caught and backlog.lag(trio.current_time()):
@@ -188,7 +197,8 @@ class Uploader:
 
     def view(self) -> NodeView:
         """See ``Host``."""
-        executor, snapshots = self._replica.executor, self._replica.snapshots
+        executor = self._replica.executor
+        snapshots = self._replica.snapshots
         configuration = self._replica.agreement.configurations.latest
         return NodeView(
             now=self._clock.current_time(),
@@ -221,7 +231,8 @@ class Uploader:
 
     def state_digest(self, slot: Slot) -> str:
         """Return the digest of a small state, as often as the results record's budget allows."""
-        executor, now = self._replica.executor, trio.current_time()
+        executor = self._replica.executor
+        now = trio.current_time()
         is_large = (name := self._replica.snapshots.latest) and name.size > STATE_BYTES_MAX
         if is_large or slot != executor.applied_through or now < self._next_digest_at:
             return ""
@@ -232,7 +243,8 @@ class Uploader:
 
     def snapshot(self, slot_min: Slot) -> SnapshotReader | None:
         """See ``Host``."""
-        coordinator, now = self._replica.snapshots, trio.current_time()
+        coordinator = self._replica.snapshots
+        now = trio.current_time()
         if (name := coordinator.latest) is not None and name.through >= slot_min:
             self._next_request_at = 0.0
             return partial(self._read_snapshot, name)

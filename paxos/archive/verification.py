@@ -15,7 +15,8 @@ from paxos.archive.steps import Steps, call
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.ids import Slot
 
-SCRUB_FILES_MAX, SCRUB_BYTES_MAX = 10, 4 * 1024 * 1024
+SCRUB_FILES_MAX = 10
+SCRUB_BYTES_MAX = 4 * 1024 * 1024
 """One round reads this many files, or stops after the file that exceeds this size."""
 
 SCRUB_BYTES_PER_S = 4096
@@ -65,7 +66,9 @@ class Scrubber:
     """
 
     def __init__(self, archive: ClusterArchive, fence: Fence, host: Host, after: Slot = 0) -> None:
-        self._archive, self._fence, self._host = archive, fence, host
+        self._archive = archive
+        self._fence = fence
+        self._host = host
         self._cursor = FileInfo(after, 0, 0, 0, 0)  # the file that was verified last
         self._next_round_at = 0.0  # when the last round has been paid for at ``SCRUB_BYTES_PER_S``
 
@@ -78,7 +81,8 @@ class Scrubber:
         for file in from_cursor[:SCRUB_FILES_MAX]:
             if size < SCRUB_BYTES_MAX:
                 yield from verify(self._archive, self._fence, self._host, file)
-                self._cursor, size = file, size + file.size
+                self._cursor = file
+                size += file.size
         self._next_round_at = now + size / SCRUB_BYTES_PER_S
 
 
@@ -89,7 +93,9 @@ def find_corrupt(
 
     Like a restore, this falls back to other files that cover the same slots. It blocks.
     """
-    unread, intact, corrupt = set(files), set[FileInfo](), dict[FileInfo, str]()
+    unread = set(files)
+    intact: set[FileInfo] = set()
+    corrupt: dict[FileInfo, str] = {}
 
     def read(file: FileInfo) -> None:
         try:

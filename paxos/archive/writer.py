@@ -54,8 +54,8 @@ class ArchiveWriter:
     Attributes:
         backlog: The caller adds each applied slot to it.
         tasks: The tasks, by name. Each returns at once if nothing is due.
-        errors: Why the last attempt of each task failed, or "".
-        conflict: Why all tasks have stopped for good, or "".
+        errors: Why the last attempt of each task failed, or "". It has the keys of ``tasks``.
+        conflict: Why all tasks have stopped for good, or "". Only a restart clears it.
     """
 
     def __init__(
@@ -69,11 +69,15 @@ class ArchiveWriter:
         restore: str = "",
         find_choice_problem: Callable[[float], str] = lambda _now: "",
     ) -> None:
-        self._location, self._retention_us = archive.root, retention_us
+        self._location = archive.root
+        self._retention_us = retention_us
         self._ignored_restore = _restore_key(restore, archive.cluster)
         self._archive_id = zlib.crc32(archive.location.encode(errors="surrogateescape"))
-        self._host, self._find_choice_problem = host, find_choice_problem
-        self._choice_problem = ""  # what that has last returned
+        self._host = host
+        self._find_choice_problem = find_choice_problem
+        # Why a restore would not choose this cluster, or "". The check lists the whole archive, so
+        # its answer is kept, and reported again, until ``_next_choice_at``.
+        self._choice_problem = ""
         self._next_choice_at = 0.0
         self._fence = fence = Fence(archive, host, keys, self._announce)
         self._uploads = uploads = LogUploads(archive, host, fence, cluster_file, self._announce)
@@ -140,7 +144,8 @@ class ArchiveWriter:
 
     def _upload(self) -> Steps[None]:
         """Upload the log, after recording a restore setting that would discard those slots."""
-        key, record = self._ignored_restore, self._fence.record
+        key = self._ignored_restore
+        record = self._fence.record
         may_update = record.key or self._host.view().is_leader  # a follower may lack the key yet
         if key and may_update and key not in record.ignored_restores:
             yield from self._fence.update(partial(_with_ignored_restore, key=key))
@@ -160,7 +165,8 @@ class ArchiveWriter:
 
     def status(self, now: float) -> dict[str, Any]:
         """Return the ``archive`` field of the node's status."""
-        fence, verified_at = self._fence, self._upkeep.verified_at
+        fence = self._fence
+        verified_at = self._upkeep.verified_at
         reasons = [self.conflict, *(e for t, e in self.errors.items() if t not in _CLEANUP_TASKS)]
         if (silence_s := now - fence.responded_at) > intervals.SILENCE_S_MAX:
             reasons.append(f"{self._location} has not responded for {silence_s:.0f} s")
