@@ -55,7 +55,8 @@ class Survey(ABC, Generic[View]):
         self._me = me
         self._boot = boot
         self._started_at = now
-        # By address, the answer to the latest probe that has ended. A failed probe removes it.
+        # By address, the answer to the latest probe that has ended. A failed probe removes it, and
+        # so do the rules once it is out of date.
         self._responses: dict[str, ProbeResponse] = {}
         # By address, why a probe last failed. A later answer leaves it in place, so it counts only
         # while the address is not in ``_responses``.

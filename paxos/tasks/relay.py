@@ -78,7 +78,7 @@ class Relay:
         """Relay one machine's outbox. Return if it turns out to have none."""
         # Paused kinds resume together. Each resumption restarts the watch, so with a time for each
         # of many kinds, a watch over a slow link would never finish.
-        paused = set[str]()
+        paused: set[str] = set()
         resume_at = math.inf
         while True:
             if trio.current_time() >= resume_at:

@@ -43,8 +43,11 @@ class SharedConstants:
         self._fallbacks = [each for scan in scans for each in scan.fallbacks]
         self._aliased = [each for scan in scans for each in scan.aliased]
         self._flat_fields = flat_fields
-        self._originals: dict[int, tuple[Any, list[Any]]] | None = None  # with their content
-        self._exposed: dict[int, tuple[Any, list[Any]]] = {}  # those that may have changed
+        # By identity, each mutable part of a constant, with its content at the first call that may
+        # change the state. None before that call.
+        self._originals: dict[int, tuple[Any, list[Any]]] | None = None
+        # Those of ``_originals`` that a call may have changed, until they are restored.
+        self._exposed: dict[int, tuple[Any, list[Any]]] = {}
 
     def begin(self) -> None:
         """Start a call that may change the state."""
@@ -75,7 +78,7 @@ class SharedConstants:
 def _mutable_parts(values: Iterable[Any]) -> Iterator[Any]:
     """Yield the mutable objects in values. An invalid value may contain itself."""
     pending = list(values)
-    visited = dict[int, None]()
+    visited: dict[int, None] = {}
     for value in pending:
         kind = type(value)
         if kind in SCALARS or identity(value) in visited:

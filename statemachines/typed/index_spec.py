@@ -55,7 +55,7 @@ class Attribute:
 
     def __init__(self, annotation: Any, path: str, *, is_key: bool = False) -> None:
         self.path = path
-        self.fields = list[tuple[type, str]]()
+        self.fields: list[tuple[type, str]] = []
         self._steps: list[_Step] = []
         arms = list(alternatives(annotation))
         may_be_none = False
@@ -101,7 +101,7 @@ class Attribute:
         return arms
 
     def _enter_field(self, arms: list[Any], name: str) -> list[Any]:
-        inner = list[Any]()
+        inner: list[Any] = []
         wire_names = []
         records = [arm for arm in arms if arm is not NoneType]
         for arm in records:
@@ -203,7 +203,7 @@ class IndexSpec:
             columns: Caches the attributes' sort keys for other indexes of the same records.
         """
         before: list[Any] = [repeat(b"")]
-        after = list[Any]()
+        after: list[Any] = []
         many = None
         for attribute in self.attributes:
             if attribute.signature not in columns:

@@ -162,7 +162,7 @@ class Machine(Generic[S]):
         self._watch_index = WatchIndex()
         # The outbox watches that have found no task since the last one was enqueued, so they need
         # no poll. There are at most ``_IDLE_WATCHES_MAX``.
-        self._idle_watches = set[bytes]()
+        self._idle_watches: set[bytes] = set()
         self._set_level(FEATURE)
         try:
             # The user's state, in the classes of ``_generation``. Its own class follows the

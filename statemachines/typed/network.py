@@ -144,7 +144,7 @@ def _parts(code: FunctionType | type) -> Iterator[Any]:
     yield vars(code).get("__wrapped__")
     names = _used_names(code.__code__)
     namespaces = [code.__globals__]
-    modules = list[ModuleType]()
+    modules: list[ModuleType] = []
     if any(name.startswith(f"{_package(code)}.") for name in names):
         # It imports from its own package to avoid a cycle. What the package exports is loaded.
         namespaces.append(getattr(sys.modules.get(_package(code)), "__dict__", {}))

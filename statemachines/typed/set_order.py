@@ -122,6 +122,7 @@ class _Flow:
 
     def scan(self, function: FunctionType, definition: ast.FunctionDef, is_entry: bool) -> None:
         """Add the findings of a function, and note what it returns."""
+        # The next four fields describe only the function that is being scanned.
         self._function = function
         self._is_entry = is_entry
         self._source = ast.unparse(definition)

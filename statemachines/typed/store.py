@@ -13,8 +13,8 @@ Four kinds of object only pass for ordinary ones. Each reports the ordinary clas
 - A top-level ``SortedMap`` keeps its values in such a table; see ``cells``.
 - From feature level 10 on, a set iterates in sorted order; see ``ordered_sets``.
 
-``type(value) is dict`` still tells them apart. So library code that must know uses ``type`` or
-``isinstance(value, Table)``, and never ``__class__``.
+``type(value)`` still returns the real class, so code that must tell them apart compares it with
+``is``.
 """
 
 from __future__ import annotations
@@ -392,7 +392,7 @@ class ObjectStore:
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
         store = cls(layout, layout.factory())
-        restored = dict[str, Any]()
+        restored: dict[str, Any] = {}
         for name, data, *batch in read_records(chunks):
             try:
                 field = layout.fields[name]
