@@ -23,7 +23,6 @@ from obstore.exceptions import AlreadyExistsError, PermissionDeniedError, Precon
 
 from paxos.archive.aws_settings import read_client_options, read_profile
 from paxos.archive.errors import ArchiveUnreachable
-from paxos.archive.store import CHUNK_BYTES
 from paxos.logging.setup import logger
 
 T = TypeVar("T")
@@ -65,8 +64,9 @@ _responding_buckets: set[str] = set()
 class S3Store:
     """A ``Store`` below an ``s3://bucket/prefix`` URL; see ``open_store``."""
 
-    def __init__(self, url: str, *, is_patient: bool) -> None:
+    def __init__(self, url: str, *, chunk_bytes: int, is_patient: bool) -> None:
         self._url, self._bucket, self._is_patient = url, url.split("/")[2], is_patient
+        self._chunk_bytes = chunk_bytes
         self._clients: dict[tuple[object, ...], obstore.S3Store] = {}
         self._upload_rate = UPLOAD_BYTES_PER_S
         self._has_bulk_delete = True
@@ -183,7 +183,7 @@ class S3Store:
         """See ``Store``. Each chunk is a request, so that a retry repeats little."""
 
         def read_chunk(offset: int) -> tuple[bytes, int]:
-            result = self._reader.get(key, options={"range": (offset, offset + CHUNK_BYTES)})
+            result = self._reader.get(key, options={"range": (offset, offset + self._chunk_bytes)})
             size = result.meta["size"]
             return bytes(result.bytes()), size
 
@@ -191,18 +191,19 @@ class S3Store:
         with self._translate_errors(is_read=True):
             while offset < size:
                 chunk, size = self._retry(partial(read_chunk, offset))
-                offset += CHUNK_BYTES
+                offset += self._chunk_bytes
                 yield chunk
 
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """See ``Store``."""
+        chunk_bytes = self._chunk_bytes
         start, rest = bytearray(), iter(chunks)
-        while len(start) < CHUNK_BYTES and (chunk := next(rest, None)) is not None:
+        while len(start) < chunk_bytes and (chunk := next(rest, None)) is not None:
             start += chunk
         # An iterator always becomes a multipart upload, which takes three requests.
-        is_small = len(start) < CHUNK_BYTES
+        is_small = len(start) < chunk_bytes
         body: bytes | Iterator[bytes] = bytes(start) if is_small else chain([bytes(start)], rest)
-        size = len(start) if is_small else PARTS_IN_FLIGHT_MAX * CHUNK_BYTES
+        size = len(start) if is_small else PARTS_IN_FLIGHT_MAX * chunk_bytes
         # Each timeout needs its own client, so they are rounded up to few values.
         timeout_s = (
             UPLOAD_BASE_S << int(size / self._upload_rate / UPLOAD_BASE_S + 0.9).bit_length()
@@ -211,12 +212,12 @@ class S3Store:
         with self._translate_errors():
             client = self._client(is_multipart=not is_small, timeout=f"{timeout_s}s")
             try:
-                client.put(key, body, chunk_size=CHUNK_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+                client.put(key, body, chunk_size=chunk_bytes, max_concurrency=PARTS_IN_FLIGHT_MAX)
             except Exception:
                 if time.monotonic() - started_at >= timeout_s:
                     self._upload_rate = max(UPLOAD_BYTES_PER_S_MIN, self._upload_rate // 4)
                 raise
-        if size >= max(CHUNK_BYTES // 8, 4 * self._upload_rate * (time.monotonic() - started_at)):
+        if size >= max(chunk_bytes // 8, 4 * self._upload_rate * (time.monotonic() - started_at)):
             self._upload_rate = min(UPLOAD_BYTES_PER_S, 2 * self._upload_rate)
 
     def delete(self, keys: Sequence[str]) -> None:

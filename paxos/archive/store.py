@@ -66,7 +66,7 @@ def open_store(location: str, *, is_patient: bool = True) -> Store:
         return DirectoryStore(Path(location))
     from paxos.archive.s3 import S3Store  # lazy: obstore is optional
 
-    return S3Store(location, is_patient=is_patient)
+    return S3Store(location, chunk_bytes=CHUNK_BYTES, is_patient=is_patient)
 
 
 class DirectoryStore:
