@@ -9,23 +9,44 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
 from paxos.client.argument_checks import validate_payload
-from paxos.core.client.events import Done, Outcome
+from paxos.client.pending_call import Callback
+from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
-    from paxos.client.client import Client
     from statemachines.common.client import Undo
 
 CLEANUP_TIMEOUT_S = 1.0
 """How long a cancelled call waits for its cleanup."""
 
-ClientRunner = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
+
+class CommandClient(Protocol):
+    """The part of the trio client that an undoable command uses; see ``paxos.Client``."""
+
+    @property
+    def connected_to(self) -> str | None:
+        """The URL of the current connection, or None if there is none."""
+
+    async def submit_many(self, machine: str, commands: Sequence[bytes]) -> list[Outcome]:
+        """Submit commands, and return their outcomes."""
+
+    def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
+        """Return the exception for ``outcome``."""
+
+    def _begin_commands(
+        self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
+    ) -> Sequence[int]: ...
+
+    def _cancel(self, tokens: Sequence[int]) -> None: ...
+
+
+ClientRunner = Callable[[Callable[[CommandClient], Awaitable[Any]]], Awaitable[Any]]
 """Runs a function in the event loop of the trio client, and returns its result."""
 
 
@@ -63,7 +84,7 @@ class _UndoableRequest:
         self._outcome: Outcome | None = None
         self._done = trio.Event()
 
-    async def send(self, client: Client) -> Done:
+    async def send(self, client: CommandClient) -> Done:
         await trio.lowlevel.checkpoint_if_cancelled()
         self._tokens = client._begin_commands(
             self._machine, [self._command], self._on_outcome, self._timeout_s
@@ -78,7 +99,7 @@ class _UndoableRequest:
         self._outcome = outcome
         self._done.set()
 
-    async def abandon(self, client: Client) -> None:
+    async def abandon(self, client: CommandClient) -> None:
         if not self._tokens:
             return  # ``send`` was cancelled before it started
         with trio.move_on_after(CLEANUP_TIMEOUT_S, shield=True):

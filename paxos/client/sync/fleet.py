@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
+from paxos.client.sync.interface import BlockingClient
 from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, sync_method
 from paxos.core.client.events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
-
-if TYPE_CHECKING:
-    from paxos.client.sync.client import Client
 
 
 class _FleetAdapter(AsyncAdapter):
@@ -29,7 +26,7 @@ class _FleetWrapper(SyncWrapper[T_co]):
 
     _async_class: Callable[[_FleetAdapter, str], T_co]
 
-    def __init__(self, client: Client, machine: str = "config") -> None:
+    def __init__(self, client: BlockingClient, machine: str = "config") -> None:
         super().__init__(self._async_class(_FleetAdapter(client), machine))
 
 

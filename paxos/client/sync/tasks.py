@@ -7,18 +7,16 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, overload
+from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 from paxos import tasks
 from paxos.client.bridge.requests import NO_TARGET, CallRequest
+from paxos.client.sync.interface import BlockingClient
 from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, run_sync, sync_method
 from paxos.tasks import Schedule, TaskCall, TaskFunction, TaskStatus, WorkerOptions
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration
 from paxos.tasks.worker import EmbeddedWorker
-
-if TYPE_CHECKING:
-    from paxos.client.sync.client import Client
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -50,7 +48,7 @@ class TaskHandle(SyncWrapper[tasks.TaskHandle[R]], Generic[R]):
 class TaskQueue(SyncWrapper[tasks.TaskQueue]):
     """The task queue of a blocking client; see ``paxos.tasks.TaskQueue``."""
 
-    def __init__(self, client: Client, machine: str = "tasks") -> None:
+    def __init__(self, client: BlockingClient, machine: str = "tasks") -> None:
         super().__init__(tasks.TaskQueue(AsyncAdapter(client), machine))
         self._client = client
         self._machine = machine

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 
 from paxos.client.bridge.requests import NO_TARGET, CallRequest, RequestFunction
 from paxos.client.client import LevelName
+from paxos.client.sync.interface import BlockingClient
 from paxos.client.undoable import execute_or_undo
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
     from paxos.client.leases import Leases
-    from paxos.client.sync.client import Client
     from paxos.core.client.events import Done
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient
@@ -36,7 +36,7 @@ T_co = TypeVar("T_co", covariant=True)
 class AsyncAdapter:
     """An adapter that gives the blocking client the async interface of the trio client."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: BlockingClient) -> None:
         self._client = client
 
     def __repr__(self) -> str:
@@ -152,7 +152,7 @@ def sync_method(
 
 def sync_factory(
     method: Callable[Concatenate[RecipeClient, P], T], wrap: Callable[[T], R]
-) -> Callable[Concatenate[Client, P], R]:
+) -> Callable[Concatenate[BlockingClient, P], R]:
     """Turn a factory method of the async clients into a method of the blocking client.
 
     Args:
@@ -160,7 +160,7 @@ def sync_factory(
         wrap: Wraps its result for blocking use.
     """
 
-    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return wrap(method(AsyncAdapter(self), *args, **kwargs))
 
     update_wrapper(call, method)
