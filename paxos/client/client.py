@@ -1,7 +1,7 @@
 """The trio client, which drives the sans-I/O client in ``paxos.core.client`` from one task.
 
-This module manages the connection, the handshake and the table of pending requests. The core client
-handles sessions, retries and failover to another replica.
+This module has the methods that programs call, and the table of pending requests. ``connector``
+manages the connection. The core client handles sessions, retries and failover to another replica.
 
 Every request completes exactly once, as done, failed, refused or unknown. A request that may have
 been applied is never reported as a definite failure. There is no task per request: requests from
@@ -14,11 +14,10 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
-from itertools import groupby
-from typing import TYPE_CHECKING, Protocol, assert_never, cast, runtime_checkable
+from typing import TYPE_CHECKING, assert_never
 
 import trio
 from trio.lowlevel import reschedule, wait_task_rescheduled
@@ -26,6 +25,7 @@ from trio.lowlevel import reschedule, wait_task_rescheduled
 from paxos import codec
 from paxos.client.admin.methods import AdminMixin
 from paxos.client.argument_checks import EventLoopGuard, validate_payload, validate_payloads
+from paxos.client.connector import Connector
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -36,51 +36,30 @@ from paxos.client.grant_advice import fix_grant_hint
 from paxos.client.pending_call import AwaitedCall, PendingCall, ThreadBridge, make_outcome_collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
-from paxos.client.reachability import ReachabilityTracker
 from paxos.client.recipes import RecipesMixin
-from paxos.client.result_subscription import DISTANT_HANDSHAKE_S, ResultSubscription
 from paxos.client.undoable import execute_or_undo
-from paxos.client.watch_failover import find_replica_with_leader
 from paxos.clocks import read_suspended_us
 from paxos.core.acl import NOT_ALLOWED
 from paxos.core.client import protocol as pure
 from paxos.core.client.events import (
-    Answered,
     ClientEffect,
     ClientEvent,
     Connect,
-    Connected,
     DeadlinePassed,
-    Disconnected,
     Done,
     Ended,
     Failed,
     FollowerAnswered,
     Outcome,
-    ReadsAnswered,
-    Receiving,
     Refused,
     Transmit,
     Unknown,
     is_too_large,
 )
 from paxos.core.client.protocol import ClientOptions
-from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Slot
-from paxos.core.messages import (
-    KEEPALIVE,
-    STILL_WORKING,
-    ClientAnswer,
-    Level,
-    Overloaded,
-    ReadAnswer,
-    Redirect,
-    Results,
-    SessionOpened,
-    Status,
-    StatusAnswer,
-)
+from paxos.core.messages import Level
 from paxos.errors import (
     NodeFailed,
     OutcomeUnknown,
@@ -91,13 +70,9 @@ from paxos.errors import (
     decode_request_error,
 )
 from paxos.exception_groups import unwrap_groups
-from paxos.net import handshake
-from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.net.shared_settings import DISTANT_PEERS_FLAG, parse_session_requests_max
-from paxos.net.status import MEMBERSHIP_UPDATE_ID, parse_members
-from paxos.net.urls import deduplicate_urls, normalize_url, redact_url
-from paxos.transport import Channel, ChannelClosed, Transport, TransportError
+from paxos.net.urls import deduplicate_urls, redact_url
+from paxos.transport import ChannelClosed, Transport
 
 if TYPE_CHECKING:
     import random
@@ -127,18 +102,6 @@ _NO_MACHINE = ""  # not a valid state machine name
 
 LocalReader = Callable[[str, bytes, float, Slot], Done | None]
 """The signature of ``Node.read_nowait``."""
-
-
-@runtime_checkable
-class EmbeddedNodeChannel(Protocol):
-    """A channel to a node in this trio run, whose task can run the client's iterations."""
-
-    def host(self, run_once: Callable[[], None]) -> Callable[[], None]:
-        """Call ``run_once`` when frames arrive, and return a thread-safe way to request a call.
-
-        The poller still returns the channel for what happens outside the node's iterations, such
-        as the node's shutdown.
-        """
 
 
 @asynccontextmanager
@@ -216,7 +179,16 @@ class Client(RecipesMixin, AdminMixin):
         self._core = core
         self._get_transport = transport_for
         self._poller = poller
-        self._cluster = cluster
+        self._connector = Connector(
+            core,
+            self.endpoints,
+            transport_for,
+            poller,
+            cluster=cluster,
+            handle=self._handle,
+            execute=self._execute,
+            run_once=self._run_once_embedded,
+        )
         self._timeout_s = timeout_s
         # By token: the waiting task, or a callback and the request's position in its batch.
         self._waiters: dict[int, PendingCall] = {}
@@ -228,24 +200,14 @@ class Client(RecipesMixin, AdminMixin):
         self._thread_bridge: ThreadBridge | None = None
         self._flush_requested = False
         self._is_task_blocked = False  # the client task is blocked, so new work must wake it
-        # Requests an iteration; see ``EmbeddedNodeChannel``.
-        self._wake: Callable[[], None] = poller.wake
         self._wake_at = math.inf
         self._bridge_deadline = math.inf
         self._callback_error: Exception | None = None  # for the client task to raise
         self._closed = False
         self._node_failure: tuple[NodeId, BaseException] | None = None
-        self._connection: _Connection | None = None
-        self._member_urls: tuple[str, ...] = ()  # the most recently reported member URLs
-        self._proxy_urls: dict[NodeId, str] = {}
-        """Proxy URLs by node ID: configured URLs that reach a node but are not advertised."""
-        self._reachability = ReachabilityTracker()
-        self._member_count = 0  # as last reported
-        self._nursery: trio.Nursery | None = None
         self._background_nursery: trio.Nursery | None = None  # set while ``run`` runs
         self._leases: Leases | None = None
         self._read_client: Client | None = None  # a second client for follower reads and watches
-        self._subscription = ResultSubscription(transport_for, poller)
         self._local_reader: LocalReader | None = None
         self._allows_follower_reads = False  # any replica may serve linearizable reads
         self._measures_staleness = False  # reads use max_age, so measure system suspend time
@@ -255,7 +217,7 @@ class Client(RecipesMixin, AdminMixin):
 
     def _describe(self, kind: str) -> str:
         """Return the ``repr`` of this client or its facade. This is thread-safe."""
-        state, connection = "not connected", self._connection
+        state, connection = "not connected", self._connector.connection
         if self._closed:
             state = "closed" if self._node_failure is None else "its node has failed"
         elif connection is not None and connection.is_established:
@@ -265,12 +227,12 @@ class Client(RecipesMixin, AdminMixin):
     @property
     def cluster(self) -> str:
         """The cluster ID. If none was configured, it is empty until the first handshake."""
-        return self._cluster
+        return self._connector.cluster
 
     @property
     def urls(self) -> tuple[str, ...]:
         """All known replica URLs: the configured ones, then those learned from the cluster."""
-        return deduplicate_urls(url for url in (*self.endpoints, *self._member_urls) if url)
+        return self._connector.urls.known
 
     @property
     def seen_through(self) -> Slot:
@@ -561,13 +523,14 @@ class Client(RecipesMixin, AdminMixin):
 
     def _request_iteration(self) -> None:
         """Request an event loop iteration. This is thread-safe."""
-        self._wake()
+        self._connector.wake()
 
     # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
     def _set_read_client(self, reader: Client) -> None:
         """Delegate reads and watches to ``reader``, which may use any replica."""
         self._read_client, reader._allows_follower_reads = reader, True
+        self._connector.nearby_url = reader.endpoints[0]
 
     def _set_local_reader(self, reader: LocalReader) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""
@@ -590,19 +553,18 @@ class Client(RecipesMixin, AdminMixin):
     @property
     def connected_to(self) -> str | None:
         """The URL of the current connection, or None if there is none."""
-        connection = self._connection  # read once, because other threads use this property
+        connection = self._connector.connection  # read once: other threads use this property
         return None if connection is None else connection.endpoint
 
     def move(self, url: str) -> None:
         """Switch to the replica at ``url``, including for requests that are in flight."""
-        self._disconnect()
-        self._execute(self._core.switch_endpoint(url, self._now()))
-        self._poller.wake()
+        self._connector.move(url)
 
     def rest(self) -> None:
         """Close the connection if no request is pending. The next request reconnects."""
-        if self._connection is not None and not (self._waiters or self._queued_calls):
-            self._on_connection_lost(self._connection, "the idle connection was closed")
+        connection = self._connector.connection
+        if connection is not None and not (self._waiters or self._queued_calls):
+            self._connector.on_connection_lost(connection, "the idle connection was closed")
 
     # --- leases, for recipes -------------------------------------------------
 
@@ -713,7 +675,7 @@ class Client(RecipesMixin, AdminMixin):
         if not self._flush_requested:
             self._flush_requested = True
             if self._is_task_blocked:
-                self._wake()
+                self._connector.wake()
 
     def _queue_call(
         self, machine: str, item: bytes, timeout: float | None, consistency: Freshness | None
@@ -726,7 +688,10 @@ class Client(RecipesMixin, AdminMixin):
             and self._batch_target == (machine, timeout, consistency)
         ):
             self._loop_guard.check()
-            if len(self._queued_calls) >= FLUSH_THRESHOLD and self._connection is not None:
+            if (
+                len(self._queued_calls) >= FLUSH_THRESHOLD
+                and self._connector.connection is not None
+            ):
                 self._flush()
         else:
             item = validate_payload(machine, item, "command" if consistency is None else "query")
@@ -798,20 +763,19 @@ class Client(RecipesMixin, AdminMixin):
             return PayloadTooLarge(outcome.reason)
         if self._closed and self._node_failure is not None:
             return self._closed_error(in_flight=isinstance(outcome, Unknown))
+        reachability = self._connector.reachability
+        member_count = self._connector.urls.member_count
         if isinstance(outcome, Unknown):
-            cause = self._reachability.quorum_error(self._member_count)
+            cause = reachability.quorum_error(member_count)
             reason = f"{outcome.reason}: {cause}" if cause else outcome.reason
             if outcome.request is None:
                 return OutcomeUnknown(reason)
             name = str(outcome.request)
             return OutcomeUnknown(f"request {name}: {reason}", name)
-        connection, reachability = self._connection, self._reachability
-        is_connected = connection is not None and connection.is_established
+        is_connected = self._connector.is_connected
         if self._read_client is not None and not reachability.has_errors and not is_connected:
             return self._read_client.error(outcome)
-        return reachability.rejection_error(
-            outcome.reason, self._member_count, is_connected=is_connected
-        )
+        return reachability.rejection_error(outcome.reason, member_count, is_connected=is_connected)
 
     def _record_node_failure(self, node: NodeId, error: BaseException) -> None:
         """Record that the client is about to be closed because its embedded node failed."""
@@ -839,16 +803,16 @@ class Client(RecipesMixin, AdminMixin):
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Serve requests until cancelled. ``open_client`` calls this, so programs must not."""
-        if self._nursery is not None:
+        if self._connector.nursery is not None:
             raise RuntimeError("the client is already running")
-        self._nursery = self._background_nursery = nursery
+        self._connector.nursery = self._background_nursery = nursery
         try:
             await self._serve()
         finally:
             self._background_nursery = None  # the nursery closes once its running tasks have ended
 
     async def _serve(self) -> None:
-        core = self._core
+        core, connector = self._core, self._connector
         while True:
             if self._flush_requested:
                 self._poller.wake()  # a callback made a request after the last flush
@@ -860,16 +824,16 @@ class Client(RecipesMixin, AdminMixin):
             self._is_task_blocked = False
             if self._callback_error is not None:
                 raise self._callback_error
-            connection, threads = self._connection, self._thread_bridge
+            connection, threads = connector.connection, self._thread_bridge
             if threads is not None:
                 threads.begin_iteration()
-            has_responses = self._subscription.channel in ready
+            has_responses = connector.subscription.channel in ready
             if has_responses:
-                for results in self._subscription.receive():
+                for results in connector.subscription.receive():
                     self._handle(FollowerAnswered(results))
-            if connection is self._connection and connection and connection.channel in ready:
+            if connection is connector.connection and connection and connection.channel in ready:
                 has_responses = True
-                self._receive(connection)
+                connector.receive(connection)
             if has_responses and threads is None:
                 await self._yield_to_callers()
             if threads is not None:
@@ -879,13 +843,13 @@ class Client(RecipesMixin, AdminMixin):
                 self._handle(DeadlinePassed())
             if self._flush_requested:
                 self._flush()
-            self._transmit()
+            connector.transmit()
             if threads is not None:
                 self._bridge_deadline = threads.end_iteration()
 
     def _run_once_embedded(self) -> None:
         """Receive and send in the task of the embedded node. Deadlines stay with ``_serve``."""
-        connection, threads = self._connection, self._thread_bridge
+        connection, threads = self._connector.connection, self._thread_bridge
         assert connection is not None  # leaving the connection ends the hosting
         if (
             not self._is_task_blocked
@@ -898,12 +862,12 @@ class Client(RecipesMixin, AdminMixin):
         try:
             if threads is not None:
                 threads.begin_iteration()
-            self._receive(connection)
+            self._connector.receive(connection)
             if threads is not None:
                 threads.start_queued()
             if self._flush_requested:
                 self._flush()
-            self._transmit()
+            self._connector.transmit()
             if threads is not None:
                 self._bridge_deadline = threads.end_iteration()
         except Exception as error:  # noqa: BLE001 - a callback's error is raised by the client task
@@ -911,7 +875,7 @@ class Client(RecipesMixin, AdminMixin):
             self._poller.wake()
         self._is_task_blocked = True
         if self._flush_requested:
-            self._wake()  # a callback made a request after the flush
+            self._connector.wake()  # a callback made a request after the flush
         if min(self._core.next_deadline(), self._bridge_deadline) < self._wake_at:
             self._poller.wake()
 
@@ -924,7 +888,8 @@ class Client(RecipesMixin, AdminMixin):
             or not self._thread_bridge.can_block
         ):
             return False
-        return self._connection is not None and self._connection.is_established
+        connection = self._connector.connection
+        return connection is not None and connection.is_established
 
     async def _yield_to_callers(self) -> None:
         """Yield to the tasks that just got a response, since they often send another request.
@@ -941,7 +906,7 @@ class Client(RecipesMixin, AdminMixin):
         self._flush_requested = False
         self._submit_queued_calls()
         self._execute(self._core.flush(self._now(), self._suspended_s()))
-        self._transmit()
+        self._connector.transmit()
 
     def _handle(self, event: ClientEvent) -> None:
         self._execute(self._core.handle(event, self._now(), self._suspended_s()))
@@ -960,17 +925,18 @@ class Client(RecipesMixin, AdminMixin):
                     callback, position = waiter
                     callback(position, effect.outcome)
             elif isinstance(effect, Transmit):
-                if self._connection is not None:
-                    self._connection.outgoing.append(codec.encode(effect.message))
+                if (connection := self._connector.connection) is not None:
+                    connection.outgoing.append(codec.encode(effect.message))
             elif isinstance(effect, Connect):
-                self._connect(effect.endpoint)
+                self._connector.connect(effect.endpoint)
             else:
                 assert_never(effect)
 
     async def _release_cluster_state(self) -> None:
         """Revoke the leases and close the session, without waiting for the latter's decision."""
         await self.end_leases()
-        channel = None if self._connection is None else self._connection.channel
+        connection = self._connector.connection
+        channel = None if connection is None else connection.channel
         if channel is None or (message := self._core.close_session()) is None:
             return
         # If the message is lost, the cluster lets the session's results expire.
@@ -988,243 +954,7 @@ class Client(RecipesMixin, AdminMixin):
         self._closed = True
         if self._read_client is not None:
             self._read_client.close()
-        self._disconnect()
+        self._connector.disconnect()
         self._submit_queued_calls()
         unknown = Unknown(self._closed_error(in_flight=True).reason)
         self._execute([Ended(token, unknown) for token in self._waiters])
-
-    # --- the connection ------------------------------------------------------
-
-    def _connect(self, endpoint: str) -> None:
-        previous = self._connection
-        if previous is not None and not previous.is_established:
-            reason = "connection timed out"
-            self._reachability.record_disconnect(previous.endpoint, reason, self._now())
-        self._disconnect()
-        assert self._nursery is not None
-        self._connection = connection = _Connection(endpoint)
-        self._nursery.start_soon(self._dial, connection, self._nursery)
-
-    async def _dial(self, connection: _Connection, nursery: trio.Nursery) -> None:
-        url = connection.endpoint
-        with connection.dial_scope:
-            try:
-                transport = self._get_transport(url)
-                channel = await transport.connect(url, self._poller, nursery)
-                if connection is not self._connection:
-                    # The client switched to another replica while this one was connecting.
-                    channel.close()
-                    return
-                connection.channel = channel
-                if isinstance(channel, EmbeddedNodeChannel):
-                    connection.is_embedded = True
-                    self._wake = channel.host(self._run_once_embedded)
-                hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
-                connection.hello_sent_at = self._now()
-                channel.send_nowait([handshake.encode(hello)])
-            except (TransportError, ChannelClosed) as error:
-                self._on_connection_lost(connection, str(error))
-                return
-            # Poll the channel now: data may have arrived before it was stored above.
-            self._poller.wake(channel)
-
-    def _disconnect(self) -> None:
-        connection, self._connection = self._connection, None
-        self._subscription.close()  # its follower may be the next leader
-        if connection is not None:
-            connection.dial_scope.cancel()
-            if connection.channel is not None:
-                connection.channel.close()
-        if self._wake != self._poller.wake:
-            # The node will not run an iteration that was already requested, so the client must.
-            self._wake = self._poller.wake
-            self._wake()
-
-    def _on_connection_lost(self, connection: _Connection, reason: str) -> None:
-        if connection is not self._connection:
-            return
-        now = self._now()
-        self._reachability.record_disconnect(connection.endpoint, reason, now)
-        self._disconnect()
-        if denial_reason := self._reachability.denial_reason(self.endpoints, self.urls, now):
-            self._execute(self._core.abandon(denial_reason))
-        self._handle(Disconnected(connection.endpoint, reason))
-        self._poller.wake()
-
-    def _receive(self, connection: _Connection) -> None:
-        assert connection.channel is not None
-        try:
-            frames = connection.channel.receive_nowait()
-            if frames and not connection.is_established:
-                self._finish_handshake(connection, frames.pop(0))
-            elif not (frames or connection.is_embedded) and connection.is_established:
-                # The channel was ready, so part of a frame or of a TLS record has arrived.
-                self._handle(Receiving())
-            for _, messages in groupby(map(codec.decode_answer, frames), _is_read_response):
-                self._on_responses(connection, list(messages))
-        except (
-            ChannelClosed,
-            codec.ProtocolError,
-            handshake.HandshakeInvalid,
-            handshake.HandshakeRefused,
-        ) as error:
-            self._on_connection_lost(connection, str(error))
-
-    def _finish_handshake(self, connection: _Connection, frame: bytes) -> None:
-        hello_response = handshake.decode_hello_response(frame)
-        if self._cluster and hello_response.cluster != self._cluster:
-            raise handshake.HandshakeInvalid(
-                f"reached a node of cluster {hello_response.cluster}, not of {self._cluster}"
-            )
-        # Pin the cluster ID. A different cluster at the same addresses would not know this client's
-        # session or requests.
-        self._cluster = hello_response.cluster
-        connection.is_established = True
-        has_distant_peers = DISTANT_PEERS_FLAG in hello_response.settings
-        is_distant = self._now() - connection.hello_sent_at >= DISTANT_HANDSHAKE_S
-        # With a nearby replica, either sign is enough: the leader may not have measured it yet.
-        signs_needed = 2 if self._read_client is None else 1
-        connection.is_wide_area = has_distant_peers + is_distant >= signs_needed
-        self._proxy_urls = {
-            node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
-        }
-        advertised_url = hello_response.members.get(hello_response.node, "")
-        is_advertised = normalize_url(advertised_url) == normalize_url(connection.endpoint)
-        if connection.endpoint in self.endpoints and not is_advertised:
-            self._proxy_urls[hello_response.node] = connection.endpoint
-        self._update_members(connection, hello_response.members)
-        self._reachability.record_connected(connection.endpoint)
-        requests_max = parse_session_requests_max(hello_response.settings)
-        self._handle(Connected(connection.endpoint, hello_response.feature, requests_max))
-
-    def _update_members(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
-        """Update the replica URLs from the member list that the connected replica reported.
-
-        Behind a proxy, the advertised URLs may be unreachable from this client. The configured URLs
-        therefore take precedence until the client knows which node each one reaches.
-        """
-        self._member_count = len(members)
-        configured_urls = {normalize_url(url): url for url in self.endpoints}
-        members = {
-            node: self._proxy_urls.get(node) or configured_urls.get(normalize_url(url), url)
-            for node, url in members.items()
-        }
-        untried_urls: list[str] = []
-        if connection.endpoint in self._proxy_urls.values():
-            untried_urls = [url for url in self.endpoints if url not in members.values()]
-        connection.members = members
-        if untried_urls:
-            connection.members = {
-                node: url for node, url in members.items() if url in self.endpoints
-            }
-        self._member_urls = (*untried_urls, *members.values())
-        self._core.update_endpoints(self._member_urls)
-        if connection.is_wide_area:
-            urls: Sequence[str] = [url for url in self.urls if url in connection.members.values()]
-            if self._read_client is not None:
-                urls = self._read_client.endpoints[:1]
-            connection.follower_urls = [url for url in urls if url != connection.endpoint]
-
-    def _on_responses(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
-        """Handle consecutive responses. Either all of them are read responses, or none is."""
-        if connection is self._connection:
-            self._record_response(connection.endpoint, messages[-1])
-        if _is_read_response(messages[0]) and connection is self._connection:
-            responses = cast("Sequence[ReadAnswer]", messages)
-            first = responses[0]
-            if first.number == KEEPALIVE.number and any(map(_is_refused_keepalive, responses)):
-                assert self._nursery is not None
-                self._nursery.start_soon(self._fail_over_watches, connection)
-            self._handle(ReadsAnswered(responses))
-            return
-        for message in messages:
-            if connection is not self._connection:
-                return  # an earlier frame redirected the client to another replica
-            if isinstance(message, StatusAnswer) and message.number == MEMBERSHIP_UPDATE_ID:
-                members = parse_members(message.document)
-                if members is not None:
-                    self._update_members(connection, members)
-                continue
-            leader_url = None
-            if isinstance(message, Redirect):
-                leader_url = connection.members.get(message.leader)
-            elif connection.follower_urls and isinstance(message, Results | SessionOpened):
-                assert self._nursery is not None
-                urls = connection.follower_urls
-                self._subscription.update(urls, self._cluster, message.session, self._nursery)
-            self._handle(Answered(message, leader_url))
-
-    async def _fail_over_watches(self, connection: _Connection) -> None:
-        if connection is not self._connection or connection.is_probing:
-            return
-        others = [url for url in self.urls if url != connection.endpoint]
-        connection.is_probing = True
-        with trio.CancelScope() as connection.dial_scope:
-            url = await find_replica_with_leader(others, self._get_transport, self._cluster)
-            if url is not None and connection is self._connection:
-                self.move(url)
-        connection.is_probing = False
-
-    def _record_response(self, url: str, message: ClientAnswer) -> None:
-        if isinstance(message, Redirect) or (
-            isinstance(message, ReadAnswer) and message.status == Status.REFUSED
-        ):
-            self._reachability.record_rejection(url)
-        elif (
-            self._reachability.has_errors
-            and not isinstance(message, StatusAnswer | Overloaded)
-            and message != STILL_WORKING
-        ):
-            self._reachability.record_success()
-
-    def _transmit(self) -> None:
-        connection = self._connection
-        if connection is None or not connection.outgoing or connection.channel is None:
-            return
-        outgoing, connection.outgoing = connection.outgoing, []
-        try:
-            connection.channel.send_nowait(outgoing)
-        except ChannelClosed as error:
-            self._on_connection_lost(connection, str(error))
-
-
-class _Connection:
-    """The state of a connection to one replica, from the first attempt until it closes."""
-
-    __slots__ = (
-        "channel",
-        "dial_scope",
-        "endpoint",
-        "follower_urls",
-        "hello_sent_at",
-        "is_embedded",
-        "is_established",
-        "is_probing",
-        "is_wide_area",
-        "members",
-        "outgoing",
-    )
-
-    def __init__(self, endpoint: str) -> None:
-        self.endpoint = endpoint
-        self.dial_scope = trio.CancelScope()
-        self.channel: Channel | None = None
-        self.is_embedded = False  # such a channel is also read when nothing has arrived
-        self.is_established = False
-        self.is_probing = False  # whether the client is looking for a replica with a leader
-        self.members: Mapping[NodeId, str] = {}
-        """Member URLs by node ID, as reported by the replica."""
-        self.outgoing: list[bytes] = []
-        self.hello_sent_at = 0.0
-        self.is_wide_area = False
-        """Whether a follower could answer writes sooner than this replica, if it leads."""
-        self.follower_urls: Sequence[str] = ()
-        """Where to subscribe to results if this replica leads, in order of preference."""
-
-
-def _is_refused_keepalive(response: ReadAnswer) -> bool:
-    return response.number == KEEPALIVE.number and response.status == Status.REFUSED
-
-
-def _is_read_response(message: ClientAnswer) -> bool:
-    return isinstance(message, ReadAnswer)

@@ -16,6 +16,7 @@ import paxos.blocking
 from paxos.client import client as client_module
 from paxos.client.bridge import waiters
 from paxos.client.bridge.requests import command_target
+from paxos.client.connector import Connector
 from statemachines.edge_config.client import put_command
 from tests.waiting import HANG_GUARD_S
 
@@ -78,7 +79,7 @@ def test_pending_calls_fail_when_the_client_crashes(
             def break_down(*_: Any) -> None:
                 raise RuntimeError("broken")
 
-            monkeypatch.setattr(client_module.Client, "_transmit", break_down)
+            monkeypatch.setattr(Connector, "transmit", break_down)
             ended.extend(
                 await asyncio.gather(asyncio.wait_for(call(client), 30), return_exceptions=True)
             )

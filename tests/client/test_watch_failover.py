@@ -68,10 +68,10 @@ def test_client_that_is_partitioned_with_its_replica_keeps_the_connection():
             open_partitioned_watcher(False, isolates_client=True) as (watcher, _),
             trio.open_nursery() as nursery,
         ):
-            connection = watcher._read_client._connection
+            connection = watcher._read_client._connector.connection
             nursery.start_soon(next_value, watcher)
             await trio.sleep(8)
-            assert watcher._read_client._connection is connection
+            assert watcher._read_client._connector.connection is connection
             nursery.cancel_scope.cancel()
 
     run(test)

@@ -15,8 +15,8 @@ import trio.testing
 import paxos
 import transports
 from paxos import cluster as cluster_file
-from paxos.client import client as client_module
 from paxos.client.access import Access
+from paxos.client.connector import EmbeddedNodeChannel
 from paxos.core.acl import Grant
 from paxos.core.client.events import Done
 from paxos.net.peer_identity import Role
@@ -63,7 +63,7 @@ def dialed(monkeypatch):
 
 
 def is_direct(node):
-    return isinstance(node.client._connection.channel, client_module.EmbeddedNodeChannel)
+    return isinstance(node.client._connector.connection.channel, EmbeddedNodeChannel)
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ async def test_revoked_node_certificate_ends_the_direct_connection(found, monkey
     file, ledger = found(secure=True), Ledger()
     async with paxos.open_node(file, 1, machines={NAME: ledger}) as node:
         await node.client.submit(NAME, b"before")
-        channel = node.client._connection.channel
+        channel = node.client._connector.connection.channel
         Authority(file.path.parent, file.cluster).revoke(Role.NODE, "1")
         credentials.listener_credentials[node.url].end_revoked()
         assert channel.closed

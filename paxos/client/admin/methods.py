@@ -48,8 +48,12 @@ class AdminMixin(ABC):
     endpoints: tuple[str, ...]
     _core: pure.Client
     _get_transport: Callable[[str], Transport]
-    _cluster: str
     _timeout_s: float
+
+    @property
+    @abstractmethod
+    def cluster(self) -> str:
+        """The cluster ID."""
 
     @property
     @abstractmethod
@@ -80,7 +84,7 @@ class AdminMixin(ABC):
         return partial(
             node_status,
             transport_for=self._get_transport,
-            cluster=self._cluster,
+            cluster=self.cluster,
             timeout_s=self._timeout_s if timeout is None else timeout,
             request=request,
         )
@@ -181,7 +185,7 @@ class AdminMixin(ABC):
         self, request: Reconfigure | TransferLeader, timeout: float
     ) -> AdminDone:
         return await admin.send_to_leader(
-            self.urls, self._get_transport, request, cluster=self._cluster, timeout=timeout
+            self.urls, self._get_transport, request, cluster=self.cluster, timeout=timeout
         )
 
     async def take_snapshot(
@@ -201,7 +205,7 @@ class AdminMixin(ABC):
             NoReplicaReachable: The node did not respond in time.
         """
         return await admin.take_snapshot(
-            url or self.endpoints[0], self._get_transport, cluster=self._cluster, timeout=timeout
+            url or self.endpoints[0], self._get_transport, cluster=self.cluster, timeout=timeout
         )
 
     async def purge(self, *, timeout: float = ADMIN_TIMEOUT_S) -> PurgeReport:
@@ -266,7 +270,7 @@ class AdminMixin(ABC):
         take_snapshot = partial(self.take_snapshot, source, timeout=timeout)
         name = await backup.wait_for_snapshot(required_slot, take_snapshot, source, timeout)
         await admin.fetch_snapshot(
-            source, name, sink, self._get_transport, cluster=self._cluster, timeout=timeout
+            source, name, sink, self._get_transport, cluster=self.cluster, timeout=timeout
         )
         return name
 
