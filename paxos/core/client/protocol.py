@@ -12,18 +12,20 @@ and executes the returned effects. These rules are the client's half of exactly-
 
 Only a window of commands is in flight (see ``send_window``). The rest wait here, where reads,
 watches and urgent commands (see ``urgency``) can overtake them.
+
+Sending, responses and reconnecting stay in one class, because together they uphold the third rule.
+``failover`` chooses the next endpoint, and ``deadlines`` finds the operations that have timed out.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from enum import Enum
-from heapq import heapify, heappop, heappush
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, assert_never
 
+from paxos.core.client.deadlines import DeadlineQueue
 from paxos.core.client.events import (
     Answered,
     ClientEffect,
@@ -44,20 +46,18 @@ from paxos.core.client.events import (
     Unknown,
     is_too_large,
 )
+from paxos.core.client.failover import FailoverPolicy
+from paxos.core.client.options import ClientOptions as ClientOptions
+from paxos.core.client.queries import Query, QueryTable
+from paxos.core.client.requests import Request, Session
 from paxos.core.client.send_window import SendWindow
 from paxos.core.client.stall_grace import StallGrace
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
-from paxos.core.config import (
-    FEATURE,
-    FEATURE_FOLLOWER_READS,
-    FEATURE_SESSION_CLEANUP,
-    FEATURE_URGENT_SUBMIT,
-)
+from paxos.core.config import FEATURE, FEATURE_SESSION_CLEANUP, FEATURE_URGENT_SUBMIT
 from paxos.core.ids import CLOSE_REQUEST, RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
     KEEPALIVE,
     AdminAnswer,
-    CancelWatch,
     ClientAnswer,
     FreshAnswer,
     FreshRead,
@@ -95,6 +95,8 @@ _URGENT_RESERVE_DIVISOR = 8
 """Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
 
 
+_DEFAULT_OPTIONS = ClientOptions()
+
 _LINEARIZABLE = Level.LINEARIZABLE
 
 
@@ -113,130 +115,6 @@ _OUTCOMES_BY_STATUS: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
     Status.DONE.value: Done,
     Status.FAILED.value: _decode_failure,
 }
-
-
-@dataclass(frozen=True, slots=True)
-class ClientOptions:
-    """The limits and timeouts of one client. Sizes are in bytes and durations in seconds.
-
-    Attributes:
-        command_bytes_max: A longer command is refused without being sent.
-        requests_max: The maximum number of unfinished commands, reads and watches. Further ones are
-            refused without being sent.
-        window_max: The maximum number of request numbers assigned above ``acked_through``. The
-            client lowers it to stay below the ``session_requests_max`` that a replica reports.
-        submission_commands_max: The maximum number of commands in one Submit. A small value lets
-            the leader interleave other clients' commands. A larger one saves little.
-        submission_bytes_max: The maximum size of the commands in one Submit. A single command may
-            exceed it.
-        backoff_min_s: The initial delay before trying another endpoint. Jitter reduces it by up to
-            half.
-        backoff_max_s: The maximum delay. The delay doubles after each failed round of all
-            endpoints.
-        silence_timeout_s: The response timeout. The client abandons a connection that is silent for
-            this long while a response is due. It is also the connect timeout.
-        watch_silence_timeout_s: The idle timeout while only watches are pending. After half of it,
-            the client sends a keepalive probe, which any replica answers immediately. This detects
-            a hung replica or a dead connection.
-        silence_timeout_max_s: The maximum response timeout. After each timeout on an established
-            connection, the timeout grows by a factor of up to two, because early retries would slow
-            an overloaded cluster further. A response that completes a command or read resets the
-            timeout to ``silence_timeout_s``.
-        query_bytes_max: A longer query of a read or watch is refused without being sent. The
-            default leaves space in a frame for the other fields.
-    """
-
-    command_bytes_max: int = 2 * 1024 * 1024
-    requests_max: int = 65_536
-    window_max: int = 8_192
-    submission_commands_max: int = 100
-    submission_bytes_max: int = 256 * 1024
-    backoff_min_s: float = 0.1
-    backoff_max_s: float = 1.0
-    silence_timeout_s: float = 2.0
-    watch_silence_timeout_s: float = 5.0
-    silence_timeout_max_s: float = 16.0
-    query_bytes_max: int = 8 * 1024 * 1024 - 2048
-
-
-# --- client state ---
-
-
-class _Session:
-    """A session and its outstanding requests."""
-
-    __slots__ = ("has_unknown_outcome", "id", "next_number", "sent", "window_bytes")
-
-    def __init__(self, session: SessionId) -> None:
-        self.id = session
-        self.next_number: RequestNumber = 1
-        """The next request number to assign."""
-        self.window_bytes = 0
-        """The sum of ``window_bytes`` over ``sent``."""
-        self.sent: dict[RequestNumber, _Request] = {}
-        """The unfinished requests, by ascending number. Each was sent at least once."""
-        self.has_unknown_outcome = False
-        """Whether a request ended while it was in doubt."""
-
-    @property
-    def acked_through(self) -> RequestNumber:
-        """Every request up to this number has ended."""
-        return next(iter(self.sent), self.next_number) - 1
-
-
-class _Request:
-    """One command. ``frame`` and ``maybe_applied`` track its attempts."""
-
-    __slots__ = (
-        "command",
-        "deadline",
-        "frame",
-        "kind",
-        "machine",
-        "maybe_applied",
-        "number",
-        "session",
-        "size",
-        "token",
-        "window_bytes",
-    )
-
-    def __init__(
-        self, token: int, machine: str, command: bytes, size: int, deadline: float
-    ) -> None:
-        self.token = token
-        self.machine = machine
-        self.command = command
-        self.size = size
-        self.kind = Submit
-        self.deadline = deadline
-        self.window_bytes = 0
-        """What it occupies of the send window. Positive, unless it is unsent or bypassed it."""
-        self.session: _Session | None = None
-        self.number: RequestNumber = 0
-        self.frame: RequestNumber = 0
-        """The first request number of the unanswered Submit that holds this command, or 0."""
-        self.maybe_applied = False
-        """Whether an attempt was still unanswered when its connection closed."""
-
-    @property
-    def name(self) -> RequestName | None:
-        """The request name, or None until a number is assigned."""
-        return None if self.session is None else RequestName(self.session.id, self.number)
-
-
-class _Query:
-    """One read or watch. Its token is also its number on the wire."""
-
-    __slots__ = ("message", "reason", "sent_at", "token")
-
-    def __init__(self, message: Read | Watch) -> None:
-        self.token = message.number
-        self.message = message
-        self.reason = ""
-        """The reason for the last refusal, if the read is being retried."""
-        self.sent_at = 0.0
-        """When it was sent on the current connection, on a clock that includes suspended time."""
 
 
 class _ConnectionState(Enum):
@@ -265,13 +143,10 @@ class Client:
     """
 
     def __init__(
-        self, endpoints: Sequence[str], rng: Random, options: ClientOptions = ClientOptions()
+        self, endpoints: Sequence[str], rng: Random, options: ClientOptions = _DEFAULT_OPTIONS
     ) -> None:
         if not endpoints:
             raise ValueError("a client needs at least one endpoint")
-        # A duplicate would break the rotation.
-        self._seed_endpoints = tuple(dict.fromkeys(endpoints))
-        self._endpoints = self._seed_endpoints  # the configured endpoints plus discovered ones
         self._rng = rng
         self._options = options
         self._seen_through: Slot = 0
@@ -281,17 +156,17 @@ class Client:
         # Ascending; commands from the first token on are not sent.
         self._command_hold_tokens: list[int] = []
         # Every token that has not ended.
-        self._outstanding_requests: dict[int, _Request | _Query] = {}
-        self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
+        self._outstanding_requests: dict[int, Request | Query] = {}
+        self._deadlines = DeadlineQueue(self._outstanding_requests)
         self._refusals: dict[int, Refused] = {}  # by token, for the next flush() or handle()
         # Each request is either in _unsent_requests, by token, or in its session's `sent`. It is in
         # neither if it waited too long to be sent, and now only waits for its deadline.
-        self._unsent_requests: dict[int, _Request] = {}
+        self._unsent_requests: dict[int, Request] = {}
         # Unsent urgent tokens, and whether holds apply to them.
         self._urgent_tokens: dict[int, bool] = {}
         self._last_nowait_token = 0  # the last command whose caller did not wait for it
-        self._session: _Session | None = None  # the session for new requests
-        self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
+        self._session: Session | None = None  # the session for new requests
+        self._sessions: dict[SessionId, Session] = {}  # also expired ones with open requests
         self._nonce = 0  # of the session being opened, or 0
         self._is_opening_session = False  # whether OpenSession was sent on this connection
         # Whether a numbered request may need to be sent on this connection.
@@ -301,17 +176,13 @@ class Client:
         # These two start as configured, and follow the replicas' limits.
         self._window_max = options.window_max
         self._submission_bytes_max = options.submission_bytes_max
-        # Unfinished reads and watches, by token. Each is in exactly one of these three.
-        self._unsent_queries: dict[int, _Query] = {}
-        self._in_flight_reads: dict[int, _Query] = {}  # sent on this connection
-        self._watches: dict[int, _Query] = {}  # sent on this connection
-        self._canceled_queries: list[int] = []  # reads and watches that still need a CancelWatch
+        self._queries = QueryTable()
         self._query_paused_until = -math.inf  # after a refused read, send no read before this time
         self._throttled_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
-        self._endpoint = self._endpoints[0]  # the current endpoint, or the next to connect to
-        self._endpoint_index = 0  # the index in _endpoints of the last one tried
+        self._failover = FailoverPolicy(endpoints, rng, options)
+        self._endpoint = endpoints[0]  # the current endpoint, or the next to connect to
         self._dial_at = -math.inf
         self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
@@ -320,13 +191,7 @@ class Client:
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
         # Whether the replica is presumed to lead; cleared by a refused read.
         self._is_connected_to_leader = False
-        self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
-        self._consecutive_redirects = 0  # consecutive redirects without progress
-        # The last failed endpoint; redirects to it are ignored for a while.
-        self._last_failed_endpoint = ""
-        self._last_failure_reason = ""
-        self._avoid_failed_until = -math.inf
         self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
         self._response_handlers: dict[
             type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]
@@ -376,18 +241,8 @@ class Client:
         return self._run_due_work(now, out)
 
     def update_endpoints(self, endpoints: Sequence[str]) -> None:
-        """Replace the discovered endpoints with the current members' addresses.
-
-        The new order is: configured endpoints that are members, other members, and then configured
-        endpoints that are not members. The last group is kept because the client may reach the
-        members through a proxy, under other names. Endpoints discovered earlier are dropped, so
-        that the list does not grow as members are replaced.
-        """
-        members = [each for each in dict.fromkeys(endpoints) if each]
-        member_seed_endpoints = [each for each in self._seed_endpoints if each in members]
-        others = [each for each in members if each not in member_seed_endpoints]
-        non_member_endpoints = [each for each in self._seed_endpoints if each not in members]
-        self._endpoints = (*member_seed_endpoints, *others, *non_member_endpoints)
+        """Replace the discovered endpoints with the current members' addresses."""
+        self._failover.update_endpoints(endpoints)
 
     def submit(
         self, machine: str, commands: Sequence[bytes], deadline: float, is_awaited: bool = True
@@ -425,7 +280,7 @@ class Client:
                 text = f"a command may have {limit} bytes, not {size}"
                 self._refusals[token] = Refused(text)
             else:
-                outstanding_requests[token] = unsent[token] = _Request(
+                outstanding_requests[token] = unsent[token] = Request(
                     token, machine, command, size, deadline
                 )
                 if not is_awaited:
@@ -433,7 +288,7 @@ class Client:
                 elif command is not original and isinstance(original, UrgentCommand):
                     self._mark_urgent(unsent[token], isinstance(original, LockHandoverCommand))
             token += 1
-        self._add_deadline(deadline, start, token)
+        self._deadlines.add(deadline, start, token)
         return tokens
 
     def _fits_urgent_reserve(self, commands: Sequence[bytes]) -> bool:
@@ -442,7 +297,7 @@ class Client:
             isinstance(each, UrgentCommand) for each in commands
         )
 
-    def _mark_urgent(self, request: _Request, is_lock_handover: bool) -> None:
+    def _mark_urgent(self, request: Request, is_lock_handover: bool) -> None:
         if not (is_lock_handover and self._last_nowait_token in self._outstanding_requests):
             request.kind = UrgentSubmit
             self._urgent_tokens[request.token] = is_lock_handover
@@ -531,7 +386,7 @@ class Client:
         """End every operation now: as Unknown if it may have been applied, or else as Refused."""
         out = self._take_pending_effects()
         for entry in list(self._outstanding_requests.values()):
-            if isinstance(entry, _Request) and (entry.frame or entry.maybe_applied):
+            if isinstance(entry, Request) and (entry.frame or entry.maybe_applied):
                 self._finish_request(
                     entry, Unknown(f"it was sent, and then {reason}", entry.name), out
                 )
@@ -588,11 +443,11 @@ class Client:
                 self._handle_redirect(leader_url, now)
             case Answered(message=message):
                 self._idle_since, self._probed_at = now, math.inf
-                self._consecutive_failures = 0
+                self._failover.consecutive_failures = 0
                 self._response_handlers[type(message)](message, now, out)
             case ReadsAnswered(messages=messages):
                 self._idle_since, self._probed_at = now, math.inf
-                self._consecutive_failures = 0
+                self._failover.consecutive_failures = 0
                 for message in messages:
                     self._handle_read_response(message, now, out)
             case FollowerAnswered(message=results):
@@ -615,7 +470,7 @@ class Client:
 
     def next_deadline(self) -> float:
         """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
-        due = self._deadlines[0][0] if self._deadlines else math.inf
+        due = self._deadlines.earliest
         if self._state is _ConnectionState.DISCONNECTED:
             return min(due, self._dial_at) if self._outstanding_requests else due
         if self._state is _ConnectionState.UP:
@@ -639,7 +494,7 @@ class Client:
         if message.session in self._sessions:
             return  # Invalid: this session's request numbers are already in use.
         self._nonce, self._is_opening_session = 0, False
-        self._session = self._sessions[message.session] = _Session(message.session)
+        self._session = self._sessions[message.session] = Session(message.session)
         self._reset_retry_state()
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
@@ -649,10 +504,10 @@ class Client:
             self._end_requests(session, message.results, now, out)
 
     def _end_requests(
-        self, session: _Session, results: Sequence[Result], now: float, out: list[ClientEffect]
+        self, session: Session, results: Sequence[Result], now: float, out: list[ClientEffect]
     ) -> None:
         sent, outstanding_requests = session.sent, self._outstanding_requests
-        expired: dict[int, _Request] = {}
+        expired: dict[int, Request] = {}
         completed = completed_bytes = 0
         for number, status, slot, data in results:
             request = sent.get(number)
@@ -676,10 +531,10 @@ class Client:
 
     def _handle_rejected(
         self,
-        request: _Request,
+        request: Request,
         status: int,
         reason: str,
-        expired: dict[int, _Request],
+        expired: dict[int, Request],
         out: list[ClientEffect],
     ) -> None:
         """Handle a rejected attempt. If an earlier attempt is in doubt, the outcome is Unknown."""
@@ -716,11 +571,11 @@ class Client:
         self._delay_reason = message.reason
         hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
         self._submit_paused_until = max(
-            self._submit_paused_until, now + max(hint, self._backoff_delay_s(0))
+            self._submit_paused_until, now + max(hint, self._failover.backoff_delay_s(0))
         )
 
     def _handle_too_large(
-        self, requests: list[_Request], reason: str, out: list[ClientEffect]
+        self, requests: list[Request], reason: str, out: list[ClientEffect]
     ) -> None:
         """Split a Submit that exceeds the leader's limit, or end its only command."""
         size = sum(request.size for request in requests)
@@ -730,12 +585,12 @@ class Client:
         else:
             self._submission_bytes_max = min(self._submission_bytes_max, (size - 1) // 2)
 
-    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> list[_Request]:
+    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> list[Request]:
         """Mark the Submit that starts at ``first`` for resending, and return its requests."""
         session = self._sessions.get(session_id)
         if session is None:
             return []
-        found: list[_Request] = []
+        found: list[Request] = []
         for number in range(max(first, session.acked_through + 1), session.next_number):
             request = session.sent.get(number)
             if request is None:
@@ -757,12 +612,7 @@ class Client:
         if status not in _OUTCOMES_BY_STATUS:
             self._handle_refused_query(token, _decode_text(message.data), now, out)
             return
-        pending = (
-            self._in_flight_reads.pop(token, None)
-            or self._watches.pop(token, None)
-            # It was requeued, but this response is still valid.
-            or self._unsent_queries.pop(token, None)
-        )
+        pending = self._queries.pop_answered(token)
         if pending is None:
             return
         request = pending.message
@@ -785,27 +635,28 @@ class Client:
         self, token: int, reason: str, now: float, out: list[ClientEffect]
     ) -> None:
         """Retry a linearizable read. End any other read or watch as Refused."""
-        pending = self._in_flight_reads.get(token) or self._watches.get(token)
+        pending = self._queries.reads.get(token) or self._queries.watches.get(token)
         if pending is None:
             return
         request = pending.message
         if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
-            del (self._in_flight_reads if isinstance(request, Read) else self._watches)[token]
+            self._queries.pop_answered(token)
             del self._outstanding_requests[token]
             out.append(Ended(token, Refused(reason)))
             return
         pending.reason = reason
         is_retry_scheduled = self._query_paused_until != -math.inf
         keep_connection = is_retry_scheduled or self._should_keep_connection(pending, now)
-        self._unsent_queries[token] = self._in_flight_reads.pop(token)
+        self._queries.requeue(token)
         if not keep_connection:
-            self._reconnect(self._next_endpoint(), now + self._backoff_delay_s(0))
+            endpoint = self._failover.next_endpoint(self._endpoint)
+            self._reconnect(endpoint, now + self._failover.backoff_delay_s(0))
         elif not is_retry_scheduled:
-            self._query_paused_until = now + self._backoff_delay_s(0)
+            self._query_paused_until = now + self._failover.backoff_delay_s(0)
 
-    def _should_keep_connection(self, query: _Query, now: float) -> bool:
+    def _should_keep_connection(self, query: Query, now: float) -> bool:
         """Decide whether to keep the connection after a refused read, and count the refusal."""
-        if query is next(iter(self._in_flight_reads.values())):
+        if query is next(iter(self._queries.reads.values())):
             # The leader may just be busy. Fail over only if it refuses again without progress.
             is_leader, self._is_connected_to_leader = self._is_connected_to_leader, False
             return is_leader
@@ -825,22 +676,8 @@ class Client:
     def _handle_redirect(self, leader_url: str | None, now: float) -> None:
         if self._state is not _ConnectionState.UP:
             return  # From the previous connection, whose redirect was already followed.
-        self._consecutive_failures = 0
-        if leader_url is None:
-            self._delay_reason = "no replica led"
-        elif leader_url == self._last_failed_endpoint and self._last_failure_reason:
-            self._delay_reason = f"the leader could not be used: {self._last_failure_reason}"
-        else:
-            self._delay_reason = f"the presumed leader at {leader_url} did not accept it"
-        if leader_url in (None, self._endpoint) or (
-            leader_url == self._last_failed_endpoint and now < self._avoid_failed_until
-        ):
-            target, dial_immediately = self._next_endpoint(), False
-        else:
-            assert leader_url is not None
-            target, dial_immediately = leader_url, self._consecutive_redirects == 0
-        self._consecutive_redirects += 1
-        self._reconnect(target, now if dial_immediately else now + self._backoff_delay_s(0))
+        self._delay_reason = self._failover.describe_redirect(leader_url)
+        self._reconnect(*self._failover.on_redirect(self._endpoint, leader_url, now))
 
     # --- connection management ---
 
@@ -860,7 +697,7 @@ class Client:
     def _reset_retry_state(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
         self._is_connected_to_leader = True
-        self._consecutive_redirects = 0
+        self._failover.consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
         self._delay_reason = _QUEUED_REASON
 
@@ -869,7 +706,7 @@ class Client:
         idle_since = self._idle_since
         if self._state is _ConnectionState.CONNECTING:
             return idle_since + self._options.silence_timeout_s
-        if self._state is _ConnectionState.UP and self._in_flight_reads:
+        if self._state is _ConnectionState.UP and self._queries.reads:
             return idle_since + self._response_timeout_s
         if self._state is _ConnectionState.UP and (
             self._is_opening_session or self._has_pending_results()
@@ -883,13 +720,13 @@ class Client:
 
     def _idle_deadline(self, response_deadline: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
-        if response_deadline == math.inf and self._watches:
+        if response_deadline == math.inf and self._queries.watches:
             return self._probed_at + self._keepalive_interval_s
         return response_deadline
 
     def _next_probe_time(self, response_deadline: float) -> float:
         """Return when to send a keepalive probe, or infinity if none is needed."""
-        if response_deadline == math.inf and self._watches and self._probed_at == math.inf:
+        if response_deadline == math.inf and self._queries.watches and self._probed_at == math.inf:
             return self._idle_since + self._keepalive_interval_s
         return math.inf
 
@@ -909,24 +746,8 @@ class Client:
 
     def _fail_over(self, now: float, reason: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""
-        failures = self._consecutive_failures
-        self._consecutive_failures += 1
         self._delay_reason = "no replica answered"
-        self._last_failed_endpoint, self._last_failure_reason = self._endpoint, reason
-        self._avoid_failed_until = now + self._options.silence_timeout_s
-        pause = self._backoff_delay_s((failures - 1) // len(self._endpoints)) if failures else 0.0
-        self._reconnect(self._next_endpoint(), now + pause)
-
-    def _next_endpoint(self) -> str:
-        if self._endpoint in self._endpoints:
-            self._endpoint_index = self._endpoints.index(self._endpoint)
-        self._endpoint_index = (self._endpoint_index + 1) % len(self._endpoints)
-        return self._endpoints[self._endpoint_index]
-
-    def _backoff_delay_s(self, exponent: int) -> float:
-        options = self._options
-        limit = min(options.backoff_min_s * 2.0 ** min(exponent, 32), options.backoff_max_s)
-        return limit * (1.0 - self._rng.random() / 2)
+        self._reconnect(*self._failover.on_failure(self._endpoint, reason, now))
 
     def _reconnect(self, endpoint: str, dial_at: float) -> None:
         """Abandon the connection. Its unanswered commands are permanently in doubt."""
@@ -937,9 +758,7 @@ class Client:
                     request.frame = 0
         self._needs_resend = True
         self._is_opening_session = False
-        self._unsent_queries = self._in_flight_reads | self._watches | self._unsent_queries
-        self._in_flight_reads, self._watches = {}, {}
-        self._canceled_queries.clear()
+        self._queries.on_disconnected()
         self._submit_paused_until = self._query_paused_until = -math.inf
         self._throttled_since = math.inf
         self._is_connected_to_leader = False
@@ -957,7 +776,9 @@ class Client:
 
     def _run_due_work(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
         """Perform all work that is due. This runs after every event."""
-        self._expire_requests(now, out)
+        for token in self._deadlines.pop_expired(now):
+            entry = self._outstanding_requests[token]
+            self._finish_request(entry, self._timeout_outcome(entry), out)
         response_deadline = self._response_deadline()
         idle_deadline = self._idle_deadline(response_deadline)
         if now >= idle_deadline and not self._stall_grace.extend(idle_deadline, now):
@@ -967,9 +788,9 @@ class Client:
             self._fail_over(now)
             if is_response_late:
                 # If its peers still follow it after so long, it is busy, and worth waiting for.
-                self._avoid_failed_until = now
+                self._failover.stop_avoiding_failed_endpoint(now)
         if self._state is _ConnectionState.UP:
-            idle, has_no_watches = response_deadline == math.inf, not self._watches
+            idle, has_no_watches = response_deadline == math.inf, not self._queries.watches
             self._send(now, out)
             if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
@@ -987,27 +808,10 @@ class Client:
             out.append(Connect(self._endpoint))
         return out
 
-    def _expire_requests(self, now: float, out: list[ClientEffect]) -> None:
-        """End the operations whose deadline has passed, and drop obsolete deadlines."""
-        heap, outstanding_requests = self._deadlines, self._outstanding_requests
-        while heap:
-            deadline, _, tokens = heap[0]
-            start, stop = tokens
-            while start < stop and start not in outstanding_requests:
-                start += 1
-            tokens[0] = start
-            if start < stop and deadline > now:
-                return
-            heappop(heap)
-            for token in range(start, stop):
-                entry = outstanding_requests.get(token)
-                if entry is not None:
-                    self._finish_request(entry, self._timeout_outcome(entry), out)
-
-    def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
-        if isinstance(entry, _Query):
+    def _timeout_outcome(self, entry: Request | Query) -> Refused | Unknown:
+        if isinstance(entry, Query):
             reason = self._delay_reason
-            if self._state is _ConnectionState.UP and entry.token in self._in_flight_reads:
+            if self._state is _ConnectionState.UP and entry.token in self._queries.reads:
                 reason = _SLOW_READ_REASON
             return Refused(entry.reason or f"no answer before the deadline: {reason}")
         if entry.frame or entry.maybe_applied:
@@ -1018,18 +822,16 @@ class Client:
         return Refused(f"it was not accepted before the deadline: {reason}")
 
     def _finish_request(
-        self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]
+        self, entry: Request | Query, outcome: Outcome, out: list[ClientEffect]
     ) -> None:
         self._remove_request(entry)
         out.append(Ended(entry.token, outcome))
 
-    def _remove_request(self, entry: _Request | _Query) -> None:
+    def _remove_request(self, entry: Request | Query) -> None:
         token = entry.token
         del self._outstanding_requests[token]
-        if isinstance(entry, _Query):
-            self._unsent_queries.pop(token, None)
-            if self._in_flight_reads.pop(token, None) or self._watches.pop(token, None):
-                self._canceled_queries.append(token)
+        if isinstance(entry, Query):
+            self._queries.cancel(token)
             return
         if entry.session is None:
             self._unsent_requests.pop(token, None)
@@ -1040,24 +842,10 @@ class Client:
             entry.session.has_unknown_outcome |= bool(entry.frame or entry.maybe_applied)
             self._drop_expired_session(entry.session)
 
-    def _drop_expired_session(self, session: _Session) -> None:
+    def _drop_expired_session(self, session: Session) -> None:
         """Forget an expired session once it has no unfinished requests."""
         if session is not self._session and not session.sent:
             self._sessions.pop(session.id, None)
-
-    def _add_deadline(self, deadline: float, start: int, stop: int) -> None:
-        if deadline == math.inf:
-            return
-        heap, outstanding_requests = self._deadlines, self._outstanding_requests
-        if len(heap) > 2 * len(outstanding_requests) + 64:
-            # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
-            heap[:] = [
-                due
-                for due in heap
-                if any(token in outstanding_requests for token in range(*due[2]))
-            ]
-            heapify(heap)
-        heappush(heap, (deadline, start, [start, stop]))
 
     def _queue_queries(self, messages: Sequence[Read | Watch], deadline: float) -> range:
         """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
@@ -1065,18 +853,18 @@ class Client:
         self._next_token = tokens.stop
         capacity = max(self.free_capacity, 0)
         outstanding_requests = self._outstanding_requests
-        unsent = self._unsent_queries
+        unsent = self._queries.unsent
         limit = self._options.query_bytes_max
         for message in messages[:capacity]:
             if len(message.query) > limit:
                 text = f"a query may have {limit} bytes, not {len(message.query)}"
                 self._refusals[message.number] = Refused(text)
             else:
-                outstanding_requests[message.number] = unsent[message.number] = _Query(message)
+                outstanding_requests[message.number] = unsent[message.number] = Query(message)
         for token in tokens[capacity:]:
             self._refusals[token] = self._overload_refusal()
         if capacity:
-            self._add_deadline(deadline, tokens.start, tokens.stop)
+            self._deadlines.add(deadline, tokens.start, tokens.stop)
         return tokens
 
     def _overload_refusal(self) -> Refused:
@@ -1086,35 +874,19 @@ class Client:
     # --- sending ---
 
     def _send(self, now: float, out: list[ClientEffect]) -> None:
-        if self._canceled_queries:
-            out.extend([Transmit(CancelWatch(token)) for token in self._canceled_queries])
-            self._canceled_queries.clear()
+        if self._queries.canceled:
+            self._queries.send_cancellations(out)
         if now >= self._query_paused_until:
             self._query_paused_until = -math.inf
-            if self._unsent_queries:
-                self._send_queries(now, out)
+            if self._queries.unsent:
+                sent_at = now + self._suspended_s
+                feature = self._replica_feature_level
+                self._queries.send(self._first_unflushed_token, sent_at, feature, out)
         if now >= self._submit_paused_until:
             self._submit_paused_until = -math.inf
             self._send_requests(now, out)
         if self._urgent_tokens and self._session is not None:
             self._send_urgent(self._session, out)
-
-    def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
-        remaining: dict[int, _Query] = {}
-        for token, pending in self._unsent_queries.items():
-            if token >= self._first_unflushed_token:
-                remaining[token] = pending
-                continue
-            message = pending.message
-            (self._in_flight_reads if isinstance(message, Read) else self._watches)[token] = pending
-            pending.sent_at = now + self._suspended_s
-            if (
-                isinstance(message, FreshRead)
-                and self._replica_feature_level < FEATURE_FOLLOWER_READS
-            ):
-                message = Read(token, message.level, message.machine, message.query, 0)
-            out.append(Transmit(message))
-        self._unsent_queries = remaining
 
     def _send_requests(self, now: float, out: list[ClientEffect]) -> None:
         if self._needs_resend:
@@ -1141,12 +913,12 @@ class Client:
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
             out.append(Transmit(OpenSession(self._nonce)))
 
-    def _send_urgent(self, session: _Session, out: list[ClientEffect]) -> None:
+    def _send_urgent(self, session: Session, out: list[ClientEffect]) -> None:
         """Send the urgent commands that the window, a hold or backpressure has left unsent."""
         window = self._window_max
         last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
         token_limit = min([self._first_unflushed_token, *self._command_hold_tokens[:1]])
-        batch: list[_Request] = []
+        batch: list[Request] = []
         for token, is_subject_to_holds in list(self._urgent_tokens.items()):
             if token not in self._unsent_requests:
                 del self._urgent_tokens[token]
@@ -1162,8 +934,8 @@ class Client:
         self._transmit(session, batch, out)
 
     def _assign_request_numbers(
-        self, session: _Session, token_limit: int, now: float
-    ) -> list[_Request]:
+        self, session: Session, token_limit: int, now: float
+    ) -> list[Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
         unsent, sent, window = self._unsent_requests, session.sent, self._window
         number, used_bytes = session.next_number, session.window_bytes
@@ -1177,8 +949,8 @@ class Client:
         bytes_max = window.bytes_max
         deadline_min = window.earliest_useful_deadline(now) if window.is_backlogged else -math.inf
         window.is_backlogged = False
-        batch: list[_Request] = []
-        too_late: list[_Request] = []
+        batch: list[Request] = []
+        too_late: list[Request] = []
         for token, request in unsent.items():
             if token >= token_limit:
                 break
@@ -1206,38 +978,15 @@ class Client:
                 del unsent[request.token]
         return batch
 
-    def _transmit(
-        self, session: _Session, requests: list[_Request], out: list[ClientEffect]
-    ) -> None:
-        """Send numbered requests in ascending order, in as few Submits as the limits allow."""
+    def _transmit(self, session: Session, requests: list[Request], out: list[ClientEffect]) -> None:
+        """Send numbered requests, in messages that the connected replica accepts."""
         if not requests:
             return
-        options, acked_through = self._options, session.acked_through
-        commands: list[bytes] = []
-        first = next_number = bytes_left = 0
-        machine, kind = "", Submit
         if self._replica_feature_level < FEATURE_URGENT_SUBMIT:
             for request in requests:
                 request.kind = Submit
-        for request in requests:
-            number, size = request.number, request.size
-            if (
-                number != next_number
-                or size > bytes_left
-                or request.machine != machine
-                or request.kind is not kind
-                or len(commands) == options.submission_commands_max
-            ):
-                if commands:
-                    submit = kind(session.id, first, acked_through, machine, tuple(commands))
-                    out.append(Transmit(submit))
-                commands, first, machine, kind = [], number, request.machine, request.kind
-                bytes_left = self._submission_bytes_max
-            commands.append(request.command)
-            request.frame = first
-            bytes_left -= size
-            next_number = number + 1
-        out.append(Transmit(kind(session.id, first, acked_through, machine, tuple(commands))))
+        commands_max = self._options.submission_commands_max
+        session.transmit(requests, commands_max, self._submission_bytes_max, out)
 
 
 def check_machine_name(machine: str) -> None:

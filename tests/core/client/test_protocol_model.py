@@ -7,7 +7,9 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from paxos.core.client.events import ClientEffect, Refused, Unknown
-from paxos.core.client.protocol import Client, _Query, _Request, _Session
+from paxos.core.client.protocol import Client
+from paxos.core.client.queries import Query
+from paxos.core.client.requests import Request, Session
 from paxos.core.messages import Results
 from tests.core.client.model import ClientMachine
 
@@ -37,7 +39,7 @@ class SwapsResults(Client):
 class ReportsUnknownAsRefused(Client):
     """A command that was sent and has no answer is reported as refused."""
 
-    def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: Request | Query) -> Refused | Unknown:
         return Refused("no answer")
 
 
@@ -55,8 +57,8 @@ class ReusesRequestNumbers(Client):
     """Numbers of ended requests are given out again."""
 
     def _assign_request_numbers(
-        self, session: _Session, token_limit: int, now: float
-    ) -> list[_Request]:
+        self, session: Session, token_limit: int, now: float
+    ) -> list[Request]:
         session.next_number = max(session.sent, default=0) + 1
         return super()._assign_request_numbers(session, token_limit, now)
 
@@ -64,9 +66,7 @@ class ReusesRequestNumbers(Client):
 class AcknowledgesTooMuch(Client):
     """Sent requests are acknowledged too early, so the replicas discard their results."""
 
-    def _transmit(
-        self, session: _Session, requests: list[_Request], out: list[ClientEffect]
-    ) -> None:
+    def _transmit(self, session: Session, requests: list[Request], out: list[ClientEffect]) -> None:
         sent, session.sent = session.sent, {}
         super()._transmit(session, requests, out)
         session.sent = sent
@@ -76,8 +76,8 @@ class IgnoresTheWindow(Client):
     """More requests are in flight than the replicas keep results for."""
 
     def _assign_request_numbers(
-        self, session: _Session, token_limit: int, now: float
-    ) -> list[_Request]:
+        self, session: Session, token_limit: int, now: float
+    ) -> list[Request]:
         self._window_max = type(self._options)().window_max
         return super()._assign_request_numbers(session, token_limit, now)
 
