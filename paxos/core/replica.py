@@ -4,27 +4,22 @@ The consensus rules and the safety argument are in ``agreement``, and can be rea
 This module connects them to leader election and failover, command execution, clients, reads and
 snapshots, and orders those steps. Invalid input from a peer or client never raises an exception. It
 is dropped and counted.
+
+Campaigning and stepping down stay here, because a change of role concerns nearly every component.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
-from paxos.core.config import (
-    FEATURE_ACL,
-    FEATURE_BUSY,
-    FEATURE_ROLLBACK_DETECTION,
-    Configuration,
-    Configurations,
-    Governing,
-)
+from paxos.core.config import FEATURE_ROLLBACK_DETECTION, Configurations
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.busy import BusySignals
 from paxos.core.consensus.catch_up import CatchUpTracker
 from paxos.core.consensus.elector import ElectionAction, Elector
 from paxos.core.consensus.peer_log_positions import PeerLogTracker
@@ -59,7 +54,7 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.ids import CLOSE_REQUEST, ClientId, Instant, NodeId, SessionId, Slot, Voter
+from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING, Limits, Timing
 from paxos.core.messages import (
     NO_LOG_END,
@@ -77,16 +72,12 @@ from paxos.core.messages import (
     HeartbeatAnswer,
     LogEnd,
     Nack,
-    Overloaded,
     Prepare,
     Promise,
     Purged,
     Reconfigure,
     Redirect,
     Rehearsed,
-    Result,
-    Results,
-    SessionOpened,
     Settle,
     Settled,
     SnapshotChunk,
@@ -98,17 +89,20 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
 )
+from paxos.core.replica_status import ReplicaStatus as ReplicaStatus
+from paxos.core.replica_status import StatusReporter, Waiting
 from paxos.core.serving.administration import AdminHandler
 from paxos.core.serving.backlog import Backlog
-from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
-from paxos.core.serving.divergence.result_diff import Difference
+from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.serving.host import CodeHost
 from paxos.core.serving.reads.handler import ReadHandler
 from paxos.core.serving.reads.staleness import StalenessTracker
+from paxos.core.serving.result_router import ResultRouter
 from paxos.core.serving.results import Applied
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
-from paxos.core.serving.version_activation import MachineStatus, VersionActivator
+from paxos.core.serving.submissions import CLOSED_CLIENTS, SubmissionHandler
+from paxos.core.serving.version_activation import VersionActivator
 from paxos.core.state_machine import StateMachine
 
 if TYPE_CHECKING:
@@ -124,74 +118,6 @@ class Role(Enum):
 
 
 ALL_ROLES = frozenset(Role)
-
-_CLOSED_CLIENTS: ClientId = 0
-"""The queue of requests that close sessions. Their connections end at once, and a connection's own
-queue is then dropped. The runtime numbers connections from 1."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicaStatus:
-    """An immutable copy of a replica's status.
-
-    Attributes:
-        role: "leader", "campaigner" or "follower".
-        leader: The presumed leader, or 0 if none is known.
-        dropped: The number of ignored messages, by reason.
-        configuration: The latest decided configuration.
-        governing: All live configurations.
-        change: What the leader is waiting for before it proposes the requested change.
-        settled: Whether the latest change is complete. Only a leader can know that it is.
-        removed: Whether this node was removed and is in no live configuration.
-        lags: The replication lag of each reachable member, in slots.
-        differs: The nodes whose results diverge from this node's, each with the first slot known to
-            differ.
-        differences: The first command with a different result on each such node, if known. Empty in
-            a cluster with ACLs.
-        machines: The versions of each typed or versioned state machine.
-    """
-
-    node: NodeId
-    role: str
-    ballot: Ballot
-    leader: NodeId
-    promised: Ballot
-    decided_through: Slot
-    applied_through: Slot
-    disk_full: bool
-    sessions: int
-    pending_bytes: int
-    dropped: Mapping[str, int]
-    configuration: Configuration | None = None
-    governing: tuple[Governing, ...] = ()
-    change: str = ""
-    settled: bool = True
-    removed: bool = False
-    lags: Mapping[NodeId, Slot] = field(default_factory=dict)
-    compacted_through: Slot = 0
-    snapshot_through: Slot = 0
-    differs: Mapping[NodeId, Slot] = field(default_factory=dict)
-    differences: Mapping[NodeId, Difference] = field(default_factory=dict)
-    waiting: Waiting | None = None
-    machines: Mapping[str, MachineStatus] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class Waiting:
-    """The votes that a leader is waiting for in an undecided slot.
-
-    Attributes:
-        slot: The slot; by default the lowest undecided one.
-        for_s: How long the leader has waited, in seconds.
-        voted: The nodes that have voted.
-        silent: For each other voter, the seconds since its last response, or None if it never
-            responded.
-    """
-
-    slot: Slot
-    for_s: float
-    voted: tuple[NodeId, ...]
-    silent: Mapping[NodeId, float | None]
 
 
 class Replica:
@@ -303,12 +229,24 @@ class Replica:
             name for name, each in machines.items() if getattr(each, "_has_fast_commands", False)
         ]
         self._retransmissions = RetransmissionFilter(me.node, self.agreement, self.elector, timing)
-        self._peers_accepting_busy: dict[NodeId, None] = {}
+        self._busy = BusySignals(self.agreement, self.elector)
         self.replaced_peers: set[NodeId] = set()
-        self.has_same_code: dict[NodeId, bool] = {}
+        self._submissions = SubmissionHandler(
+            self.agreement, self.executor, self._clients, limits, self._redirect
+        )
+        self._results = ResultRouter(me, self.agreement, self.elector, self.executor, self._clients)
+        self.has_same_code = self._results.has_same_code
+        self._status_reporter = StatusReporter(
+            me,
+            self.agreement,
+            self.elector,
+            self.executor,
+            snapshots=self.snapshots,
+            administration=self.administration,
+            activation=self.activation,
+            drop_counts=self._drop_counts,
+        )
         self.role_changes: deque[tuple[bool, Ballot, str]] = deque(maxlen=16)
-        self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
-        self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
         self._event_dispatch = self._build_event_handlers()
         self._message_dispatch = self._build_message_handlers()
         decided = self.agreement.recover_decisions(recovered.held).ready
@@ -387,10 +325,7 @@ class Replica:
 
     def busy_messages(self) -> list[Send]:
         """Return what the host should send while a call of user code overruns."""
-        busy = Busy(BALLOT_ZERO, 0, *self.queries.blocking_kind())
-        if self.proposer.leading:
-            busy.ballot, busy.decided_through = self.proposer.ballot, self.learner.decided_through
-        return [Send(node, busy) for node in self._peers_accepting_busy]
+        return self._busy.announce(*self.queries.blocking_kind())
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Handle one event, apply the slots that it decides, and return the effects in order.
@@ -431,7 +366,7 @@ class Replica:
                 self._apply_ready(now, out)
                 self._receive(sender, message, now, out)
         elif type(event) is Submitted:
-            self._on_submitted(event, now, out)
+            self._submissions.on_submitted(event, now, out)
         elif type(event) is Stalled:
             self.elector.handle_stalled(event.seconds)
             return out
@@ -550,69 +485,15 @@ class Replica:
             clients += self.reads.barrier.waiting_clients()
         if self.proposer.in_flight or self._unapplied_slots:
             clients += [client for _, _, client, _ in self._clients.waiting]
-        return set(clients) - {_CLOSED_CLIENTS}
+        return set(clients) - {CLOSED_CLIENTS}
 
     def status(self, now: Instant) -> ReplicaStatus:
         """Return this replica's current status."""
-        roles = {Phase.LEADING: "leader", Phase.PREPARING: "campaigner", Phase.IDLE: "follower"}
-        roles[Phase.READING] = "follower"  # another node is expected to take over
-        leading = self.proposer.leading
-        return ReplicaStatus(
-            node=self._me.node,
-            role=roles[self.proposer.phase],
-            ballot=self.proposer.ballot if leading else self.elector.leader(now),
-            leader=self.leader(now),
-            promised=self.acceptor.promised,
-            decided_through=self.learner.decided_through,
-            applied_through=self.executor.applied_through,
-            disk_full=self.agreement.disk_full,
-            sessions=self.executor.sessions,
-            pending_bytes=self.proposer.pending_bytes,
-            dropped=dict(self._drop_counts),
-            waiting=self.waiting(now),
-            machines=self.activation.status(),
-            **self._membership_status(now),
-        )
+        return self._status_reporter.status(self.leader(now), now)
 
     def waiting(self, now: Instant, slot: Slot | None = None) -> Waiting | None:
         """Return a leader's missing votes for ``slot``, by default the lowest undecided slot."""
-        if slot is None:
-            slot = next(iter(self.proposer.in_flight), 0)
-        if slot not in self.proposer.in_flight or not self.proposer.leading:
-            return None
-        proposal, voted = self.proposer.in_flight[slot], self.learner.votes.get(slot, frozenset())
-        others = self._configurations.at(slot).quorums.voters - voted
-        return Waiting(
-            slot,
-            now.monotonic
-            - (proposal.sent_at if proposal.batch is None else proposal.batch.built_at),
-            tuple(sorted(voter.node for voter in voted)),
-            {
-                voter.node: self.elector.seconds_since_response(voter, now)
-                for voter in sorted(others)
-            },
-        )
-
-    def _membership_status(self, now: Instant) -> dict[str, Any]:
-        """Return the status fields that concern membership."""
-        through = self.learner.decided_through
-        reachable = self.elector.reachable(now).items()
-        return {
-            "configuration": self._configurations.latest,
-            "governing": self._configurations.governing(through),
-            "change": self.administration.describe_change(now),
-            "settled": self.administration.settled,
-            "removed": self.administration.is_removed(),
-            "lags": {v.node: max(0, through - a.decided_through) for v, a in reachable},
-            "compacted_through": self.acceptor.compacted_through,
-            "snapshot_through": self.snapshots.digest.slot,
-            "differs": {voter.node: slot for voter, slot in self.snapshots.diverged_peers.items()},
-            "differences": {
-                voter.node: difference
-                for voter, difference in self.snapshots.differences.items()
-                if not self.executor.acl.grants
-            },
-        }
+        return self._status_reporter.waiting(now, slot)
 
     def digest(self, bytes_max: int = NO_SIZE_LIMIT) -> bytes:
         """Return a digest of the replicated state at ``applied_through``. Reads the whole state.
@@ -699,16 +580,7 @@ class Replica:
         if m.ballot != BALLOT_ZERO and m.ballot.node != sender.node:
             self._count_dropped_message("a ballot of another node")
             return
-        if m.is_candidate:
-            if m.ballot >= self.acceptor.promised:
-                self.elector.postpone_campaign(now)
-            return
-        self.elector.handle_busy(sender, m.ballot, now)
-        if m.ballot == BALLOT_ZERO:  # from a follower
-            if self._awaits_promise(sender):
-                self.elector.postpone_campaign(now)  # the Prepare may be queued behind other data
-            if self.proposer.window.extend_pause(now.monotonic):
-                self.elector.on_progress(now)  # waiting on purpose is no reason to step down
+        if not self._busy.on_busy(sender, m, now):
             return
         if m.ballot < self._leader_ballot(now):
             self.replaced_peers.add(sender.node)
@@ -717,19 +589,9 @@ class Replica:
             self._queue_decisions(decisions, now, out)
 
     def _on_receiving(self, event: Receiving, now: Instant, out: list[Effect]) -> None:
-        """Tell a peer that its data is arriving, because its heartbeats get no response."""
         self.elector.handle_receiving(event.peer, now)
         self.snapshots.fetcher.handle_receiving(event.peer, now)
-        if self.proposer.phase is Phase.PREPARING:
-            self.elector.on_catch_up(True, now)  # the data may be a promise
-        if event.peer.node in self._peers_accepting_busy:
-            out.append(Send(event.peer.node, Busy()))
-        if self._awaits_promise(event.peer) and not self.proposer.issuing:
-            busy = Busy(self.proposer.ballot, is_candidate=True)
-            out.extend(Send(node, busy) for node in self._peers_accepting_busy)
-
-    def _awaits_promise(self, peer: Voter) -> bool:
-        return self.proposer.phase is Phase.PREPARING and peer not in self.proposer.promised
+        self._busy.on_receiving(event.peer, now, out)
 
     @property
     def _tracks_peer_logs(self) -> bool:
@@ -832,42 +694,7 @@ class Replica:
     def _apply_slot(self, slot: Slot, value: Value) -> None:
         applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
         self.snapshots.on_applied(slot)
-        self._route_results(applied, self._clients.sessions)
-        # On a fast network, a second copy of the results costs more than it saves.
-        if self.elector.distant_peers and self._answers_subscribers:
-            # With an ACL, anonymous submissions own no session, and so have no subscriber.
-            has_acl = bool(self.executor.acl.grants)
-            self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
-        for nonce, session in applied.opened:
-            client = self._clients.pending_sessions.owner(nonce)
-            if client is not None:
-                self._opened_sessions.append((client, SessionOpened(nonce, session)))
-
-    @property
-    def _answers_subscribers(self) -> bool:
-        """Whether this node sends results in place of a distant leader.
-
-        It must run the leader's code, and a Python version that is fit to lead. Otherwise it could
-        acknowledge a command that most replicas reject, for example during a deployment.
-        """
-        return (
-            not self.proposer.leading
-            and self.has_same_code.get(self.acceptor.promised.node, True)
-            and self.elector.may_lead(self._me, self.learner.decided_through)
-        )
-
-    def _route_results(
-        self, applied: Applied, routes: ResultRouteTable, *, only_named: bool = False
-    ) -> None:
-        for session, results in () if only_named else applied.results.items():
-            client = routes.owner(session)
-            if client is not None:
-                self._unsent_results.setdefault((client, session), []).extend(results)
-        if applied.results_by_sender is not None:
-            for key, results in applied.results_by_sender.items():
-                client = routes.owner(key)
-                if client is not None:
-                    self._unsent_results.setdefault((client, key[0]), []).extend(results)
+        self._results.route(applied)
 
     def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
@@ -883,13 +710,7 @@ class Replica:
             self.proposer.schedule_watermark(through, now)
             if self.activation.is_needed and self._batches.is_activating:
                 self._plan_activation(now)
-        if self._opened_sessions:
-            out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
-            self._opened_sessions = []
-        if self._unsent_results:
-            for (client, session), results in self._unsent_results.items():
-                out.append(Reply(client, Results(session, tuple(results))))
-            self._unsent_results = {}
+        self._results.flush(out)
         self.snapshots.on_progress()
         if self._clients.waiting:
             self.reads.serve_ready_reads(out)
@@ -1080,46 +901,6 @@ class Replica:
     ) -> None:
         self._clients.identities[event.client] = event
 
-    def _on_submitted(self, event: Submitted, now: Instant, out: list[Effect]) -> None:
-        if not self.proposer.leading:
-            self._redirect([submission.client for submission in event.submissions], now, out)
-            return
-        if event.has_slow_upload:
-            self.proposer.window.on_slow_upload(now.monotonic)
-        has_acl = bool(self.executor.acl.grants)
-        for submission in event.submissions:
-            client, session, first = submission.client, submission.session, submission.first
-            payload = submission.payload
-            key: Hashable = session
-            if len(payload) > self._limits.submission_bytes_max:
-                limit = self._limits.submission_bytes_max
-                text = f"a submission may have {limit} bytes, not {len(payload)}"
-                out.append(Reply(client, Overloaded(session, first, 0, text)))
-                continue
-            if has_acl or submission.needs_name:
-                if not self._supports_acl:
-                    text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
-                    out.append(Reply(client, Overloaded(session, first, 0, text)))
-                    continue
-                identity = self._clients.identities.get(client)
-                if identity is not None:
-                    payload, key = identity.mark + payload, (session, identity.name)
-            work = submission.work
-            if work is not None and work.commands > 1 and not self.executor.session(session)[0]:
-                # Its session has expired, so no command runs. If it were split, a client before
-                # 0.9.0 would send the parts again in reverse order.
-                work = work._replace(kind=("", b""), commands=1)
-            if first == CLOSE_REQUEST:
-                self.proposer.submit(_CLOSED_CLIENTS, payload)  # if it is full, the results expire
-            elif self.proposer.submit(client, payload, submission.is_urgent, work):
-                if first:
-                    self._clients.sessions.add(client, key)
-                else:
-                    self._clients.pending_sessions.add(client, session)
-            else:
-                text = "the leader's proposal queue is full (pending_bytes_max)"
-                out.append(Reply(client, Overloaded(session, first, 100, text)))
-
     def _on_results_subscribed(
         self, event: ResultsSubscribed, now: Instant, out: list[Effect]
     ) -> None:
@@ -1134,12 +915,6 @@ class Replica:
     def _on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
         self.reads.on_watch(event, now, out)
         self._vote_subscriptions.subscribe(now, out)
-
-    @property
-    def _supports_acl(self) -> bool:
-        """Whether the next slot's feature level supports sender names in the log."""
-        configuration = self._configurations.at(self.learner.decided_through + 1)
-        return configuration.feature >= FEATURE_ACL
 
     def _on_client_disconnected(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
         self._clients.remove_client(event.client)
@@ -1161,10 +936,7 @@ class Replica:
     def _on_peer_connected(self, event: PeerConnected, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_connected(now)
         self._retransmissions.on_connected(event.peer.node)
-        if event.feature >= FEATURE_BUSY:
-            self._peers_accepting_busy[event.peer.node] = None
-        else:
-            self._peers_accepting_busy.pop(event.peer.node, None)
+        self._busy.on_connected(event.peer, event.feature)
         self.has_same_code[event.peer.node] = event.has_same_code
         self.peer_logs.on_connected(event.peer)
         self.elector.set_python_version(event.peer, event.python)
@@ -1176,7 +948,7 @@ class Replica:
         self, event: PeerDisconnected, now: Instant, out: list[Effect]
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
-        self._peers_accepting_busy.pop(event.peer.node, None)
+        self._busy.on_disconnected(event.peer)
         self.administration.on_disconnected(event.peer)
         self.activation.on_disconnected(event.peer)
         self._plan_activation(now)

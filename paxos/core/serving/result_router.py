@@ -1,0 +1,92 @@
+"""The delivery of results to the clients that wait for them.
+
+Results are collected while slots are applied, so that a client gets one message for each session,
+however many slots its commands were in.
+"""
+
+from __future__ import annotations
+
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.elector import Elector
+from paxos.core.effects import Effect, Reply
+from paxos.core.ids import ClientId, NodeId, SessionId, Voter
+from paxos.core.messages import Result, Results, SessionOpened
+from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.results import Applied
+
+
+class ResultRouter:
+    """The results of applied slots that are not yet sent.
+
+    Attributes:
+        has_same_code: Whether each peer ran this node's code when it last connected.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        clients: ClientRouting,
+    ) -> None:
+        self._me = me
+        self._acceptor = agreement.acceptor
+        self._learner = agreement.learner
+        self._proposer = agreement.proposer
+        self._elector = elector
+        self._executor = executor
+        self._clients = clients
+        self.has_same_code: dict[NodeId, bool] = {}
+        self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}
+        self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
+
+    def route(self, applied: Applied) -> None:
+        """Collect the results of one slot for the clients that wait for them."""
+        self._route_results(applied, self._clients.sessions)
+        # On a fast network, a second copy of the results costs more than it saves.
+        if self._elector.distant_peers and self._answers_subscribers:
+            # With an ACL, anonymous submissions own no session, and so have no subscriber.
+            has_acl = bool(self._executor.acl.grants)
+            self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
+        for nonce, session in applied.opened:
+            client = self._clients.pending_sessions.owner(nonce)
+            if client is not None:
+                self._opened_sessions.append((client, SessionOpened(nonce, session)))
+
+    def flush(self, out: list[Effect]) -> None:
+        """Send what was collected."""
+        if self._opened_sessions:
+            out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
+            self._opened_sessions = []
+        if self._unsent_results:
+            for (client, session), results in self._unsent_results.items():
+                out.append(Reply(client, Results(session, tuple(results))))
+            self._unsent_results = {}
+
+    @property
+    def _answers_subscribers(self) -> bool:
+        """Whether this node sends results in place of a distant leader.
+
+        It must run the leader's code, and a Python version that is fit to lead. Otherwise it could
+        acknowledge a command that most replicas reject, for example during a deployment.
+        """
+        return (
+            not self._proposer.leading
+            and self.has_same_code.get(self._acceptor.promised.node, True)
+            and self._elector.may_lead(self._me, self._learner.decided_through)
+        )
+
+    def _route_results(
+        self, applied: Applied, routes: ResultRouteTable, *, only_named: bool = False
+    ) -> None:
+        for session, results in () if only_named else applied.results.items():
+            client = routes.owner(session)
+            if client is not None:
+                self._unsent_results.setdefault((client, session), []).extend(results)
+        if applied.results_by_sender is not None:
+            for key, results in applied.results_by_sender.items():
+                client = routes.owner(key)
+                if client is not None:
+                    self._unsent_results.setdefault((client, key[0]), []).extend(results)

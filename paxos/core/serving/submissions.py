@@ -1,0 +1,97 @@
+"""The admission of clients' submissions to the leader's proposal queue.
+
+A submission that is rejected here never reaches the log, so the client may safely send it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+
+from paxos.core.config import FEATURE_ACL
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.effects import Effect, Reply
+from paxos.core.events import Submitted
+from paxos.core.ids import CLOSE_REQUEST, ClientId, Instant
+from paxos.core.limits import Limits
+from paxos.core.messages import Overloaded
+from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.executor import Executor
+
+CLOSED_CLIENTS: ClientId = 0
+"""The queue of requests that close sessions. Their connections end at once, and a connection's own
+queue is then dropped. The runtime numbers connections from 1."""
+
+
+class SubmissionHandler:
+    """Queues submissions for proposal, and records which client waits for their results.
+
+    Args:
+        agreement: The consensus state, whose proposer has the queue.
+        executor: The source of the current ACL and sessions.
+        clients: The connected clients.
+        limits: Size and count limits.
+        redirect: Redirects clients to the presumed leader.
+    """
+
+    def __init__(
+        self,
+        agreement: Agreement,
+        executor: Executor,
+        clients: ClientRouting,
+        limits: Limits,
+        redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
+    ) -> None:
+        self._configurations = agreement.configurations
+        self._learner = agreement.learner
+        self._proposer = agreement.proposer
+        self._executor = executor
+        self._clients = clients
+        self._limits = limits
+        self._redirect = redirect
+
+    def on_submitted(self, event: Submitted, now: Instant, out: list[Effect]) -> None:
+        """Queue or reject each submission, or redirect the clients if this node does not lead."""
+        if not self._proposer.leading:
+            self._redirect([submission.client for submission in event.submissions], now, out)
+            return
+        if event.has_slow_upload:
+            self._proposer.window.on_slow_upload(now.monotonic)
+        has_acl = bool(self._executor.acl.grants)
+        for submission in event.submissions:
+            client, session, first = submission.client, submission.session, submission.first
+            payload = submission.payload
+            key: Hashable = session
+            if len(payload) > self._limits.submission_bytes_max:
+                limit = self._limits.submission_bytes_max
+                text = f"a submission may have {limit} bytes, not {len(payload)}"
+                out.append(Reply(client, Overloaded(session, first, 0, text)))
+                continue
+            if has_acl or submission.needs_name:
+                if not self._supports_acl:
+                    text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
+                    out.append(Reply(client, Overloaded(session, first, 0, text)))
+                    continue
+                identity = self._clients.identities.get(client)
+                if identity is not None:
+                    payload, key = identity.mark + payload, (session, identity.name)
+            work = submission.work
+            if work is not None and work.commands > 1 and not self._executor.session(session)[0]:
+                # Its session has expired, so no command runs. If it were split, a client before
+                # 0.9.0 would send the parts again in reverse order.
+                work = work._replace(kind=("", b""), commands=1)
+            if first == CLOSE_REQUEST:
+                self._proposer.submit(CLOSED_CLIENTS, payload)  # if it is full, the results expire
+            elif self._proposer.submit(client, payload, submission.is_urgent, work):
+                if first:
+                    self._clients.sessions.add(client, key)
+                else:
+                    self._clients.pending_sessions.add(client, session)
+            else:
+                text = "the leader's proposal queue is full (pending_bytes_max)"
+                out.append(Reply(client, Overloaded(session, first, 100, text)))
+
+    @property
+    def _supports_acl(self) -> bool:
+        """Whether the next slot's feature level supports sender names in the log."""
+        configuration = self._configurations.at(self._learner.decided_through + 1)
+        return configuration.feature >= FEATURE_ACL
