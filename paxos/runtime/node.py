@@ -5,13 +5,13 @@ channels, sends once per connection and writes once to the log. The node reads t
 replica, and makes no protocol decisions.
 
 Together with the log writer, it upholds invariant 7 (persist before sending) and invariant 14: if a
-write or the replica fails, the iteration stops there and nothing more is sent.
+write or the replica fails, the iteration stops there and nothing more is sent. Buffering,
+sending and writing therefore stay in this class, where their order can be read in one place.
 """
 
 from __future__ import annotations
 
 import copy
-import math
 import platform
 import time
 from collections import deque
@@ -32,9 +32,7 @@ from paxos.core.consensus.thrifty import ThriftyRouter
 from paxos.core.effects import Compact, SaveSnapshot, Send, ServeSnapshot, StoreChunk
 from paxos.core.errors import ConfigurationInvalid, StatesDiffer
 from paxos.core.events import (
-    AdminRequested,
     ClientGone,
-    ClientProved,
     DeadlinePassed,
     DiskFull,
     Event,
@@ -45,35 +43,20 @@ from paxos.core.events import (
     ReadsRequested,
     Received,
     Receiving,
-    ResultsSubscribed,
-    Submission,
-    Submitted,
-    WatchCancelled,
     WatchRequested,
 )
-from paxos.core.ids import ClientId, Instant, NodeId, RequestName, Slot, Voter, new_instant
+from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter, new_instant
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
     STILL_WORKING,
     Archived,
-    CancelWatch,
     ClientAnswer,
-    FindRequest,
-    Level,
     LogEnd,
     Message,
     Read,
-    ReadAnswer,
-    Reconfigure,
     Results,
     SnapshotChunk,
-    SnapshotRequest,
-    Status,
     StatusAnswer,
-    StatusRequest,
-    SubscribeResults,
-    TakeSnapshot,
-    TransferLeader,
     Watch,
 )
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
@@ -88,16 +71,15 @@ from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
 from paxos.net.handshake import format_machine_names
-from paxos.net.peer_identity import node_name
 from paxos.net.poller import Poller
 from paxos.net.shared_settings import encode_settings
-from paxos.net.status import MEMBERSHIP_UPDATE_ID, members_document, status_document
+from paxos.net.status import MEMBERSHIP_UPDATE_ID, members_document
 from paxos.replay.recorder import RecordingConfig, ResultsRecorder
 from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
 from paxos.runtime.archiver import Archiver
+from paxos.runtime.client_requests import ClientRequestHandler
 from paxos.runtime.code_fingerprint import fingerprint_code
-from paxos.runtime.command_errors import CommandErrorLogger, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
@@ -108,6 +90,7 @@ from paxos.runtime.connections import (
     PeerUp,
     ReceivedFrames,
 )
+from paxos.runtime.direct_reads import DirectReader, local_acl_name
 from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.held_clients import HeldClients
@@ -120,15 +103,15 @@ from paxos.runtime.large_answers import (
 from paxos.runtime.lifecycle import LeadershipIterator, Lifecycle
 from paxos.runtime.local_clients import LocalClientManager
 from paxos.runtime.log_writer import InlineSyncer, LogWriter, Syncer, ThreadSyncer, min_free_bytes
+from paxos.runtime.machine_stats import MachineStats
 from paxos.runtime.membership import MembershipTracker, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.policy import PolicyEnforcer
 from paxos.runtime.purge import Purger, remove_old_logs
 from paxos.runtime.recovery import RecoveryResult, recover, rollback_error
-from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
-from paxos.runtime.request_lookup import find_request
+from paxos.runtime.replica_logger import ReplicaLogger
 from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.stalls import SlowCall, StallMonitor
@@ -136,12 +119,10 @@ from paxos.runtime.standby import Standby
 from paxos.runtime.startup_progress import StartupProgress
 from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.runtime.supervisor import Supervisor
-from paxos.security.credentials import Credentials, listener_credentials
+from paxos.security.credentials import listener_credentials
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
-from paxos.transport import Authenticated, Channel, Transport
-from statemachines.common.quota import HasQuota
-from transports.tls_only import is_encrypted
+from paxos.transport import Channel, Transport
 
 if TYPE_CHECKING:
     import random
@@ -158,23 +139,11 @@ def read_wall_clock_us() -> int:
     return time.time_ns() // 1000
 
 
-DIGEST_BYTES_MAX = 128 * 1024
-"""A status omits the digest of a state above this size, as hashing would block the event loop."""
-
-DIGEST_BYTES_MAX_IDLE = 4 * 1024 * 1024
-"""The digest size limit on an idle node. Hashing this much takes less than an election timeout."""
-
 BLOCKING_POLL_TIMEOUT_S = 0.003
 """How long the poller may block. In a busy cluster, the next message usually arrives sooner."""
 
 STATUS_TIMEOUT_S = 2.0
 """Timeout of each status request that a node sends to check whether it was removed."""
-
-CERT_CHECK_INTERVAL_S = 0.1
-"""How often direct reads validate the node's certificate, which costs more than a read."""
-
-IDLE_THRESHOLD_S = 1.0
-"""A node is idle if status requests have seen no newly applied slot for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,10 +268,6 @@ class Node(StepOrder):
         """The member role that the node was started with."""
         # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
-        self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
-        self._typed_machines: dict[str, Any] = {
-            name: each for name, each in machines.items() if hasattr(type(each), "_outbox_backlog")
-        }
         self._connections = self._make_connections(machines)
         self._local_clients = LocalClientManager(poller, self._connections.accept)
         # The deadline that the current iteration waited for.
@@ -322,13 +287,8 @@ class Node(StepOrder):
         self._thrifty_router: ThriftyRouter = ThriftyRouter(self._replica.agreement, setup.timing)
         self._keepalives = Keepalives(self._replica.waiting_clients)
         self._is_serving = False
-        self._authenticated_until = -math.inf  # for ``read_nowait``
         self.lifecycle = Lifecycle()
-        self._acl_name = ""  # the last result of ``_local_acl_name``
-        self._command_error_logger = CommandErrorLogger(self._log)
-        self._replica.executor.on_error = self._command_error_logger.log_exception
-        # The applied slot at the last status, and when it was first seen.
-        self._last_progress = (0, 0.0)
+        self._machine_stats = MachineStats(self._replica, machines)
         # Outgoing frames of the current iteration, by recipient.
         self._peer_outbox: dict[NodeId, list[bytes]] = {}
         self._client_outbox: dict[ClientId, list[bytes]] = {}
@@ -339,15 +299,12 @@ class Node(StepOrder):
         self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
         self._clients: set[ClientId] = set()  # connected clients
         self._held_clients = HeldClients(self._clients, self._connections.reply_from_standby)
-        self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
         # Frames received for the current iteration.
         self._received_frames: Sequence[ReceivedFrames] = ()
-        self._leader: NodeId = 0  # as last logged
-        self._last_leader: NodeId = 0  # the last one that was known
-        self._logged_versions: dict[str, int] = {}  # as last logged
         self._request_stats = RequestStats(self._now.monotonic)
+        self._replica_logger = ReplicaLogger(self._replica, self._log, self._request_stats.totals)
+        self._direct_reader = DirectReader(self.id, self._replica, self._request_stats.totals)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
-        self._forwarder: Forwarder | None = None
         self._supervisor: Supervisor | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the ``edge`` field of the status. An edge replaces it."""
@@ -369,6 +326,7 @@ class Node(StepOrder):
         self._snapshots = self._make_snapshot_tasks()
         self._purger = self._make_purger()
         self._removal_watcher = self._make_removal_watcher()
+        self._client_requests = self._make_client_request_handler()
         self.url = setup.members[self._me.node].url
         """The URL that the node listens on, with the port that was actually bound."""
 
@@ -500,6 +458,20 @@ class Node(StepOrder):
         urls = self._membership.urls
         return RemovalWatcher(self._me, timeout_s, self._status, urls, self._fetch_member_status)
 
+    def _make_client_request_handler(self) -> ClientRequestHandler:
+        return ClientRequestHandler(
+            self._me.node,
+            self._replica,
+            self._connections,
+            self._snapshots,
+            self._removal_watcher,
+            self._request_stats,
+            clients=self._clients,
+            handle=self._handle,
+            respond=self._buffer_response,
+            get_status=self._status_for_client,
+        )
+
     # --- API for the application ------------------------------------------------------------------
 
     @property
@@ -544,16 +516,11 @@ class Node(StepOrder):
 
         The digest of a large state is omitted, because computing it would block the event loop. A
         later call includes it if nothing was applied in between and the state is no larger than
-        ``DIGEST_BYTES_MAX_IDLE``.
+        4 MiB.
         """
         replica = self._status()
-        slot, since = self._last_progress
-        if slot != replica.applied_through:
-            since = self._now.monotonic
-            self._last_progress = (replica.applied_through, since)
-        is_idle = self._now.monotonic >= since + IDLE_THRESHOLD_S
-        bytes_max = DIGEST_BYTES_MAX_IDLE if is_idle else DIGEST_BYTES_MAX
-        return status_fields(replica, self._replica.digest(bytes_max), self._runtime_status())
+        digest = self._machine_stats.digest(self._now.monotonic)
+        return status_fields(replica, digest, self._runtime_status())
 
     def metrics(self) -> NodeMetrics:
         """Return the node's metrics.
@@ -580,7 +547,7 @@ class Node(StepOrder):
 
     def forward_to(self, forwarder: Forwarder) -> None:
         """Forward requests for state machines that this node does not run to ``forwarder``."""
-        self._forwarder = forwarder
+        self._client_requests.forwarder = forwarder
 
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
         """Send a response to a client on the node's behalf. Does nothing if it has disconnected."""
@@ -598,21 +565,9 @@ class Node(StepOrder):
         """
         if not (self._is_serving and self.is_running):
             return None
-        if not self._local_acl_name():
+        if not local_acl_name(self.id, self.url):
             return None
         return self._local_clients.connect(self.url, poller, listener_credentials.get(self.url))
-
-    def _local_acl_name(self) -> str:
-        """Return the embedding program's name in ACLs, or "" if its certificate is not valid."""
-        if not is_encrypted(self.url):
-            return node_name(self.id)
-        credentials = listener_credentials.get(self.url)
-        identity = credentials.own if isinstance(credentials, Credentials) else None
-        return (
-            identity.proved_name
-            if identity and not identity.fault and identity.is_node(self.id)
-            else ""
-        )
 
     def read_nowait(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
@@ -625,24 +580,11 @@ class Node(StepOrder):
             The result, or None if the caller must send the read over a connection instead. That
                 path reports errors, and refreshes a state that is older than half of ``max_age``.
         """
-        replica = self._replica
-        slot = replica.executor.applied_through
-        if not self._is_serving or slot < at_least or self._removal_watcher.removal is not None:
+        if not self._is_serving or self._removal_watcher.removal is not None:
             return None
-        now = self._read_clocks()
-        if now.monotonic >= self._authenticated_until:
-            self._acl_name = self._local_acl_name()
-            if not self._acl_name:
-                return None
-            self._authenticated_until = now.monotonic + CERT_CHECK_INTERVAL_S
-        age_s = replica.staleness.age(now.elapsed, slot) / 1e6
-        if 2 * age_s > max_age or replica.snapshots.must_stop:
+        if self._replica.executor.applied_through < at_least:
             return None
-        outcome = replica.queries.query_directly(machine, query, self._acl_name)
-        if outcome is None or outcome[0] is not Status.DONE:
-            return None
-        self._request_stats.totals.reads[Status.DONE] += 1
-        return Done(slot, outcome[1], age_s)
+        return self._direct_reader.read(machine, query, max_age, self.url, self._read_clocks())
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node has applied ``slot``."""
@@ -785,8 +727,9 @@ class Node(StepOrder):
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
                 self._local_clients.run_iteration(self._run_once, await self._poller.wait(wake))
         except StatesDiffer as error:
-            self._check_divergence()
-            raise StatesDiffer(f"{error}{self._describe_first_divergence()}") from error
+            self._replica_logger.log_divergence()
+            detail = self._replica_logger.describe_first_divergence(self.id)
+            raise StatesDiffer(f"{error}{detail}") from error
         finally:
             self._is_serving = False  # a failed iteration may have left a command half applied
             if self._standby is not None:
@@ -841,7 +784,7 @@ class Node(StepOrder):
         if self._replica.proposer.leading is not self.lifecycle.is_leader:
             self.lifecycle.set_leader(self._replica.proposer.leading)
         if self._replica.role_changes:
-            self._log_role_changes()
+            self._replica_logger.log_role_changes()
         if self._waiters:
             status = self._status()
             for condition, changed in self._waiters:
@@ -869,7 +812,7 @@ class Node(StepOrder):
         if self._replica.backpressure.unsent_bytes_by_client:
             self._resume_deferred_reads()
         if client_frames:
-            self._handle_clients(client_frames)
+            self._client_requests.handle(client_frames, self._now)
 
     def _resume_deferred_reads(self) -> None:
         """Resubmit the reads and watches that were deferred until their clients caught up."""
@@ -893,15 +836,14 @@ class Node(StepOrder):
             self._purger.check()
             if self.policy is not None:
                 self.policy.check()
-            self._log_leader_change()
+            self._replica_logger.log_leader_change(self._now)
             while self._replica.replaced_peers:  # see ``held_clients``
                 self._connections.abort(self._replica.replaced_peers.pop(), "stuck in user code")
-            self._log_version_changes()
-            self._command_error_logger.log_timer_errors(self._replica.executor.timer_errors())
+            self._replica_logger.log_machine_changes()
             credentials = listener_credentials.get(self.url)
             if credentials is not None:
                 credentials.tokens = self._replica.executor.acl.tokens
-            self._check_divergence()
+            self._replica_logger.log_divergence()
 
     def _before_heartbeat(self) -> None:
         """Report what has delayed this node, and which frames and requests are in progress."""
@@ -918,17 +860,6 @@ class Node(StepOrder):
                 self._buffer_response(origin, STILL_WORKING)
         for client in self._keepalives.take_due(now):
             self._buffer_response(client, STILL_WORKING)
-
-    def _check_divergence(self) -> None:
-        snapshots = self._replica.snapshots
-        self._command_error_logger.log_divergence(snapshots.diverged_peers, snapshots.differences)
-
-    def _describe_first_divergence(self) -> str:
-        """Describe the first command whose result differed from another node's, if known."""
-        for voter, difference in self._replica.snapshots.differences.items():
-            text = difference_text(difference_fields(difference), self.id, voter.node)
-            return f". The first to differ: {text}"
-        return ""
 
     def _run_snapshot_effect(
         self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
@@ -998,15 +929,11 @@ class Node(StepOrder):
                     self._handle(PeerWentBack(peer))
                 case ClientUp(client):
                     self._clients.add(client)
-                    self._new_clients.add(client)
+                    self._client_requests.on_connected(client)
                 case ClientDown(client):
                     self._clients.discard(client)
-                    self._new_clients.discard(client)
                     self._large_responses.remove_client(client)
-                    self._request_stats.cancel_sample(client)
-                    self._snapshots.remove_client(client)
-                    if self._forwarder is not None:
-                        self._forwarder.forget(client)
+                    self._client_requests.on_disconnected(client)
                     self._handle(ClientGone(client))
                 case _:
                     assert_never(event)
@@ -1035,83 +962,6 @@ class Node(StepOrder):
                 peer, message
             ):
                 self._handle(Received(peer, message))
-
-    def _handle_clients(self, received: Iterable[ReceivedFrames]) -> None:
-        """Pass client requests to the replica, with one event each for submissions and reads."""
-        submissions: list[Submission] = []
-        reads: list[tuple[ClientId, Read]] = []
-        for channel, origin, frames in received:
-            # Skip clients that disconnected in this iteration, or the replica would keep them.
-            if origin in self._clients:
-                if origin in self._new_clients:
-                    self._report_identity(origin, channel)
-                try:
-                    self._handle_client(origin, frames, submissions, reads)
-                except codec.ProtocolError as error:
-                    self._connections.reject(channel, str(error))
-        if submissions:
-            self._handle(Submitted(submissions, self._connections.has_slow_upload))
-        if reads:
-            self._handle(ReadsRequested(reads))
-
-    def _report_identity(self, client: ClientId, channel: Channel) -> None:
-        """Report a client's authenticated name to the replica, before its first request."""
-        self._new_clients.discard(client)
-        name = channel.who.proved_name if isinstance(channel, Authenticated) else ""
-        if name:
-            self._handle(ClientProved(client, name, codec.encode_sender(name)))
-
-    def _handle_client(
-        self,
-        client: ClientId,
-        frames: Sequence[bytes],
-        submissions: list[Submission],
-        reads: list[tuple[ClientId, Read]],
-    ) -> None:
-        if self._forwarder is not None:
-            frames = self._forwarder.take(client, frames)
-        removed = self._removal_watcher.removal is not None  # its state is never updated again
-        for frame in frames:
-            if frame[:1] in _SUBMISSION_TAGS:
-                submission = codec.read_submission(client, frame)
-                submissions.append(submission)
-                self._request_stats.on_submission(submission, self._now.monotonic)
-                continue
-            message = codec.decode_client(frame)
-            if removed and isinstance(message, Read | Watch) and _is_follower_read(message):
-                text = (
-                    f"n{self._me.node} was {self._removal_watcher.removal}: ask a member".encode()
-                )
-                refused = ReadAnswer(message.number, Status.REFUSED, self.applied_through, text)
-                self._buffer_response(client, refused)
-            elif isinstance(message, Read):
-                reads.append((client, message))
-            elif isinstance(message, Watch):
-                self._handle(WatchRequested(client, message))
-            elif isinstance(message, CancelWatch):
-                if reads:  # it may cancel one of them, so keep the order
-                    self._handle(ReadsRequested(reads.copy()))
-                    reads.clear()
-                self._handle(WatchCancelled(client, message.number))
-            elif isinstance(message, SubscribeResults):
-                self._handle(ResultsSubscribed(client, message.session))
-            elif isinstance(message, StatusRequest):
-                if effects := self._execute(self._now, False):  # or applied_through seems to lag
-                    self._respond(effects)
-                self._buffer_response(
-                    client, StatusAnswer(message.number, self._encode_client_status(client))
-                )
-            elif isinstance(message, FindRequest):
-                request = RequestName(message.session, message.request)
-                document = status_document(find_request(self._replica, request, self._now))
-                self._buffer_response(client, StatusAnswer(message.number, document))
-            elif isinstance(message, SnapshotRequest):
-                if self._replica.may_administer(client):
-                    self._snapshots.serve_client(client, message.name, message.offset)
-                else:  # the client's earlier TakeSnapshot was denied with a reason
-                    self._buffer_response(client, SnapshotChunk(message.name, message.offset, b""))
-            elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
-                self._handle(AdminRequested(client, message))
 
     # --- snapshots, disk space and membership -----------------------------------------------------
 
@@ -1167,40 +1017,15 @@ class Node(StepOrder):
 
     # --- logging and status -----------------------------------------------------------------------
 
-    def _log_leader_change(self) -> None:
-        leader = self._replica.leader(self._now)
-        if leader != self._leader:
-            self._leader = leader
-            if leader and leader != self._last_leader:
-                self._request_stats.totals.leader_changes += bool(self._last_leader)
-                self._last_leader = leader
-            ballot = self._status().ballot
-            self._log.info("leader changed", leader=leader, ballot=str(ballot))
-
-    def _log_role_changes(self) -> None:
-        while self._replica.role_changes:
-            is_campaign, ballot, reason = self._replica.role_changes.popleft()
-            if is_campaign:
-                self._log.info("campaign started", ballot=str(ballot), why=reason)
-            else:
-                self._log.info("stepped down", ballot=str(ballot), why=reason)
-
     def _log_background_query(self, kind: tuple[str, bytes], seconds: float) -> None:
         name = kind[1].decode(errors="replace") or f"a query of {kind[0]!r}"
         call = SlowCall("query", name, seconds)
         self._stalls.on_slow_call(call, self._now.monotonic, in_background=True)
 
-    def _log_version_changes(self) -> None:
-        for name, (entry, slot) in self._replica.executor.versions.active.items():
-            if name != ROSTER_NAME and self._logged_versions.get(name) != entry.version:
-                self._logged_versions[name] = entry.version
-                self._log.info("machine version", machine=name, version=entry.version, slot=slot)
-
-    def _encode_client_status(self, client: ClientId) -> bytes:
-        """Return the status as JSON. With ACLs, stored data is redacted for non-administrators."""
-        status = self.status()
-        is_trusted = self._replica.may_administer(client)
-        return status_document(status if is_trusted else redacted_status(status))
+    def _status_for_client(self) -> dict[str, Any]:
+        if effects := self._execute(self._now, False):  # or applied_through seems to lag
+            self._respond(effects)
+        return self.status()
 
     def _status(self) -> ReplicaStatus:
         return self._replica.status(self._now)
@@ -1236,40 +1061,17 @@ class Node(StepOrder):
             served_bytes=self._snapshots.served_bytes,
             peer_errors={peer.node: peer.error for peer in connections.peers if peer.error},
             removal=self._removal_watcher.removal,
-            quotas={
-                name: usage
-                for name, machine in self._machines_with_quota.items()
-                if (usage := machine.quota_usage()) is not None
-            },
+            quotas=self._machine_stats.quotas(),
             requests=copy.deepcopy(self._request_stats.totals),
             writes=self._request_stats.history(self._now.monotonic),
-            is_edge=self._forwarder is not None,
+            is_edge=self._client_requests.forwarder is not None,
             edge=self.edge_status(),
             formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
-            enqueued=self._enqueued_tasks(),
-            idempotency_keys={n: m._key_usage() for n, m in self._typed_machines.items()},
+            enqueued=self._machine_stats.enqueued_tasks(self._now.wall),
+            idempotency_keys=self._machine_stats.idempotency_keys(),
             stalls=self._stalls.status(self._now.monotonic),
             archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
             purge=self._purger.status(),
             policy=self.policy.status() if self.policy else None,
         )
-
-    def _enqueued_tasks(self) -> dict[str, Any]:
-        time, calendar = self._replica.executor.moment
-        time += max(0, self._now.wall - calendar)  # only a batch advances replicated time
-        return {
-            name: backlog
-            for name, machine in self._typed_machines.items()
-            if (backlog := machine._outbox_backlog(time))
-        }
-
-
-def _is_follower_read(message: Read | Watch) -> bool:
-    return isinstance(message, Watch) or message.level is not Level.LINEARIZABLE
-
-
-_SUBMISSION_TAGS = tuple(
-    bytes([tag])
-    for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED, codec.SUBMIT_URGENT)
-)

@@ -25,6 +25,7 @@ from paxos.cluster import ClusterFile
 from paxos.core.config import Part
 from paxos.embedding import interface, node_thread
 from paxos.embedding.node_thread import AsyncioNode, BlockingNode
+from paxos.runtime.client_requests import ClientRequestHandler
 from paxos.storage.base import DirectoryInUse
 from tests.embedding.flavors import FLAVORS, each_flavor
 from tests.waiting import wait_until
@@ -113,7 +114,7 @@ def test_bounded_staleness_read_needs_no_connection(
         async with open_node(file.path, 1) as node:
             done = await node.client.submit("m", b"x")
             await node.client.read("m", b"", max_age=600)  # now the node knows its age
-            monkeypatch.setattr(paxos.Node, "_handle_client", lambda *_: None)
+            monkeypatch.setattr(ClientRequestHandler, "_handle_client", lambda *_: None)
             answer = await node.client.read("m", b"", max_age=600)
             assert (answer.data, answer.slot >= done.slot) == (b"1", True)
             assert 0 < answer.age < 300

@@ -22,6 +22,7 @@ from paxos.formation.settings import read_settings
 from paxos.net.peer_identity import WILDCARD_ID, Role
 from paxos.peer_node import run_from_peers
 from paxos.policy.memory import POLICY_FILE
+from paxos.runtime.direct_reads import local_acl_name
 from paxos.security.authority import Authority
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
@@ -258,10 +259,10 @@ async def test_list_that_revokes_the_node_itself_can_be_corrected(tmp_path):
     made, _ = create_secure(tmp_path)
     async with running(made) as (node,):
         Authority(made.path.parent, made.cluster).revoke(Role.NODE, "1")
-        await until(lambda: node.policy.check() or not node._local_acl_name())
+        await until(lambda: node.policy.check() or not local_acl_name(node.id, node.url))
         node.policy.check()
         (made.path.parent / made.tls.revoked).write_text("")
-        await until(node._local_acl_name)
+        await until(lambda: local_acl_name(node.id, node.url))
 
 
 async def test_long_list_is_replicated(tmp_path):

@@ -15,6 +15,7 @@ from paxos.core.acl import Grant
 from paxos.formation import probes
 from paxos.formation.messages import Probe
 from paxos.gateway.tls import load_gateway_tls
+from paxos.runtime.direct_reads import local_acl_name
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
 from paxos.testing.processes import free_base_port
@@ -91,7 +92,7 @@ def test_nodes_sharing_a_bundle_bootstrap_and_rejoin_with_acls_enabled(tmp_path,
             assert node.id == 4
             for _ in range(3):  # the later reads skip the connection, and need the same name
                 assert (await node.client.config.get("a", max_age=30)).value == 1
-            assert node._local_acl_name() == "node any"
+            assert local_acl_name(node.id, node.url) == "node any"
 
     trio.run(main)
     assert not transports.has_default_credentials()
