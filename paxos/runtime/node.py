@@ -60,6 +60,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
+from paxos.core.serving.hooks import summarize_error
 from paxos.core.serving.keepalives import Keepalives
 from paxos.core.serving.reads.staleness import StalenessTracker
 from paxos.core.serving.recursion import locate_recursion_counter
@@ -130,7 +131,6 @@ if TYPE_CHECKING:
     from paxos.client.client import Client
     from paxos.core.consensus.value import Value
     from paxos.core.serving.executor import Executor
-    from paxos.core.serving.hooks import summarize_error
 from paxos.core.serving.results import Applied
 
 

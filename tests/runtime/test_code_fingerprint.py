@@ -146,3 +146,15 @@ def test_processes_with_other_hash_seeds_have_one_fingerprint():
         for n in "12"
     }
     assert len(outputs) == 1
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_node_serves_code_that_has_no_fingerprint(memory_cluster, ledger_name, monkeypatch):
+    def fail(machines):
+        raise RecursionError
+
+    monkeypatch.setattr("paxos.runtime.node.fingerprint_code", fail)
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        async with cluster.client() as client:
+            assert (await client.submit(ledger_name, b"x")).slot > 0
