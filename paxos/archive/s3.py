@@ -27,20 +27,29 @@ from paxos.logging.setup import logger
 
 T = TypeVar("T")
 
-RETRIES_MAX, RETRY_TIMEOUT_S = 4, 10
+RETRIES_MAX = 4
+RETRY_TIMEOUT_S = 10
 """obstore's defaults would hide an outage from the status for 3 minutes."""
 
-PART_RETRIES_MAX, PART_RETRY_TIMEOUT_S = 16, 240
+PART_RETRIES_MAX = 16
+PART_RETRY_TIMEOUT_S = 240
 """A part that fails wastes the whole upload. A request's signature may expire after 5 minutes."""
 
-PATIENCE_S, BACKOFF_S_MAX = 300.0, 10.0
-"""How long a patient reader repeats one request, and its longest pause."""
+PATIENCE_S = 300.0
+"""How long a patient reader repeats one request."""
 
-STALL_S, DOWNLOAD_S_MAX = 20, 3600
-"""A download fails after this long without a byte. A slow one may take much longer."""
+BACKOFF_S_MAX = 10.0
+"""Its longest pause between two attempts."""
+
+STALL_S = 20
+"""A download fails after this long without a byte."""
+
+DOWNLOAD_S_MAX = 3600
+"""How long a download may take while bytes keep arriving."""
 
 UPLOAD_BASE_S = 30
-UPLOAD_BYTES_PER_S, UPLOAD_BYTES_PER_S_MIN = 125_000, 2000
+UPLOAD_BYTES_PER_S = 125_000
+UPLOAD_BYTES_PER_S_MIN = 2000
 """An upload gets the base time, plus the time for its bytes at the rate that the link should have.
 
 obstore cannot tell a stalled upload from a slow one. The rate therefore begins at 1 Mbit/s, falls
@@ -65,10 +74,16 @@ class S3Store:
     """A ``Store`` below an ``s3://bucket/prefix`` URL; see ``open_store``."""
 
     def __init__(self, url: str, *, chunk_bytes: int, is_patient: bool) -> None:
-        self._url, self._bucket, self._is_patient = url, url.split("/")[2], is_patient
+        self._url = url
+        self._bucket = url.split("/")[2]
+        self._is_patient = is_patient
         self._chunk_bytes = chunk_bytes
+        # One for each combination of options, which obstore fixes when it creates a client.
         self._clients: dict[tuple[object, ...], obstore.S3Store] = {}
+        # The assumed bytes per second, which set an upload's timeout. It falls after a timeout and
+        # rises after a fast upload, between ``UPLOAD_BYTES_PER_S_MIN`` and its initial value.
         self._upload_rate = UPLOAD_BYTES_PER_S
+        # False for good once single deletes have worked where a bulk delete failed.
         self._has_bulk_delete = True
 
     def _client(
@@ -125,7 +140,8 @@ class S3Store:
 
     def _retry(self, request: Callable[[], T]) -> T:
         """Make a request that changes nothing. If the store is patient, outlast an outage."""
-        deadline, pause_s = time.monotonic() + PATIENCE_S, 0.0
+        deadline = time.monotonic() + PATIENCE_S
+        pause_s = 0.0
         while True:
             try:
                 result = request()
@@ -187,7 +203,8 @@ class S3Store:
             size = result.meta["size"]
             return bytes(result.bytes()), size
 
-        offset, size = 0, 1
+        offset = 0
+        size = 1
         with self._translate_errors(is_read=True):
             while offset < size:
                 chunk, size = self._retry(partial(read_chunk, offset))
@@ -197,7 +214,8 @@ class S3Store:
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """See ``Store``."""
         chunk_bytes = self._chunk_bytes
-        start, rest = bytearray(), iter(chunks)
+        start = bytearray()
+        rest = iter(chunks)
         while len(start) < chunk_bytes and (chunk := next(rest, None)) is not None:
             start += chunk
         # An iterator always becomes a multipart upload, which takes three requests.
