@@ -40,7 +40,7 @@ class Backlog:
     """A bounded queue of entries, in the order of their slots. It may have gaps.
 
     Attributes:
-        missed_since: The monotonic time of the first report that the archive may lack a slot which
+        missed_since: The earliest monotonic time since which the archive may lack a slot that
             is not in the queue, or None. Only ``SnapshotUploads`` resets it, once a listing shows
             that both ``after`` and ``unseen_through`` can be restored.
         unseen_through: The last slot that this node applied without capturing it. It is beyond
@@ -101,7 +101,7 @@ class Backlog:
 
     def mark_missed(self, since: float) -> None:
         """Note that the archive may need a snapshot."""
-        if self.missed_since is None:
+        if self.missed_since is None or since < self.missed_since:
             self.missed_since = since
 
     def _remove_first(self) -> Entry:

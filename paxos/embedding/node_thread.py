@@ -230,6 +230,9 @@ class AsyncioNode(_NodeFacade):
     async def wait_stopped(self) -> None:
         """Wait for the node to stop. If it failed, raise the error."""
         future = asyncio.wrap_future(self._thread.stopped)
+        # A failure cancels the body, and so this wait. The context raises the error instead, so
+        # asyncio need not log that nobody has retrieved it.
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
         if not (await asyncio.wait((future,), timeout=STOP_TIMEOUT_S))[0]:
             raise self._stop_timeout_error()
         future.result()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import os
 import signal
@@ -217,7 +218,7 @@ def test_calls_after_a_node_failure_report_and_chain_the_cause(run: Any, file: C
 
 @pytest.mark.parametrize("way", ["trio", "asyncio"])
 def test_pending_calls_in_other_tasks_raise_the_cause_of_a_node_failure(
-    way: str, file: ClusterFile
+    way: str, file: ClusterFile, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The tasks are arranged as in a web server, whose handlers are outside the lifespan."""
     errors: dict[str, BaseException] = {}
@@ -254,6 +255,9 @@ def test_pending_calls_in_other_tasks_raise_the_cause_of_a_node_failure(
     for name in ("watch", "command"):
         assert errors[name].__cause__ is errors["block"]
         assert "MemoryError: no room for this" in str(errors[name])
+    errors.clear()
+    gc.collect()
+    assert "never retrieved" not in caplog.text
 
 
 def test_callback_exception_on_the_node_thread_fails_the_node(file: ClusterFile) -> None:
