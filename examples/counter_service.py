@@ -25,5 +25,6 @@ machines = {"counter": lambda: typed.Machine(Counter, Add)}
 with paxos.blocking.open_node(machines=machines, builtins=True) as node:  # with locks and tasks
     counter = typed.BlockingClient(node.client, "counter")
     while True:
-        print("total:", counter.submit(Add(1)), flush=True)  # on a majority of the disks
+        total = counter.submit(Add(1))  # returns once a majority of the replicas has stored it
+        print("total:", total, flush=True)
         time.sleep(1)

@@ -74,7 +74,7 @@ CONDUIT_HEADLINES = {
 WIDE_AREA_HEADLINES = {
     SiteLoad(
         25, "write", "follower", 1
-    ).row: "ms for one write at a follower, with sites 25 ms apart"
+    ).row: "ms for one write at a follower, with a round trip of 50 ms between regions"
 }
 
 COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
