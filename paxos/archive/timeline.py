@@ -13,7 +13,7 @@ from itertools import islice
 from paxos.archive.coverage import describe_point, log_chain, restorable_ranges
 from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
 from paxos.archive.format import Entry, FileInfo, Header
-from paxos.archive.points import Point, parse_point
+from paxos.archive.points import LATEST, Point, parse_point
 from paxos.archive.sources import Source
 from paxos.core.ids import Slot
 from paxos.input.quantities import timestamp_text
@@ -23,6 +23,11 @@ CLOCK_CORRECTION_US_MAX = 5_000_000
 
 DOWNLOADS_IN_FLIGHT_MAX = 8
 """Log files are small, so a replay would otherwise spend its time waiting for requests."""
+
+_IDLE_ARCHIVE_ADVICE = (
+    "An idle or stopped cluster archives nothing new. For the newest state, leave the time out"
+    f" (or, on a node, set PAXOS_RESTORE={LATEST})."
+)
 
 
 class Timeline:
@@ -116,7 +121,11 @@ class Timeline:
         if before_time == time:
             return before
         if later > self.last:
-            raise self.unreachable(later, f"it ends before {text}")
+            reason = f"it ends before {text}"
+            # Only an archive follows a cluster, and a corrupt file may be why it seems to end.
+            if self.source.archived and not self.skipped:
+                reason += f"\n{_IDLE_ARCHIVE_ADVICE}"
+            raise self.unreachable(later, reason)
         return later - 1
 
     def read(self, after: Slot, through: Slot) -> Iterator[tuple[Header, list[Entry]]]:

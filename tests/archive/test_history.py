@@ -183,6 +183,25 @@ def test_point_outside_the_history_is_an_error(recorded, point, fact):
         paxos.open_history(recorded.archive).state("bank", point)
 
 
+AFTER_THE_END = "2201-01-01T00:00:00Z"
+
+
+def test_time_after_the_end_of_an_archive_explains_how_to_get_the_newest_state(recorded, tmp_path):
+    for result in (
+        restore(recorded.archive, tmp_path / "r", "--until", AFTER_THE_END),
+        run_command("inspect", str(recorded.archive), "--until", AFTER_THE_END),
+    ):
+        assert result.exit_code == 2 and "it ends before" in result.stderr
+        assert "An idle or stopped cluster archives nothing new" in result.stderr
+        assert "leave the time out" in result.stderr and "PAXOS_RESTORE=latest" in result.stderr
+
+
+@pytest.mark.parametrize("source", ["backup", "c/node-1"])
+def test_time_after_the_end_of_another_source_gives_no_archive_advice(recorded, source):
+    result = run_command("inspect", str(recorded.root / source), "--until", AFTER_THE_END)
+    assert "it ends before" in result.stderr and "idle" not in result.stderr
+
+
 def test_unknown_machine_or_an_instance_is_an_error(recorded):
     with pytest.raises(paxos.MachineInvalid, match="bank, config"):
         paxos.open_history(recorded.archive).state("bnak")
