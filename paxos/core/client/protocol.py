@@ -810,6 +810,9 @@ class Client:
 
     def _timeout_outcome(self, entry: Request | Query) -> Refused | Unknown:
         if isinstance(entry, Query):
+            if entry.token in self._queries.watches:
+                # A replica holds a watch until its event, so silence does not imply a delay.
+                return Refused("no event arrived before the deadline")
             reason = self._delay_reason
             if self._state is _ConnectionState.UP and entry.token in self._queries.reads:
                 reason = _SLOW_READ_REASON

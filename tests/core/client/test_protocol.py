@@ -1012,6 +1012,29 @@ def test_expired_or_canceled_watch_is_canceled_on_the_replica() -> None:
     assert s.flush() == []
 
 
+def test_watch_that_expires_on_the_replica_reports_that_no_event_arrived() -> None:
+    s = client_with_session()
+    token = s.client.watch("m", b"", s.now + 1.0)
+    s.flush()
+    assert s.wake()[0] == Ended(token, Refused("no event arrived before the deadline"))
+
+
+def test_watch_that_expires_unsent_reports_the_queue() -> None:
+    s = client_with_session()
+    token = s.client.watch("m", b"", s.now)
+    reason = "no answer before the deadline: too many requests were queued ahead of it"
+    assert s.flush() == [Ended(token, Refused(reason))]
+
+
+def test_watch_that_expires_during_failover_reports_the_outage() -> None:
+    s = ClientDriver()
+    token = s.client.watch("m", b"", s.now + OPTIONS.watch_silence_timeout_s + 0.1)
+    s.flush()
+    s.handle(Connected(A))
+    assert [s.wake(), s.wake()] == [[LIVENESS_PROBE], [Connect(B)]]
+    assert s.wake() == [Ended(token, Refused("no answer before the deadline: no replica answered"))]
+
+
 def test_watch_and_read_canceled_before_the_flush_are_not_sent() -> None:
     s = client_with_session()
     s.client.cancel(s.client.watch("m", b"", FAR_DEADLINE))
