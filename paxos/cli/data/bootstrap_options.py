@@ -195,7 +195,7 @@ def print_new_cluster(
     print_line(
         f"it replaces cluster {origin.cluster}, which stops for good if the two meet"
         if origin.is_successor
-        else f"it is a copy of cluster {origin.cluster}, because it has none of its URLs"
+        else f"it is a copy of cluster {origin.cluster}, and can run beside it: they share no URL"
     )
     if len(file.nodes) == 1 and not cluster.host_directories:
         data = shlex.quote(str(file.path.parent))

@@ -304,8 +304,8 @@ def update(
                 print_json({"event": "confirmed", "node": nodes[0], "url": url})
             else:
                 print_line(
-                    f"done: node {nodes[0]} may run at {url}. The cluster records that once a"
-                    " quorum is running"
+                    f"done: node {nodes[0]} may run at {url}. The cluster will record this URL when"
+                    " a majority of the voters is running"
                 )
             return
 
