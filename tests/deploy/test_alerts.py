@@ -44,6 +44,9 @@ HEALTHY = {
     "paxos_failures_promised": "1+0",
     "paxos_certificate_end_timestamp_seconds": f"{90 * DAY_S}+0",
     "paxos_pending_bytes": "1000+0",
+    "paxos_edge_send_held": "0+0",
+    "paxos_edge_send_fill_ratio": "0.5+0",
+    "paxos_edge_send_rejected": "0+0",
 }
 """Each metric's first value and its change per minute, on all three replicas."""
 
@@ -84,6 +87,9 @@ FAULTS = {
     "growing archive": ("a", {"paxos_archive_cleanup_failing": "1+0"}, ["ArchiveGrows"]),
     "gap": ("abc", {"paxos_archive_gaps": "1+0"}, ["ArchiveHasGaps"]),
     "lost setting": ("a", {"paxos_policy_problems": "1+0"}, ["ProtectionLost"]),
+    "held queue": ("a", {"paxos_edge_send_held": "1+0"}, ["EdgeCommandsHeld"]),
+    "full queue": ("a", {"paxos_edge_send_fill_ratio": "0.9+0"}, ["EdgeQueueFillsUp"]),
+    "rejections": ("a", {"paxos_edge_send_rejected": "1+0"}, ["EdgeCommandsRejected"]),
     "one voter": ("abc", {"paxos_failures_tolerated": "0+0"}, ["TooFewVoters"]),
     "certificate": (
         "a",

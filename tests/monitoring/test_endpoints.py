@@ -26,6 +26,7 @@ from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots.store import Progress
 from paxos.security.credentials import listener_credentials
 from paxos.transport import TransportError
+from statemachines.common.send_format import QueueStatus
 from statemachines.edge_config.machine import EdgeConfig
 from tests.docs.pages import ROOT
 from tests.evolution import shop
@@ -133,8 +134,15 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
     assert said == ["", "fetching a snapshot", "removed from the cluster"]
 
 
+EDGE_STATUS = {
+    **dict.fromkeys(("connected", "age_s", "revision", "pending_writes", "send_fill"), 0),
+    "upload_trouble": None,
+    "send_queues": [QueueStatus("shop", 0, 0, None, 0, None).fields(0)],
+}
+
+
 async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
-    """Return every metric of a node with a certificate, an archive and a log on a disk."""
+    """Return every metric of a node with a certificate, an archive, a disk and a send queue."""
     async with paxos.open_node(
         paxos.memory_cluster(1), 1, machines={"config": EdgeConfig(), "shop": shop.machine}
     ) as running:
@@ -144,6 +152,7 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         with monkeypatch.context() as patch:
             archive = {"lag_s": 0.0, "error": "", "is_failing": False, "gaps": []}
             patch.setattr(running, "archiver", SimpleNamespace(status=lambda _: archive))
+            patch.setattr(running, "edge_status", lambda: EDGE_STATUS)
             text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9
