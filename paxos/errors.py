@@ -149,8 +149,9 @@ class NodeFailed(RequestRefused):
 class OutcomeUnknown(PaxosError):
     """The command may have been applied, or may be applied later: **this is not a failure**.
 
-    Do not retry blindly, because the command could be applied twice. Read the state that it would
-    have changed, or make your commands idempotent.
+    Do not retry blindly, because the command could be applied twice. Give a typed command an
+    idempotency key with ``key=``, and retry with the same key. Otherwise, first read the state that
+    the command would have changed.
 
     Attributes:
         reason: Why the outcome is unknown.
