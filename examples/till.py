@@ -16,5 +16,5 @@ edge_url, *items = sys.argv[1:]
 with paxos.blocking.open_client(edge_url) as client:
     shop = typed.BlockingClient(client, "shop")
     for item in items:
-        receipt = shop.send(RecordSale(item, sold_at=datetime.now(UTC)))  # now on the edge's disk
-        print("sale", receipt.number, "is stored")
+        receipt = shop.send(RecordSale(item, sold_at=datetime.now(UTC)))
+        print("sale", receipt.number, "is stored")  # on the edge's disk

@@ -25,7 +25,7 @@ EXERCISED_ELSEWHERE = {
     "shop/load.py": ("docs/tutorial/replicate.md", "python load.py"),
     "shop/shop.py": ("examples/shop/test_shop.py", "from shop import"),
     "task_fleet.py": ("tests/cli/test_task_fleet_example.py", '"task_fleet.py"'),
-    "till.py": ("docs/send.md", "python till.py"),
+    "till.py": ("docs/send.md", "python examples/till.py"),
     "web_fastapi.py": ("tests/client/test_web_applications.py", "fastapi_served"),
     "web_flask.py": ("tests/client/test_web_applications.py", "flask_served"),
     "web_replica.py": ("tests/client/test_web_applications.py", "check_embedded_replicas"),
