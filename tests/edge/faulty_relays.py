@@ -6,6 +6,7 @@ from typing import Any
 
 from msgpack import packb, unpackb
 
+from statemachines.common import send_format
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import format as fmt
 
@@ -24,6 +25,8 @@ class Honest(ConfigCopy):
         return None if answer is None else self._told(query, answer)
 
     def _told(self, query: bytes, true: bytes) -> bytes:
+        if query.startswith(send_format.PREFIX):
+            return true  # the edge's own queues, which no other edge can read
         fields, answer = unpackb(query, use_list=False), list(unpackb(true, use_list=False))
         if fields[1] == fmt.CHANGES_SINCE:
             answer[1:] = self.tell(*answer[1:])
