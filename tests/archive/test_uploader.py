@@ -264,7 +264,10 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
         for _ in range(writes):
             await add(node, "ann", 100)
-        await take_over(node, made, archive)  # an operator's mistake
+        # The fence refuses the node, unless its listing has shown the conflict even sooner.
+        await until(lambda: status(node)["next_key"] or node.archiver.writer.conflict)
+        if key := status(node)["next_key"]:
+            admin.take_over(files_of(made, archive), int(key))  # an operator's mistake
         cause = "another history" if writes else "slots that this leader lacks"
         await until(lambda: cause in status(node)["error"] and status(node)["lag_s"])
     assert archived_paths(archive) == before

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import socket
+import threading
 import weakref
 from functools import partial
 
@@ -110,7 +111,10 @@ def test_discarded_instance_with_slots_is_freed_by_the_next_start(open_node):
     state = weakref.ref(machine.inner)
     with open_node(machines={"audit": machine}) as node:
         assert note(node.client) == 1
-    del machine, node
+        threads = [each for each in threading.enumerate() if each.name == "paxos node 1"]
+    for thread in threads:
+        thread.join()  # it reports its stop a moment before its frames are freed
+    del machine, node, threads, thread
     gc.collect()
     with open_node(machines={"audit": Slotted()}) as node:
         assert note(node.client) == 2

@@ -71,12 +71,14 @@ class Deployment:
         return ",".join(self.urls[name] for name in names)
 
     def environment(self, name: str, peers: str | None = None) -> dict[str, str]:
+        """Return a host's variables. With ``peers=""``, it has no peer list at all."""
+        listed = self.listed(self.peers if peers is None else peers)
         return {
             **os.environ,
             **self.variables,
             "PAXOS_DATA": str(self.root / name),
             "PAXOS_URL": self.urls[name[0]],
-            "PAXOS_PEERS": self.listed(self.peers if peers is None else peers),
+            **({"PAXOS_PEERS": listed} if listed else {}),
         }
 
     def start(
