@@ -259,6 +259,8 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(
         await until(files_of(made, archive).list_snapshots)
         await add_files(node, [2, 2, 2])
     before = archived_paths(archive)
+    # Once it owns the archive, it may merge the original's files, which adds no history.
+    monkeypatch.setattr(Upkeep, "merge", lambda _: iter(()))
     if has_earlier_error:  # it must not hide the conflict
         monkeypatch.setattr(Upkeep, "expire", Mock(side_effect=TimeoutError))
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
