@@ -109,11 +109,14 @@ class Slotted:
 def test_discarded_instance_with_slots_is_freed_by_the_next_start(open_node):
     machine = Slotted()
     state = weakref.ref(machine.inner)
+    earlier_threads = set(threading.enumerate())
     with open_node(machines={"audit": machine}) as node:
         assert note(node.client) == 1
-        threads = [each for each in threading.enumerate() if each.name == "paxos node 1"]
+        threads = set(threading.enumerate()) - earlier_threads
+    # The node's threads refer to it until they end, which the standby does at its next poll.
     for thread in threads:
-        thread.join()  # it reports its stop a moment before its frames are freed
+        if thread.name.startswith("paxos"):  # trio's idle threads stay, and refer to nothing
+            thread.join()
     del machine, node, threads, thread
     gc.collect()
     with open_node(machines={"audit": Slotted()}) as node:
