@@ -47,9 +47,6 @@ def skip_client_plumbing(app, what, name, member, skip, options):
 
 
 def setup(app):
-    from pygments.lexers.special import TextLexer
-
-    app.add_lexer("mermaid", TextLexer)  # as text, so that pages load no scripts from the network
     app.connect("autodoc-skip-member", skip_old_name)
     app.connect("autodoc-skip-member", skip_client_plumbing)
     app.connect("autodoc-process-docstring", drop_generated_docstring)

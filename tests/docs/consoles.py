@@ -2,9 +2,9 @@
 
 One page is one session: the working directory, exported variables and the last exit status carry
 over from command to command. A command must exit with 0, unless ``echo $?`` follows and shows
-otherwise. A command that ends in ``&`` runs until the page ends, and ``kill %2`` stops the second
-one. The session waits for the ready line of a replica, of a gateway, and of any command that shows
-one.
+otherwise. A command that ends in ``&`` runs until the page ends. If it ends in ``& name=$!``,
+``kill $name`` stops it. The session waits for the ready line of a replica, of a gateway, and of any
+command that shows one.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ pwd > '{state}/directory'
 echo $status > '{state}/status'
 exit $status
 """
-_KILL_AND_WAIT = re.compile(r"(?P<kill>kill .+); wait %(?P<job>\d)")
+_BACKGROUND = re.compile(r"(?P<text>.+) &(?: (?P<name>\w+)=\$!)?", re.DOTALL)
+_KILL_AND_WAIT = re.compile(r"(?P<kill>kill .+); wait (?P<jobs>[$\w ]+)")
 READY = '{"event":"ready"...'
 
 
@@ -105,6 +106,7 @@ class Console:
         self._environment = place.environment
         self.ports = Ports()
         self._background: list[subprocess.Popen[str]] = []
+        self._jobs: dict[str, subprocess.Popen[str]] = {}  # those that the page names, by `$name`
         self._groups: list[int] = []  # of commands that may have left something running
         # Background commands whose output is still to be compared.
         self._owed: list[tuple[Command, subprocess.Popen[str]]] = []
@@ -123,11 +125,12 @@ class Console:
         for command, following in zip(commands, [*commands[1:], None], strict=True):
             if command.text.startswith("make "):
                 check_make_targets(command)
-            elif command.in_background:
-                self._start(command)
+            elif job := _BACKGROUND.fullmatch(command.text):
+                self._start(command, job["text"], job["name"])
             elif waits := _KILL_AND_WAIT.fullmatch(command.text):
                 self._run(Command(command.line, waits["kill"], ()), may_fail=False)
-                self._background[int(waits["job"]) - 1].wait(COMMAND_TIMEOUT_S)
+                for name in waits["jobs"].split():
+                    self._jobs[name].wait(COMMAND_TIMEOUT_S)
             else:
                 self._run(command, may_fail=may_fail_before(following))
 
@@ -172,11 +175,12 @@ class Console:
             printed, _ = process.communicate()
         check_result(command, process.returncode, self._as_shown(printed), may_fail=may_fail)
 
-    def _start(self, command: Command) -> None:
-        text = command.text.removesuffix("&").rstrip()
+    def _start(self, command: Command, text: str, name: str | None) -> None:
         with (self._state / "background.log").open("ab") as log:
             process = self._bash(f"exec env {text}", stderr=log)
         self._background.append(process)
+        if name:
+            self._jobs[f"${name}"] = process
         shows_ready = any(line.startswith(READY.removesuffix("...")) for line in command.output)
         ready = Command(command.line, command.text, command.output or (READY,))
         if text.startswith("paxos serve") and "--data" in text and not shows_ready:
@@ -223,7 +227,7 @@ class Console:
     def _with_jobs(self, command: str) -> str:
         if not command.startswith("kill "):
             return command
-        return re.sub(r"%(\d)", lambda job: str(self._background[int(job[1]) - 1].pid), command)
+        return re.sub(r"\$\w+", lambda name: str(self._jobs[name[0]].pid), command)
 
     def _as_shown(self, text: str) -> str:
         return self.ports.to_shown(text).replace(str(self._directory), "~")

@@ -62,11 +62,6 @@ class Command:
     text: str
     output: tuple[str, ...]
 
-    @property
-    def in_background(self) -> bool:
-        """Whether it ends in ``&``: a process that runs until the page ends."""
-        return self.text.endswith("&") and not self.text.endswith("&&")
-
 
 def pages() -> list[Path]:
     """Return every page whose blocks are run, README first."""

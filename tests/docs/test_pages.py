@@ -28,7 +28,7 @@ from tests.docs.pages import (
 from tests.docs.terminals import Terminal, terminal
 
 READ_FIRST = ("README.md", "docs/tutorial.md")
-SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})
+SHOWN_ONLY = frozenset({"text", "diff"})
 """Languages of diagrams and listings, which are not run."""
 
 
@@ -144,7 +144,8 @@ def install_wheel() -> str:
 @pytest.mark.slow
 def test_installed_wheel_restores_three_lost_disks_with_one_setting(tmp_path: Path) -> None:
     start = [
-        f"$ paxos serve --data {name} --url tcp://127.0.0.1:700{port} >>serve.log 2>&1 &"
+        f"$ paxos serve --data {name} --url tcp://127.0.0.1:700{port} >>serve.log 2>&1"
+        f" & {name}=$!"
         for port, name in enumerate("abc", 1)
     ]
     page = in_console(
@@ -153,7 +154,8 @@ def test_installed_wheel_restores_three_lost_disks_with_one_setting(tmp_path: Pa
         *start,
         "$ paxos config put greeting hello --timeout 60",
         "$ timeout 60 sh -c 'until paxos inspect archive --state config | grep hello; do :; done'",
-        "$ kill -9 %1 %2 %3; wait %1 %2 %3; rm -r a b c",
+        "$ kill -9 $a $b $c; wait $a $b $c",
+        "$ rm -r a b c",
         "$ export PAXOS_RESTORE=latest",
         *start,
         "$ paxos config get greeting --timeout 60",
@@ -195,9 +197,9 @@ def in_console(*lines: str) -> str:
         in_console("$ greet() { echo hello $1; }", "$ greet you", "hello you"),
         in_console("$ echo a \\", "  b", "a b"),
         in_console("$ echo said at the end &", "said at the end"),
-        in_console("$ tail -f /dev/null &", "$ kill %1"),
+        in_console("$ tail -f /dev/null & job=$!", "$ kill $job"),
         in_console("$ NAME=value printenv NAME &", "value"),
-        in_console("$ tail -f /dev/null &", "$ kill %1; wait %1", "$ kill %1", "$ echo $?", "1"),
+        in_console("$ tail -f /dev/null & a=$!", "$ kill $a; wait $a", "$ kill $a", "$ echo $?", "1"),
         in_console("$ make check test  # both", "$ echo done"),
         in_console("$ echo on 7002", "on 7002"),
         "<!-- setup: touch made -->\n" + in_console("$ ls made", "made"),
