@@ -160,7 +160,7 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
-	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,bench]'
+	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,secure,bench]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev
