@@ -1,7 +1,7 @@
 """Memory, restart, catch-up and write pauses with a large state, compared with etcd.
 
-``python -m benchmarks.large_state [--entries N ...] [--systems NAME ...]``. The method is in
-``docs/performance.md``.
+``python -m benchmarks.large_state [--entries N ...] [--systems NAME ...] [--page]``. The method is
+in ``docs/performance.md``.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shutil
+import sys
 import threading
 import time
 import urllib.request
@@ -17,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +29,11 @@ import paxos
 from benchmarks.children import HOST, Children, ClusterFailed, children, free_ports
 from benchmarks.cluster import Cluster, wait_until
 from benchmarks.machine import rss_mib
-from benchmarks.peers import rows
-from benchmarks.peers.etcd import Etcd
+from benchmarks.peers import page, rows
+from benchmarks.peers.etcd import SERVER, Etcd
+from benchmarks.peers.figures import OURS
 from benchmarks.peers.ours import PAXOS
+from benchmarks.peers.rounds import Results, run_rounds
 from benchmarks.peers.servers import Servers
 from benchmarks.progress import log_progress
 from paxos import service, typed
@@ -36,6 +41,10 @@ from paxos.errors import NoReplicaReachable
 from paxos.operations.live import LiveCluster
 from statemachines.edge_config.client import put_command
 
+SYSTEMS = ("etcd", "config", "typed")
+SIZES = (1_000_000, 5_000_000)
+ETCD_ENTRIES_MAX = 1_000_000
+"""etcd is the reference for the smaller size only, because it takes the longest to fill."""
 TIMEOUT_S = 300
 WRITE_INTERVAL_S = 0.005
 
@@ -205,36 +214,51 @@ def steady_writer(system: Ours | EtcdCluster) -> Iterator[list[float]]:
         writing.result()
 
 
-def measure(name: str, entries: int) -> str:
-    """Run one system, and return its row of the table."""
+def measure(name: str, entries: int) -> Results:
+    """Run one system with one size of state."""
     with children("large-state", None) as owned, ExitStack() as stack:
         system = EtcdCluster(owned) if name == "etcd" else Ours(owned, stack, name)
-        log_progress(f"{name}: writing {entries:,} entries")
         for first in range(0, entries, system.batch):
             system.write([f"k/{n:08}" for n in range(first, min(entries, first + system.batch))])
         memory_mib, restart_s, term = system.memory_mib(), system.restart(), system.term()
         with steady_writer(system) as latencies:
             join_s = system.join()
             system.maintain()
-        return (
-            f"| {name} | {entries:,} | {memory_mib:,.0f} | {restart_s:.1f} | {join_s:.1f} |"
-            f" {1000 * max(latencies):.0f} | {system.term() - term} |"
-        )
+        return {
+            "MiB": memory_mib,
+            "restart, s": restart_s,
+            "join, s": join_s,
+            "slowest write, ms": 1000 * max(latencies),
+            "elections": system.term() - term,
+        }
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Print the table."""
-    systems = ["etcd", "config", "typed"]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--entries", type=int, nargs="+", default=[1_000_000])
-    parser.add_argument("--systems", choices=systems, nargs="+", default=systems)
+    parser.add_argument("--entries", type=int, nargs="+", default=SIZES)
+    parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=SYSTEMS)
+    parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
     options = parser.parse_args(arguments)
     os.environ["PYTHONPATH"] = str(Path(__file__).parents[1])  # the replicas import ``rows``
-    print("| system | entries | MiB | restart, s | join, s | slowest write, ms | elections |")
-    print("|---|--:|--:|--:|--:|--:|--:|")
-    for entries in options.entries:
-        for name in options.systems:
-            print(measure(name, entries), flush=True)
+    versions = {OURS: metadata.version(OURS)}
+    if "etcd" in options.systems and shutil.which(SERVER):
+        versions["etcd"] = Etcd.version()
+    cases = {
+        f"{name}, {entries:,}": (name, entries)
+        for entries in options.entries
+        for name in options.systems
+        if name != "etcd" or ("etcd" in versions and entries <= ETCD_ENTRIES_MAX)
+    }
+    record = run_rounds(list(cases), lambda case: [measure(*cases[case])], 1, 0, None)
+    record["versions"] = versions
+    if "etcd" in options.systems and "etcd" not in versions:
+        log_progress("etcd: not measured, because etcd-server is not installed")
+    print(page.large_state_section(record))
+    if options.page:
+        page.write("large_state", record)
+    if record["failures"]:
+        sys.exit(1)
 
 
 if __name__ == "__main__":

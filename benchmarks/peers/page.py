@@ -130,6 +130,14 @@ def conduit_section(record: Record) -> str:
     return f"{measured_on(record)}\n\n{table(['articles', *samples], cells)}"
 
 
+def large_state_section(record: Record) -> str:
+    """Return the table of memory, restart and join times, with its conditions."""
+    samples = record["samples"]
+    heads = dict.fromkeys(head for figures in samples.values() for head in figures)
+    cells = [[case, *(number(figure(samples, case, head)) for head in heads)] for case in samples]
+    return f"{measured_on(record)}\n\n{table(['system, entries', *heads], cells)}"
+
+
 def wide_area_section(record: Record) -> str:
     """Return the table of the wide-area case with its conditions and plot."""
     samples = record["samples"]
@@ -194,8 +202,9 @@ def measured_on(record: Record) -> str:
     versions = (f"{name} {version}" for name, version in record["versions"].items())
     failures = (f"**{name}: {'; '.join(texts)}.**" for name, texts in record["failures"].items())
     window = f" of {record['window_s']:g} s" if record["window_s"] else ""
+    rounds = "One round" if record["rounds"] == 1 else f"Medians of {record['rounds']} rounds"
     sentences = [
-        f"Medians of {record['rounds']} rounds{window}, on {machine}.",
+        f"{rounds}{window}, on {machine}.",
         f"Other processes used {record['other_cores']:g} cores.",
         f"Versions: {', '.join(versions)}.",
     ]
@@ -304,6 +313,8 @@ def parts(benchmark: str, record: Record) -> dict[str, str]:
         return {PAGE_NAME: embedded_section(record), README_NAME: embedded_headlines(record)}
     if benchmark == "conduit":
         return {PAGE_NAME: conduit_section(record), README_NAME: conduit_headlines(record)}
+    if benchmark == "large_state":
+        return {PAGE_NAME: large_state_section(record)}
     if benchmark == WIDE_AREA:
         return {
             PAGE_NAME: wide_area_section(record),

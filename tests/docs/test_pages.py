@@ -144,8 +144,7 @@ def install_wheel() -> str:
 @pytest.mark.slow
 def test_installed_wheel_restores_three_lost_disks_with_one_setting(tmp_path: Path) -> None:
     start = [
-        f"$ paxos serve --data {name} --url tcp://127.0.0.1:700{port} >>serve.log 2>&1"
-        f" & {name}=$!"
+        f"$ paxos serve --data {name} --url tcp://127.0.0.1:700{port} >>serve.log 2>&1 & {name}=$!"
         for port, name in enumerate("abc", 1)
     ]
     page = in_console(
@@ -199,7 +198,9 @@ def in_console(*lines: str) -> str:
         in_console("$ echo said at the end &", "said at the end"),
         in_console("$ tail -f /dev/null & job=$!", "$ kill $job"),
         in_console("$ NAME=value printenv NAME &", "value"),
-        in_console("$ tail -f /dev/null & a=$!", "$ kill $a; wait $a", "$ kill $a", "$ echo $?", "1"),
+        in_console(
+            "$ tail -f /dev/null & a=$!", "$ kill $a; wait $a", "$ kill $a", "$ echo $?", "1"
+        ),
         in_console("$ make check test  # both", "$ echo done"),
         in_console("$ echo on 7002", "on 7002"),
         "<!-- setup: touch made -->\n" + in_console("$ ls made", "made"),
