@@ -44,7 +44,7 @@ from statemachines.edge_config.client import put_command
 SYSTEMS = ("etcd", "config", "typed")
 SIZES = (1_000_000, 5_000_000)
 ETCD_ENTRIES_MAX = 1_000_000
-"""etcd is the reference for the smaller size only, because it takes the longest to fill."""
+"""One size suffices for the comparison with etcd, and keeps the run shorter."""
 TIMEOUT_S = 300
 WRITE_INTERVAL_S = 0.005
 
@@ -156,7 +156,7 @@ class EtcdCluster(Etcd):
 
     def term(self) -> int:
         """Return the Raft term."""
-        return int(self._status(self._leader)["raftTerm"])
+        return int(self.status(self._leader)["raftTerm"])
 
     def restart(self) -> float:
         """Restart a follower."""
