@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from paxos.core.config import FEATURE_TYPED_RULES
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 
 _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
+
+_KEYS_PER_STEP = 4_096
+"""How many values ``make_table`` hides in one call, which takes about a millisecond."""
 
 _MISSING: Any = object()
 _get_item = dict.__getitem__
@@ -512,5 +516,13 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
     table._removed = {}
     table._key_changes = 0
     table._log = None
-    table._reset()
+    table._is_unordered = False
+    # Like ``_reset``, but in steps. A background thread builds the copy for a slow query or a
+    # rehearsal, and one ``dict.fromkeys`` of millions of keys would hold the GIL for a second. An
+    # update of an empty dictionary is several times faster, because it copies the hash table whole.
+    dict.update(table, stored)
+    if table._load:
+        keys = iter(stored)
+        for _ in range(0, len(stored), _KEYS_PER_STEP):
+            dict.update(table, zip(islice(keys, _KEYS_PER_STEP), repeat(_PLACEHOLDER)))
     return table
