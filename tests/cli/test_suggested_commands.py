@@ -12,6 +12,7 @@ import pytest
 
 from paxos.cli import main
 from paxos.cli.access import command as access
+from paxos.cli.cluster import edge_queue
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.client.grant_advice import fix_grant_hint
 from paxos.core.acl import AccessControlList, Grant, RequiredPermission, no_rights, refusal
@@ -67,6 +68,8 @@ def advised_commands():
 def parse(text):
     """Parse a command without running it. Upper-case words stand for any value."""
     words, command = shlex.split(text), main
+    if words[:2] == ["edge", "queue"]:  # `edge` is not a group, and hands over by itself
+        words, command = words[2:], edge_queue.queue
     while words and isinstance(command, click.Group):
         name = words.pop(0)
         command = command.get_command(click.Context(command), name)
