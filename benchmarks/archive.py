@@ -34,7 +34,10 @@ NO_SNAPSHOTS = {"snapshot_log_bytes": 2**40, "snapshot_entries": 2**40}
 
 def start(cluster: Cluster, archive: str) -> None:
     """Start the nodes with an archive, or without one if it is empty."""
-    os.environ["PAXOS_ARCHIVE"] = archive
+    if archive:
+        os.environ["PAXOS_ARCHIVE"] = archive
+    else:  # a new node refuses a variable that is set but empty
+        os.environ.pop("PAXOS_ARCHIVE", None)
     cluster.serve_all()
 
 
