@@ -122,9 +122,10 @@ class EtcdMembers:
         for node in NODES:
             await trio.to_thread.run_sync(self._servers.wait_until_applied, node - 1, index)
         # If no renewal comes, ``hold_lease`` counts a lost lease. That is a result, not a failure.
-        with trio.move_on_at(began + RECOVERY_TIMEOUT_S):
-            while min(self._renewed_at.values()) < began:
-                await trio.sleep(POLL_S)
+        while min(self._renewed_at.values()) < began:
+            if trio.current_time() > began + RECOVERY_TIMEOUT_S:
+                return
+            await trio.sleep(POLL_S)
 
     async def take_incidents(self) -> Incidents:
         """See ``Cluster``. Each election raises the Raft term."""
