@@ -182,6 +182,8 @@ def test_archive_restores_random_times_after_faults(
             run.until(lambda: run.status(run.leader())["archive"]["error"])
             cut_archive(False)
             run.until(lambda: run.status(run.leader())["archive"]["lag_s"] < 2)
+            # A snapshot is due after an amount of log, which a slow machine has not written yet.
+            run.until(lambda: any(file.is_snapshot for file in open_archive(location).files))
             if loss_s_max:
                 run.write_for(2 * loss_s_max)
                 archived_at = run.acknowledged[-1] - loss_s_max
