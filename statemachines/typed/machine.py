@@ -359,6 +359,15 @@ class Machine(Generic[S]):
         can_copy = type(self) is Machine and type(self._store) is ObjectStore
         return (lambda: self._capture(self._tables.capture_for_queries())) if can_copy else None
 
+    def _keeps_state(self, version: int) -> bool:
+        """Whether a switch to ``version`` has neither a migration nor another state class."""
+        for step in range(self._version + 1, version + 1):
+            generation = self._find_generation(step)
+            has_same_class = generation.layout.cls is self._store.layout.cls
+            if not (has_same_class and generation.can_reuse_items(step)):
+                return False
+        return True
+
     def _copy_for_rehearsal(self) -> Callable[[], Machine[S]]:
         return self._capture(self._tables.capture())
 

@@ -421,12 +421,18 @@ class Executor:
             self._authorizer.check_query(name, machine, query)
         return cast("CopiesForQueries", self.versions.machines[machine]).copy_for_queries()
 
-    def rehearsal_capture(self, machine: str) -> Callable[[], Callable[[], StateMachine]] | None:
+    def rehearsal_capture(
+        self, machine: str, version: int
+    ) -> Callable[[], Callable[[], StateMachine]] | None:
         """Return the function that captures a typed machine for a rehearsal in the background.
 
         A copy for queries will not do: it may be partial, or share what a migration would change.
+        Return None if the machine cannot be copied, or if ``version`` keeps its state as it is.
+        Such a rehearsal takes no time, whereas the copy of a large state takes seconds.
         """
-        source = self.versions.machines[machine]
+        source: Any = self.versions.machines[machine]
+        if hasattr(type(source), "_keeps_state") and source._keeps_state(version):
+            return None
         return getattr(source, "_copy_for_rehearsal", None) if self.can_copy(machine) else None
 
     def failed_query(self, machine: str, error: BaseException) -> tuple[Status, bytes]:

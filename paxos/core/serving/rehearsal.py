@@ -4,7 +4,7 @@ A ``Rehearse`` entry makes every member migrate a copy at the same slot, hash th
 the digest to the leader. The entry changes no replicated state. A switch takes two rehearsals:
 
 1. The *full* rehearsal hashes the whole result while commands continue. It runs in the background
-   for a ``typed.State``, and otherwise hashes a few chunks at a time.
+   for a ``typed.State`` that the switch converts, and otherwise hashes a few chunks at a time.
    Equal digests show that the members have the same migration, and can store its result.
 2. Those commands may have added data on which the migration fails. The leader therefore pauses new
    commands for the *final* rehearsal, which hashes only the start of the result, and writes the
@@ -105,7 +105,7 @@ class RehearsalCoordinator:
         self._local_rehearsals[name] = rehearsal
         self.deadline = self._now
         self._pause_count += bool(entry.agreed)
-        capture = executor.rehearsal_capture(name)
+        capture = executor.rehearsal_capture(name, entry.version)
         if not entry.agreed and self.host.has_threads and capture is not None:
             self._start_job(rehearsal, capture, at)
             return

@@ -38,10 +38,10 @@ class Note(typed.Command[Book, None]):
 class Member:
     """An executor at version 1 with the code of version 2, whose migration takes 3 s."""
 
-    def __init__(self, *, has_threads=True, rehearses=True):
+    def __init__(self, *, has_threads=True, rehearses=True, machine=None):
         self.host, self.migrations, self._requests = FakeHost(), 0, 0
         self.host.has_threads = has_threads
-        self.machine = typed.Machine(
+        self.machine = machine or typed.Machine(
             Book, Note, version=2, migrate=self._migrate, check_determinism=False
         )
         self.executor = Executor({"m": self.machine}, codec.unpack_batch, 10, 10)
@@ -160,3 +160,23 @@ def test_failed_copy_fails_the_rehearsal(monkeypatch):
     monkeypatch.setattr(member.machine, "_copy_for_rehearsal", lambda: 1 / 0)
     member.apply(Rehearse("m", 2, b""))
     assert member.advance() == FAILED_DIGEST
+
+
+@dataclass
+class TitledBook(typed.State):
+    notes: dict[int, str] = field(default_factory=dict)
+    title: str = ""
+
+
+@pytest.mark.parametrize(("state", "copies"), [(Book, 0), (TitledBook, 1)])
+def test_switch_without_a_migration_copies_the_state_only_for_another_class(state, copies):
+    def start(has_threads):
+        machine = typed.Machine(state, version=2, previous=typed.Machine(Book, Note))
+        member = Member(has_threads=has_threads, machine=machine)
+        member.apply(Rehearse("m", 2, b""))
+        return member
+
+    member, reference = start(True), start(False)
+    assert len(member.host.jobs) == copies
+    member.write("during the rehearsal")
+    assert member.advance() == reference.advance() not in (PENDING_DIGEST, FAILED_DIGEST)
