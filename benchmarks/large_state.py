@@ -218,9 +218,10 @@ def measure(name: str, entries: int) -> Results:
     """Run one system with one size of state."""
     with children("large-state", None) as owned, ExitStack() as stack:
         system = EtcdCluster(owned) if name == "etcd" else Ours(owned, stack, name)
+        term = system.term()
         for first in range(0, entries, system.batch):
             system.write([f"k/{n:08}" for n in range(first, min(entries, first + system.batch))])
-        memory_mib, restart_s, term = system.memory_mib(), system.restart(), system.term()
+        memory_mib, restart_s = system.memory_mib(), system.restart()
         with steady_writer(system) as latencies:
             join_s = system.join()
             system.maintain()
