@@ -311,7 +311,8 @@ class Replica:
 
     def set_host(self, host: CodeHost) -> None:
         """Let ``host`` measure user code. It must then not sleep while ``has_backlog`` is true."""
-        self._backlog.host = self.queries.host = self.activation.rehearsals.host = host
+        self._backlog.host = self.queries.host = host
+        self.snapshots.host = self.activation.rehearsals.host = host
 
     @property
     def has_backlog(self) -> bool:

@@ -129,8 +129,21 @@ class Standby(CodeHost):
             self._client, self._can_interrupt, self._was_interrupted = None, False, False
         return result
 
+    def run_capture(self, capture: Callable[[], R]) -> R:
+        """See ``CodeHost``. It is announced like a command, but not reported as a slow one."""
+        self.begin_apply()
+        try:
+            return capture()
+        finally:
+            self._is_in_call = False
+            wait_until_released(self._lock)
+            self._forget_overrun()
+
     def _record_overrun(self) -> None:
         self.slow_calls.append(self._describe_call())
+        self._forget_overrun()
+
+    def _forget_overrun(self) -> None:
         self._overrun_polls, self._name, self._is_user_name = 0, "", False
 
     def _describe_call(self) -> SlowCall:

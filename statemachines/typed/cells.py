@@ -18,6 +18,7 @@ from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed import stepwise
 from statemachines.typed.access import Access, fail_call
 from statemachines.typed.effects import (
     checksum_of,
@@ -296,14 +297,17 @@ class DictCell(Cell):
         table = value._values if isinstance(value, SortedMap) else value
         if not isinstance(table, Table) or table._annotation != self.field.annotation:
             # Treat every item as an addition to an empty table.
-            items = dict(value.items())
             table = make_table({}, None, load=None, fix_key=None)
-            dict.update(table, items)
-            table._touched = dict.fromkeys(items, True)
-        stored = table._stored.copy()  # for example in a migration, which need not decode it
+            for part in stepwise.split(value if type(value) is dict else dict(value.items())):
+                dict.update(table, part)
+                table._touched.update(dict.fromkeys(part, True))
+        # An untouched item is not decoded, for example in a migration.
+        stored = stepwise.join(stepwise.split(table._stored))
         for key in table._removed:
             del stored[key]
-        stored.update(self.encode_changes(table, owners)[0])
+        changes, _ = self.encode_changes(table, owners)
+        for part in stepwise.split(changes):
+            stored.update(part)
         return stored
 
     def prepare(self, value: Any, owners: Owners) -> Change | None:
@@ -337,7 +341,7 @@ class CounterCell(DictCell):
             stored = {unpack(key): count for key, count in from_bytes(stored)}
         super().install(stored, trees)
 
-    def encode_whole(self, stored: dict[Any, Any]) -> bytes:
+    def encode_whole(self, stored: dict[Any, Any] | stepwise.CapturedDict) -> bytes:
         """Return the encoding of stored items as one value."""
         form = self.field.key_form
         keys = stored if form.load is None else map(form.pack_key, stored)
@@ -351,7 +355,7 @@ class _StoredSortedMap(SortedMap[Any, Any]):
 
     def __init__(self, table: Table, copy_key: Convert) -> None:
         self._values = table
-        self._index = KeyIndex(sorted(table._stored))
+        self._index = KeyIndex(stepwise.sort(table._stored))
         self._copy_key = copy_key
         # The keys that the running call has added to ``_index``, and the committed ones that it has
         # removed from it. A key that was deleted and added again is in both, so a rollback must

@@ -11,13 +11,13 @@ command ends, whether or not it commits.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, compress, islice
+from itertools import compress, islice
 from operator import is_not
 from typing import Any, NamedTuple
 
 from statemachines.common.key_index import LargeKeyIndex
+from statemachines.typed import stepwise
 from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index_spec import Attribute, IndexSpec
@@ -31,8 +31,6 @@ Trees = dict[Any, LargeKeyIndex[bytes]]
 LENGTH_BYTES = 4
 
 _BATCH_ITEMS = 100  # decoded at a time; more would start the garbage collector
-_RUN_ENTRIES = 30_000  # sorted at a time, because a sort keeps all other threads waiting
-_SAMPLE_DISTANCE = 100
 
 
 class StoredIndex(NamedTuple):
@@ -145,27 +143,13 @@ def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
     while indexes and (batch := dict(islice(items, _BATCH_ITEMS))):
         for done, rest, entries in zip(runs, unsorted, _make_entries(indexes, batch), strict=True):
             rest.extend(entries)
-            if len(rest) >= _RUN_ENTRIES:
+            if len(rest) >= stepwise.RUN_ITEMS:
                 done.append(tuple(sorted(rest)))
                 rest.clear()
     return {
-        index.spec.signature: LargeKeyIndex(chain.from_iterable(_merge([*done, sorted(rest)])))
+        index.spec.signature: LargeKeyIndex(stepwise.merge([*done, sorted(rest)]))
         for index, done, rest in zip(indexes, runs, unsorted, strict=True)
     }
-
-
-def _merge(runs: list[Sequence[bytes]]) -> Iterator[list[bytes]]:
-    """Yield the entries of sorted runs in order, in pieces of about the size of a run.
-
-    Sorting a piece is several times faster than ``heapq.merge``.
-    """
-    samples = sorted(entry for run in runs for entry in run[::_SAMPLE_DISTANCE])
-    starts = [0] * len(runs)
-    for bound in [*samples[:: _RUN_ENTRIES // _SAMPLE_DISTANCE], None]:
-        ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
-        slices = (run[start:end] for run, start, end in zip(runs, starts, ends, strict=True))
-        yield sorted(chain.from_iterable(slices))
-        starts = ends
 
 
 class _UncommittedChanges:

@@ -23,6 +23,7 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.idempotency import KEY_REUSED_PREFIX, RESULT_PURGED_PREFIX, KeyedCommand
+from statemachines.typed.stepwise import CapturedDict
 
 KEY_QUOTA: Final = "\0key quota"
 """The name of the command that sets the quota, and of the query for the usage."""
@@ -216,7 +217,7 @@ class KeyTable:
                 name if name.startswith(_HASHED_NAME_PREFIX) else name.decode(),
                 *_unpack(entry),
             )
-            for name, entry in self._entries.copy().items()
+            for name, entry in CapturedDict(self._entries).items()
         )
         return chain([] if self._quota is None else [("key quota", self._quota)], keys)
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from statemachines.typed.encoding import concatenation_from_bytes, packer
 from statemachines.typed.layout import CHUNK_BYTES_MAX, ValueCodec
+from statemachines.typed.stepwise import CapturedDict
 from statemachines.typed.stored import StoredForm
 
 _Form = ValueCodec | StoredForm
@@ -23,7 +24,7 @@ _VALUES_PER_GROUP = 14  # the most whole pairs in an array whose header is one b
 def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, bytes, int]]:
     """Yield the records for the stored items of a list or mapping."""
     values = iter(items)
-    if type(items) is dict:
+    if type(items) in (dict, CapturedDict):
         pack_key = key.pack_key if isinstance(key, StoredForm) else key.serializer.pack
         keys = items if key.load is None else map(pack_key, items)
         values = chain.from_iterable(zip(keys, items.values(), strict=True))

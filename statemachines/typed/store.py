@@ -39,6 +39,7 @@ from statemachines.typed.plain_store import snapshot_serializer
 from statemachines.typed.snapshots import encode_batches, restore_batch
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError, read_only_error
+from statemachines.typed.stepwise import CapturedDict
 from statemachines.typed.stored import Owners, claim
 from statemachines.typed.table import Table
 
@@ -150,6 +151,9 @@ class ObjectStore:
 
         def build() -> ObjectStore:
             store = ObjectStore(layout, layout.factory())
+            for name, value in values.items():
+                if isinstance(value, CapturedDict):
+                    values[name] = value.to_dict()
             store._install(values, trees)
             return store
 
@@ -355,10 +359,11 @@ class ObjectStore:
 
     def _stored_values(self, in_place: bool) -> dict[str, Any]:
         """Return each field's stored form. A commit changes only a dictionary in place."""
-        return {
-            name: cell.stored.copy() if type(cell.stored) is dict and not in_place else cell.stored
-            for name, cell in self._cells.items()
-        }
+        values = {name: cell.stored for name, cell in self._cells.items()}
+        if not in_place:
+            for name in self._dict_cells:
+                values[name] = CapturedDict(values[name])
+        return values
 
     def _is_default(self, attribute: str, stored: Any) -> bool:
         field = self._cells[attribute].field

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed import stepwise
 from statemachines.typed.access import CURRENT_CALL, Access, fail_call, require_call
 from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import Mismatch
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
 
 _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
-
-_KEYS_PER_STEP = 4_096
-"""How many values ``make_table`` hides in one call, which takes about a millisecond."""
 
 _MISSING: Any = object()
 _get_item = dict.__getitem__
@@ -149,9 +146,13 @@ class Table(dict[Any, Any], metaclass=_TableType):
         return self._builtin
 
     def _reset(self) -> None:
-        """Make the dictionary show exactly the stored items, in their order."""
+        """Make the dictionary show exactly the stored items, in their order.
+
+        If a query is interrupted in here, keys are missing, so ``_roll_back`` starts again.
+        """
         dict.clear(self)
-        dict.update(self, dict.fromkeys(self._stored, _PLACEHOLDER) if self._load else self._stored)
+        for part in stepwise.split(self._stored):
+            dict.update(self, dict.fromkeys(part, _PLACEHOLDER) if self._load else part)
         self._is_unordered = False
 
     def _show_stored(self, key: Any) -> None:
@@ -516,13 +517,5 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
     table._removed = {}
     table._key_changes = 0
     table._log = None
-    table._is_unordered = False
-    # Like ``_reset``, but in steps. A background thread builds the copy for a slow query or a
-    # rehearsal, and one ``dict.fromkeys`` of millions of keys would hold the GIL for a second. An
-    # update of an empty dictionary is several times faster, because it copies the hash table whole.
-    dict.update(table, stored)
-    if table._load:
-        keys = iter(stored)
-        for _ in range(0, len(stored), _KEYS_PER_STEP):
-            dict.update(table, zip(islice(keys, _KEYS_PER_STEP), repeat(_PLACEHOLDER)))
+    table._reset()
     return table

@@ -26,6 +26,7 @@ class FakeHost(CodeHost):
     def __init__(self):
         self.time = 0.0
         self.jobs, self.canceled = [], []
+        self.capture_count = 0
         self.is_late = False
         self._can_interrupt = False
 
@@ -46,6 +47,10 @@ class FakeHost(CodeHost):
             return query()
         finally:
             self._can_interrupt = False
+
+    def run_capture(self, capture):
+        self.capture_count += 1
+        return capture()
 
     def start(self, job):
         self.jobs.append(job)

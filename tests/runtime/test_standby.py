@@ -79,6 +79,14 @@ def test_overrunning_command_is_announced_and_never_interrupted(host):
     assert [call.kind for call in host.standby.slow_calls] == ["command"]
 
 
+def test_long_capture_is_announced_but_not_reported_as_a_slow_call(host):
+    assert host.standby.run_capture(lambda: host.wait_for_announcements(2)) == [None, None]
+    host.standby.close()  # so that a busy machine cannot make the next call overrun
+    host.standby.begin_apply()
+    host.standby.end_apply()
+    assert not host.standby.slow_calls
+
+
 def test_query_that_only_computes_is_interrupted_and_named(host):
     with pytest.raises(Interrupted):
         host.query(spin)

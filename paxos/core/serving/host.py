@@ -75,6 +75,10 @@ class CodeHost:
         """
         return query()
 
+    def run_capture(self, capture: Callable[[], R]) -> R:
+        """Capture the state between slots, which takes long if it is large. Return the result."""
+        return capture()
+
     def start(self, job: BackgroundJob) -> None:
         """Run a job in the background."""
         raise NotImplementedError

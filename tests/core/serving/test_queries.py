@@ -173,6 +173,16 @@ def test_slow_query_answers_from_its_copy_while_writes_continue():
     assert not cluster.replica.is_waiting(READER)
 
 
+def test_captures_for_a_query_and_a_requested_snapshot_run_under_the_host():
+    cluster = Cluster()
+    cluster.write()
+    cluster.read(SLOW)
+    assert cluster.host.capture_count == 1
+    cluster.replica.snapshots.request_snapshot()
+    cluster.iterate(cluster.leader)
+    assert cluster.host.capture_count == 2
+
+
 def test_slow_read_reports_the_age_of_its_copy():
     cluster = Cluster()
     node = cluster.follower

@@ -14,7 +14,7 @@ from benchmarks.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater
-from statemachines.typed import index_entries
+from statemachines.typed import index_entries, stepwise
 from tests.statemachines.typed.test_objects import Replica
 from tests.statemachines.typed.test_pending_fields import ask, query_of, switch
 
@@ -300,8 +300,8 @@ def test_garbage_collector_does_not_visit_the_entries():
 
 
 def test_entries_that_are_sorted_in_many_runs_are_complete_and_in_order(monkeypatch):
-    monkeypatch.setattr(index_entries, "_RUN_ENTRIES", 150)
-    monkeypatch.setattr(index_entries, "_SAMPLE_DISTANCE", 7)
+    monkeypatch.setattr(stepwise, "RUN_ITEMS", 150)
+    monkeypatch.setattr(stepwise, "_SAMPLE_DISTANCE", 7)
     state, plain = shop_with(1000).machine.state, Shop(make_orders(1000))
     assert state.by_email.find_keys() == plain.by_email.find_keys()
     assert state.by_tag.find_keys() == plain.by_tag.find_keys()

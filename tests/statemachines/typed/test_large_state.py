@@ -9,7 +9,6 @@ import pytest
 
 from paxos import Stamp, typed
 from paxos.core.serving.hooks import read_snapshot
-from statemachines.typed import table
 
 ENTRIES = 50_000
 
@@ -44,29 +43,6 @@ def test_first_digest_chunk_uses_memory_independent_of_state_size(state):
         costs.append(bytes_for_first_chunk(machine))
     assert costs[1] < costs[0] + 4 * ENTRIES  # a copy of the list alone takes 8 bytes per entry
     assert list(read_snapshot(machine)) == list(machine.snapshot())
-
-
-@dataclass(frozen=True)
-class Row:
-    number: int
-
-
-@dataclass
-class Records(typed.State):
-    rows: dict[int, Row] = field(default_factory=dict)
-
-
-@pytest.mark.parametrize("count", [0, 4, 5, 8, 9])
-def test_table_that_is_built_in_steps_decodes_every_record(monkeypatch, count):
-    monkeypatch.setattr(table, "_KEYS_PER_STEP", 4)
-    rows = {number: Row(number) for number in reversed(range(count))}
-    machine = typed.Machine(Records)
-    machine.state = Records(rows)
-    store = machine._store.copy()
-    assert store.read(lambda state: [state.rows[key] for key in state.rows]) == [*rows.values()]
-    # Compiled code must not see a stored form, which it would take for the record.
-    hidden = store.read(lambda state: [v is table._PLACEHOLDER for v in dict.values(state.rows)])
-    assert hidden == [True] * count
 
 
 def test_digest_uses_the_snapshot_of_a_subclass():

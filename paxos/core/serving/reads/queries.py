@@ -355,7 +355,9 @@ class QueryRunner:
             return
         query = _BackgroundQuery(client, request, executor.applied_through, self._age(request))
         try:
-            build = executor.capture(request.machine, request.query, self._clients.name(client))
+            caller = self._clients.name(client)
+            capture = partial(executor.capture, request.machine, request.query, caller)
+            build = self.host.run_capture(capture)
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             outcome = executor.failed_query(request.machine, error)
             self._respond(client, request, outcome, query.slot, query.age, out)

@@ -43,6 +43,7 @@ from paxos.core.messages import (
 from paxos.core.serving.divergence.detector import DIGEST_NOT_COMPUTED, DivergenceDetector
 from paxos.core.serving.divergence.result_diff import Difference, ResultComparator
 from paxos.core.serving.executor import Executor, Submissions
+from paxos.core.serving.host import CodeHost
 from paxos.core.serving.snapshots.compaction import CompactionScheduler, quorum_snapshot_slot
 from paxos.core.serving.snapshots.fetcher import CHUNK_TIMEOUT_FACTOR, SnapshotFetcher
 from paxos.core.snapshot import Snapshot, SnapshotHead
@@ -69,6 +70,7 @@ class SnapshotCoordinator:
         recovered: The state recovered from storage. The constructor installs its snapshot.
 
     Attributes:
+        host: Speaks for the node while it captures a requested snapshot.
         must_stop: Whether this node has diverged and is about to stop. It must not respond to
             clients in the meantime.
     """
@@ -90,6 +92,7 @@ class SnapshotCoordinator:
         self._learner = agreement.learner
         self._executor = executor
         self._limits = limits
+        self.host = CodeHost()
         self.must_stop = False
         # Captured, but not yet passed to the runtime.
         self._captured_snapshot: Snapshot | None = None
@@ -195,9 +198,9 @@ class SnapshotCoordinator:
             and not self._compaction.in_flight_snapshot_slot
             and self._captured_snapshot is None
         ):
-            through = self._executor.applied_through
-            self._captured_snapshot = self._executor.snapshot(
-                self._configurations.recorded(through)
+            configurations = self._configurations.recorded(self._executor.applied_through)
+            self._captured_snapshot = self.host.run_capture(
+                lambda: self._executor.snapshot(configurations)
             )
         if self._captured_snapshot is not None:
             self._needs_snapshot = False
