@@ -26,11 +26,7 @@ _SAMPLE_DISTANCE = 100
 
 
 def split(source: dict[Any, Any]) -> Iterator[dict[Any, Any]]:
-    """Yield one or more new dictionaries that together have the items of ``source``, in order.
-
-    Lists of keys and values would be cheaper to make, but the garbage collector would visit each of
-    their items. Before Python 3.14, it skips a dictionary of only strings, bytes and numbers.
-    """
+    """Yield one or more new dictionaries that together have the items of ``source``, in order."""
     if len(source) <= SINGLE_STEP_ITEMS_MAX:
         yield source.copy()
         return
@@ -39,7 +35,7 @@ def split(source: dict[Any, Any]) -> Iterator[dict[Any, Any]]:
         yield part
 
 
-def join(parts: Iterable[dict[Any, Any]]) -> dict[Any, Any]:
+def join(parts: Iterable[dict[Any, Any] | Iterable[tuple[Any, Any]]]) -> dict[Any, Any]:
     """Return a new dictionary with the items of all parts."""
     whole: dict[Any, Any] = {}
     for part in parts:
@@ -50,39 +46,44 @@ def join(parts: Iterable[dict[Any, Any]]) -> dict[Any, Any]:
 class CapturedDict:
     """The items that a dictionary had at one time. Its keys and values must be immutable.
 
-    A capture blocks the node, so it leaves the costly part, building one large hash table, to
-    ``to_dict``. A snapshot does not need that at all.
+    A capture blocks the node, so it only copies references. The costly part, hashing the keys into
+    a new table, is left to ``to_dict``. A snapshot does not need that at all.
     """
 
     def __init__(self, source: dict[Any, Any]) -> None:
-        self._parts = list(split(source))
+        self._length = len(source)
+        self._keys = list(_batches(source, _ITEMS_PER_STEP))
+        self._values = list(_batches(source.values(), _ITEMS_PER_STEP))
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return self._length
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._parts)
+        return chain.from_iterable(self._keys)
 
     def values(self) -> Iterator[Any]:
         """Yield the values, in order."""
-        return chain.from_iterable(map(dict.values, self._parts))
+        return chain.from_iterable(self._values)
 
     def items(self) -> Iterator[tuple[Any, Any]]:
         """Yield the items, in order."""
-        return chain.from_iterable(map(dict.items, self._parts))
+        return zip(self, self.values(), strict=True)
 
     def to_dict(self) -> dict[Any, Any]:
         """Return a new dictionary with the items."""
-        return join(self._parts)
+        return join(map(zip, self._keys, self._values))
+
+
+def _batches(items: Iterable[Any], size: int) -> Iterator[tuple[Any, ...]]:
+    # The garbage collector visits a tuple of strings or numbers only once, but a list every time.
+    rest = iter(items)
+    while batch := tuple(islice(rest, size)):
+        yield batch
 
 
 def sort(items: Iterable[Any]) -> Iterator[Any]:
     """Return the items in ascending order."""
-    rest = iter(items)
-    runs: list[Sequence[Any]] = []
-    while run := tuple(sorted(islice(rest, RUN_ITEMS))):
-        runs.append(run)
-    return merge(runs)
+    return merge([tuple(sorted(run)) for run in _batches(items, RUN_ITEMS)])
 
 
 def merge(runs: list[Sequence[Any]]) -> Iterator[Any]:
