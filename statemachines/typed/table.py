@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 _UNORDERED_ITEMS_MIN = 1_000
 """The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
 
+_REBUILD_FRAMES = 1_000
+"""The stack frames that a rebuild brings along. They suffice to hash any key that was stored."""
+
 _MISSING: Any = object()
 _get_item = dict.__getitem__
 _set_item = dict.__setitem__
@@ -199,7 +202,7 @@ class Table(dict[Any, Any], metaclass=_TableType):
             type(self) is _DecodingTable and self._load and len(stored) >= _UNORDERED_ITEMS_MIN
         )
         if removed and (can_wait or not is_order_visible):
-            self._is_unordered = True
+            self._is_unordered = self._access.may_rebuild_table = True
             for key in removed:
                 self._show_stored(find_stored_key(stored, key))
         elif removed:
@@ -332,11 +335,21 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def _ordered_keys(self) -> dict[Any, Any]:
         """Return a dictionary that has the keys in their order."""
-        if self._is_unordered:
+        if not self._is_unordered:
+            return self
+        # A restored replica has no rebuild to do, so this one must not overflow the command's
+        # stack. Even a call of ``add_frames`` could, which is why the store has got the counter.
+        counter = self._access.recursion_counter
+        if counter is not None:
+            counter.value += _REBUILD_FRAMES
+        try:
             if not self._removed and len(self) == len(self._stored):
                 return self._stored
             self._restore_order()
-        return self
+            return self
+        finally:
+            if counter is not None:
+                counter.value -= _REBUILD_FRAMES
 
     def _long_read(self, count: int) -> LongRead | None:
         """Return what keeps the values if a query reads ``count`` more. None if the table does."""
