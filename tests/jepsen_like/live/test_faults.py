@@ -22,11 +22,16 @@ from tests.jepsen_like.live.clusters import (
     under_load,
     wait_fully_connected,
 )
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
 WRITES_TIMEOUT_S = 3.0
 """The duration of a fault that blocks all writes."""
+
+
+async def _has_full_disk(cluster: LiveCluster) -> bool:
+    return any(status and status["disk_full"] for status in (await cluster.statuses()).values())
 
 
 async def _inject_and_heal(
@@ -41,6 +46,8 @@ async def _inject_and_heal(
     assert spell.in_flight, f"{fault} came while nothing was in flight"
     with trio.move_on_after(WRITES_TIMEOUT_S):
         await load.wait_progress(writes)
+    if isinstance(fault, DiskFull):  # a node notices only when its preallocated segment is used up
+        await until(lambda: _has_full_disk(cluster))
     await stage.end(spell)
     assert stage.reservations.total() == 0
     await cluster.wait_for_leader(LEADER_TIMEOUT_S)
