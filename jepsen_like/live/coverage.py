@@ -174,12 +174,16 @@ def count_operations(history: Sequence[Entry], workload: Workload) -> OperationC
 def count_in_intervals(
     history: Sequence[Entry], workload: Workload, spans: Iterable[tuple[float, float]]
 ) -> OperationCounts:
-    """Count the operations started within ``spans``, given in seconds since the run began."""
+    """Count the operations started within ``spans``, given in seconds since the run began.
+
+    Idle operations are left out, because they say nothing about the cluster's availability.
+    """
     limits = [(int(start * 1e9), int(stop * 1e9)) for start, stop in spans]
     chosen = [
         (invocation, end)
         for invocation, end in pair_entries(history)
         if any(start <= invocation.time < stop for start, stop in limits)
+        and not (end and workload.was_idle and workload.was_idle(end, history))
     ]
     return _count_outcomes(chosen, workload)
 

@@ -102,6 +102,8 @@ class Workload:
         is_timed: Whether the checked property holds only if all clocks run at the correct rate.
         has_slow_commands: Whether nodes need frequent snapshots, because a restart would otherwise
             replay slow commands for longer than the time between two kills.
+        was_idle: Returns whether an operation had nothing to wait for, given its completion and the
+            history. For example, a watch times out on a healthy cluster if nobody writes.
     """
 
     name: str
@@ -124,6 +126,7 @@ class Workload:
     asks: Literal["leader", "replicas", "edges"] = "leader"
     is_timed: bool = False
     has_slow_commands: bool = False
+    was_idle: Callable[[Entry, Sequence[Entry]], bool] | None = None
 
 
 def was_done(entry: Entry) -> bool:

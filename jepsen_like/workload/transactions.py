@@ -179,6 +179,17 @@ def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     return [] if any(each.value["events"] for each in watches) else ["no watch delivered an event"]
 
 
+def _is_idle_watch(end: Entry, history: Sequence[Entry]) -> bool:
+    """Whether a watch has failed before any write that it could report was acknowledged."""
+    if end.f != "watch" or end.type != "fail":
+        return False
+    return not any(
+        each.value.get("done", True) and each.value["revision"] > end.value["from"]
+        for each in history
+        if each.f == "transact" and each.type == "ok" and each.time < end.time
+    )
+
+
 TRANSACTION_WORKLOAD = Workload(
     name="transactions",
     summary="multi-key transactions, reads and watches",
@@ -194,4 +205,5 @@ TRANSACTION_WORKLOAD = Workload(
     settled=was_done,
     keyed=False,
     lacking=_coverage_gaps,
+    was_idle=_is_idle_watch,
 )

@@ -213,6 +213,28 @@ def test_count_in_intervals_selects_operations_by_start_time() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("result", "written_at", "is_counted"),
+    [
+        pytest.param({"revision": 8}, 0.5, True, id="missed write"),
+        pytest.param({"revision": 7}, 0.5, False, id="write that it has seen"),
+        pytest.param({"revision": 8, "done": False}, 0.5, False, id="failed guard"),
+        pytest.param({"revision": 8}, 1.5, False, id="write after its deadline"),
+    ],
+)
+def test_watch_timeout_counts_only_if_there_was_a_write_to_report(result, written_at, is_counted):
+    watch = {"from": 7, "keys": None}
+    history = [
+        entry(0, "invoke", "watch", watch, at=0.1),
+        entry(0, "fail", "watch", watch, at=1.1, error="no event arrived before the deadline"),
+        entry(1, "invoke", "transact", {"if": {}, "put": {"a": 1}}, at=0.2),
+        entry(1, "ok", "transact", result, at=written_at),
+    ]
+    history.sort(key=lambda each: each.time)
+    counts = count_in_intervals(history, WORKLOADS["config"].beside, [(0.0, 1.0)])
+    assert (counts.completed, counts.operations) == (1, 1 + is_counted)
+
+
 def test_read_before_the_final_phase_does_not_count_as_a_final_read() -> None:
     assert keys_with_final_read(HISTORY, REGISTER, 0.0) == {"k"}
     assert keys_with_final_read(HISTORY, REGISTER, 3.0) == {"k"}
