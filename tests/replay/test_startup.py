@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 import paxos
 from paxos import typed
 from paxos.core.errors import MachineIncompatible, StatesDiffer
+from paxos.core.serving.divergence.detector import DivergenceDetector
 from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
 from paxos.replay.record import RESULTS_FILE_NAME, RESULTS_GLOB, read_record
@@ -174,7 +175,10 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, div
                 with pytest.raises(StatesDiffer):
                     await run_faulty_code(slot)
             else:
-                await run_faulty_code(slot)
+                # This case is a clean shutdown, which the node's own stop must not overtake.
+                with pytest.MonkeyPatch.context() as patch:
+                    patch.setattr(DivergenceDetector, "stop_reason", lambda *_: "")
+                    await run_faulty_code(slot)
             async with shop.running(made, nodes=[3]) as third:
                 await shop.submit(nodes + third, [Reserve("a", 1)])
                 await confirmed(made, third)
