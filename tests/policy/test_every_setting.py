@@ -198,25 +198,24 @@ def site(tmp_path_factory):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("mistake", ["missing", "empty", "misspelled", "empty argument"])
 @pytest.mark.parametrize("setting", SETTINGS)
-async def test_restart_with_a_bad_setting_keeps_protection_or_says_so(site, setting):
+async def test_restart_with_a_bad_setting_keeps_protection_or_says_so(site, setting, mistake):
     variable = variable_of(setting)
     assert variable in site.variables("a"), "give the new setting a value in Site.values"
 
-    def missing(variables, _directory):
-        del variables[variable]
+    def fault(variables, _directory):
+        match mistake:
+            case "missing":
+                del variables[variable]
+            case "empty":
+                variables[variable] = ""
+            case "misspelled":
+                variables[variable[:-1]] = variables.pop(variable)
+            case "empty argument":
+                return {setting: ""}
 
-    def empty(variables, _directory):
-        variables[variable] = ""
-
-    def misspelled(variables, _directory):
-        variables[variable[:-1]] = variables.pop(variable)
-
-    def empty_argument(_variables, _directory):
-        return {setting: ""}
-
-    for fault in (missing, empty, misspelled, empty_argument):
-        await site.try_fault(fault, setting)
+    await site.try_fault(fault, setting)
 
 
 @pytest.mark.slow
