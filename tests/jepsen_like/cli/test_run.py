@@ -279,6 +279,7 @@ def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) 
 
 
 @pytest.mark.nightly
+@pytest.mark.alone  # the kills per minute depend on how fast a node restarts
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_default_faults_meets_coverage_targets(
     name: str, tmp_path: Path
