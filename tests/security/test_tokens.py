@@ -85,6 +85,33 @@ def test_token_authenticates_its_client_until_revoked(
     in_trio(test)
 
 
+@pytest.mark.parametrize("is_valid", [True, False])
+def test_revocation_check_leaves_a_new_connection_to_the_check_of_its_first_frame(
+    scheme: str, certificates: Certificates, log: RecordedRejections, is_valid: bool
+) -> None:
+    eve = certificates.issue(Role.CLIENT, "eve")
+    revoked = Credentials(certificates.files(eve))
+    certificates.revoked.write_text(eve.stem + "\n")
+    node = node_with_token(certificates)
+
+    async def test() -> None:
+        async with endpoint_pair(scheme, node) as (far, near):
+            here = await near.dial(scheme, bearer(certificates) if is_valid else revoked, far.url)
+            there = await far.next()
+            node.tokens = {**node.tokens, hash_token(new_token()): "another"}
+            node.end_revoked()
+            here.send_nowait([HELLO])
+            if is_valid:
+                assert await far.frames(there, 1) == [HELLO]
+            else:
+                assert "its certificate was revoked" in str(await far.end(there))
+                assert b"its certificate was revoked" in (await near.frames(here, 1))[0]
+            here.close()
+            there.close()
+
+    in_trio(test)
+
+
 def test_invalid_token_is_rejected_and_other_clients_still_connect(
     scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:

@@ -385,6 +385,10 @@ def test_open_connection_is_closed_once_its_certificate_is_revoked(
             pairs = [
                 (await near.dial(scheme, who, far.url), await far.next()) for who in (alice, bob)
             ]
+            pairs[0][0].send_nowait([b"accepted"])
+            assert await far.frames(pairs[0][1]) == [b"accepted"]
+            pairs[1][0].send_nowait([b"accepted"])
+            assert await far.frames(pairs[1][1]) == [b"accepted"]
             certificates.revoked.write_text(alice._tls_contexts.value.certificate["serialNumber"])
             told = str(await far.end(pairs[0][1]))
             assert "client alice" in told or "revoked" in told

@@ -126,6 +126,15 @@ class Session:
         """Arrange for ``channel`` to be closed if the peer's credentials become invalid."""
         self._credentials.watch(channel)
 
+    @property
+    def awaits_first_frame(self) -> bool:
+        """Whether this is an inbound connection that ``authenticate`` has yet to accept or refuse.
+
+        A revocation must leave it open. Its client may be about to show a valid token, and any
+        other is told the reason only by ``authenticate``. No frame gets through before that.
+        """
+        return self.tls.server_side and not self._first_frame_checked
+
     def authenticate(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
         """Check a connection's first frame against the peer's identity, and return the frames.
 

@@ -84,8 +84,9 @@ class TlsChannel(TcpChannel):
 
     def revoke(self, reason: str) -> None:
         """Close the channel because the peer's credentials are invalid, and wake the poller."""
-        self._eof_reason = reason
-        self._poller.wake(self)
+        if not self._session.awaits_first_frame:
+            self._eof_reason = reason
+            self._poller.wake(self)
 
     def _read(self) -> None:
         try:

@@ -234,7 +234,8 @@ class TlsWebSocketChannel(WebSocketChannel):
 
     def revoke(self, reason: str) -> None:
         """Close the channel because the peer's credentials are invalid, and wake the poller."""
-        self._close(reason)
+        if not self._session.awaits_first_frame:
+            self._close(reason)
 
     @property
     def who(self) -> Identity:
