@@ -29,7 +29,7 @@ from paxos.security.options import TlsOptions
 from paxos.security.settings import KEY_DESCRIPTIONS
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
-from tests.policy.protection import archive_of, refusal, replicated, urgent, with_short_timeouts
+from tests.policy.protection import archive_of, refusal, replicated, urgent
 from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -145,7 +145,9 @@ class Site:
             await self.check(nodes)
             self.cluster = nodes["a"].status()["cluster_id"]
         for name in NAMES:
-            file = with_short_timeouts(cluster_file.load(self.live / name / "cluster.toml"))
+            # The timing stays the default. The nodes share one event loop, which faster heartbeats
+            # saturate on a busy machine, until TLS handshakes time out.
+            file = cluster_file.load(self.live / name / "cluster.toml")
             file = replace(file, serving=replace(file.serving, http_values="hide"))
             self.files[file.path] = cluster_file.dump(file)
         async with self.running() as nodes:
