@@ -130,8 +130,8 @@ class Session:
     def awaits_first_frame(self) -> bool:
         """Whether this is an inbound connection that ``authenticate`` has yet to accept or refuse.
 
-        A revocation must leave it open. Its client may be about to show a valid token, and any
-        other is told the reason only by ``authenticate``. No frame gets through before that.
+        A revocation must leave it open. Its client may be about to send a valid token, and only
+        ``authenticate`` sends the reason for a rejection. No frame is delivered before that.
         """
         return self.tls.server_side and not self._first_frame_checked
 
