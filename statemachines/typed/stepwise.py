@@ -16,7 +16,7 @@ from itertools import chain, islice
 from typing import Any
 
 SINGLE_STEP_ITEMS_MAX = 2**17
-"""A dictionary up to this size is copied in one call, which is cheaper, and takes at most 30 ms."""
+"""A dictionary up to this size is copied in one call, which is cheaper and still brief."""
 
 RUN_ITEMS = 30_000
 """How many items are sorted in one step."""
@@ -26,9 +26,9 @@ _SAMPLE_DISTANCE = 100
 
 
 def split(source: dict[Any, Any]) -> Iterator[dict[Any, Any]]:
-    """Yield one or more new dictionaries that together have the items of ``source``, in order."""
+    """Yield the items of ``source`` in parts, in order. A small one is its own only part."""
     if len(source) <= SINGLE_STEP_ITEMS_MAX:
-        yield source.copy()
+        yield source
         return
     items = iter(source.items())
     while part := dict(islice(items, _ITEMS_PER_STEP)):
