@@ -514,6 +514,7 @@ class Replica:
             handler(sender, message, now, out)
 
     def _on_prepare(self, sender: Voter, m: Prepare, now: Instant, out: list[Effect]) -> None:
+        self.elector.observe_campaign(m.ballot, self.acceptor.promised, now)
         self.agreement.on_prepare(sender, m, self._leader_ballot(now), now.wall, out)
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
 

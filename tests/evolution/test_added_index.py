@@ -133,7 +133,7 @@ async def roll_out(file: cluster.ClusterFile, processes, load: Load, source: str
         (code_directory(file, node) / "blog.py").write_text(source, encoding="utf-8")
         await processes.start(node)
         await load.progress()
-        assert await election_round() == first_round + (node == leader)  # its handover
+        assert await election_round() == first_round + (node == leader)  # its failover
     await until(is_settled)
     await load.progress(has_index=True)
     assert await election_round() == first_round + 1

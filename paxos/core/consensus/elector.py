@@ -65,6 +65,13 @@ PRIORITY_DELAY_FACTOR = 4
 That voter must stay connected for the whole time.
 """
 
+RIVAL_DELAY_FACTOR = 0.5
+"""The number of election timeouts that a node leaves another node's campaign to finish.
+
+A candidate retries after one timeout at the earliest. This is shorter, so that a candidate that can
+never win does not keep the others from campaigning.
+"""
+
 DISTANT_ROUND_TRIP_S = 0.001
 """A voter is distant if no heartbeat on its connection was answered faster than this.
 
@@ -172,6 +179,9 @@ class Elector:
         # Peers' Python versions; empty if as on this node.
         self._python_versions: dict[Voter, str] = {}
         self._campaign_deferred_since = math.inf  # when it began to defer to a higher priority
+        # The highest ballot whose campaign this node has noticed, and until when it waits for it.
+        self._rival = BALLOT_ZERO
+        self._rival_deadline = -math.inf
         # Best successor, and since when.
         self._preferred_successor: tuple[Voter, float] | None = None
 
@@ -227,6 +237,18 @@ class Elector:
     def observe_promise(self, ballot: Ballot) -> None:
         """Record a promise made by any node."""
         self._highest_promised = max(self._highest_promised, ballot)
+
+    def observe_campaign(self, ballot: Ballot, promised: Ballot, now: Instant) -> None:
+        """Leave a campaign time to finish, if ``ballot`` is new to this node.
+
+        After a disconnect, followers campaign within two heartbeat intervals of each other. A
+        campaign takes two fsyncs and a round trip, so the second would often preempt the first.
+        ``promised`` is this node's promise.
+        """
+        if ballot > max(promised, self._rival):
+            self._rival = ballot
+            delay_s = RIVAL_DELAY_FACTOR * self._timing.election_timeout_s
+            self._rival_deadline = now.monotonic + delay_s
 
     # --- heartbeats ---
 
@@ -411,6 +433,8 @@ class Elector:
         previous = self._responses.get(peer)
         if previous is not None:
             previous.rank = _NO_RANK
+        if peer.node == self._rival.node:
+            self._rival_deadline = -math.inf
         if peer.node == self._leader.node:
             self._on_leader_lost("has disconnected", now)
             self._next_heartbeat_at = now.monotonic
@@ -477,6 +501,7 @@ class Elector:
         self._preempted_ballot = ballot
         self._campaign_reason = "the ballot that preempted this node has no leader"
         self._reported_leader = leader
+        self._rival_deadline = -math.inf  # the random wait replaces it
         self._election_deadline = now.monotonic + self._random_timeout(0.0)
         self.is_campaign_due = False
 
@@ -673,11 +698,10 @@ class Elector:
         has_support = self._has_campaign_support(decided_through, now)
         if not has_support or self._is_lagging(decided_through, now):
             return ElectionAction.WAIT
-        return (
-            ElectionAction.WAIT
-            if self._should_defer_campaign(decided_through, now)
-            else ElectionAction.CAMPAIGN
-        )
+        if self._should_defer_campaign(decided_through, now):
+            return ElectionAction.WAIT
+        has_rival = now.monotonic < self._rival_deadline
+        return ElectionAction.WAIT if has_rival else ElectionAction.CAMPAIGN
 
     def _has_campaign_support(self, decided_through: Slot, now: Instant) -> bool:
         """Whether enough voters support a campaign.

@@ -97,8 +97,9 @@ def test_first_seeds_violate_no_invariant(profile):
         pytest.param("rights", 1310, id="idle-sessions-fill-the-table"),
     ],
 )
-def test_regression_seed_violates_no_invariant(profile, seed):
+def test_regression_seed_violates_no_invariant(profile, seed, monkeypatch):
     # These seeds reach their states only with the timing that they had when they failed.
+    monkeypatch.setattr("paxos.core.consensus.elector.RIVAL_DELAY_FACTOR", 0.0)
     outcome = simulate(seed, plan=without_slow_work(generate_profile_plan(profile, seed)))
     assert outcome.number is None, outcome.text
 
