@@ -446,6 +446,7 @@ class Elector:
         self.liveness.on_stalled(seconds)
         self._leader_seen_at += seconds
         self._election_deadline += seconds
+        self._rival_deadline += seconds
         self._decided_at += seconds
         self._reads_confirmed_at += seconds
 
@@ -759,6 +760,8 @@ class Elector:
         self._campaign_reason = f"leader n{leader.node} {failure}"
         self._leader = leader
         self._leader_seen_at = now.monotonic
+        if leader >= self._rival:
+            self._rival_deadline = -math.inf  # its campaign has ended
         self._preempted_ballot = BALLOT_ZERO
         self.postpone_campaign(now)
         self._campaign_deferred_since = math.inf

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.proposer import Phase
-from paxos.core.events import PeerDisconnected
+from paxos.core.events import PeerDisconnected, Received, Stalled
 from paxos.core.limits import Timing
-from paxos.core.messages import Promise
+from paxos.core.messages import Heartbeat, Promise
 from paxos.testing.stepped import SteppedCluster
 from tests.core.replica_helpers import machines
 
@@ -67,5 +68,26 @@ def test_nobody_waits_for_a_candidate_that_has_disconnected(has_won):
         cluster.settle()
         assert cluster.leaders() == [candidate]
     kill(cluster, candidate)
+    cluster.run(LONGER_THAN_THE_JITTER_S)
+    assert len(cluster.leaders()) == 1
+
+
+def test_stall_of_a_follower_does_not_count_against_the_candidate():
+    cluster, candidate = begin_failover((1, 2, 3))
+    (follower,) = cluster.replicas.keys() - {candidate}
+    delay_promises(cluster, LONGER_THAN_THE_JITTER_S)
+    cluster.handle(follower, Stalled(0.3))
+    delay_promises(cluster, 0.4)
+    cluster.settle()
+    assert cluster.leaders() == [candidate]
+
+
+def test_nobody_waits_for_a_candidate_that_has_won_and_then_steps_down():
+    cluster, candidate = begin_failover((1, 2, 3, 4, 5))
+    cluster.settle()
+    cluster.stop(candidate)
+    for node in cluster.replicas:
+        no_claim = Heartbeat(1, BALLOT_ZERO, False, 0)
+        cluster.handle(node, Received(cluster.identity[candidate], no_claim))
     cluster.run(LONGER_THAN_THE_JITTER_S)
     assert len(cluster.leaders()) == 1
