@@ -180,8 +180,8 @@ def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
 
 
 def _is_idle_watch(end: Entry, history: Sequence[Entry]) -> bool:
-    """Whether a watch has failed before any write that it could report was acknowledged."""
-    if end.f != "watch" or end.type != "fail":
+    """Whether a watch has timed out before any write that it could report was acknowledged."""
+    if end.f != "watch" or "no event arrived" not in (end.error or ""):
         return False
     return not any(
         each.value.get("done", True) and each.value["revision"] > end.value["from"]

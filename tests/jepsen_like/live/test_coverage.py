@@ -235,6 +235,16 @@ def test_watch_timeout_counts_only_if_there_was_a_write_to_report(result, writte
     assert (counts.completed, counts.operations) == (1, 1 + is_counted)
 
 
+def test_refused_watch_counts_even_if_there_was_nothing_to_report():
+    watch = {"from": 7, "keys": None}
+    history = [
+        entry(0, "invoke", "watch", watch, at=0.1),
+        entry(0, "fail", "watch", watch, at=0.2, error="the replica is overloaded"),
+    ]
+    counts = count_in_intervals(history, WORKLOADS["config"].beside, [(0.0, 1.0)])
+    assert (counts.completed, counts.operations) == (0, 1)
+
+
 def test_read_before_the_final_phase_does_not_count_as_a_final_read() -> None:
     assert keys_with_final_read(HISTORY, REGISTER, 0.0) == {"k"}
     assert keys_with_final_read(HISTORY, REGISTER, 3.0) == {"k"}
