@@ -140,7 +140,7 @@ class LogScan:
         compacted_through: The compaction point recorded in the last header.
         deleted_through: No record of a slot above this one has been deleted.
         history: The batch locations, for rollback detection. Empty if the log is corrupt.
-        headers: The segment headers by number. Empty if the log is corrupt.
+        headers: The valid segment headers by number. Empty if the log is corrupt.
     """
 
     contents: LogContents
@@ -212,7 +212,13 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
         scan.last_header = headers[-1]
     chain.finish()
     if not scan.findings:
-        scan.headers = {header.number: header for header in headers if header is not None}
+        # A compacted segment may be corrupt. Its reconstructed header names no predecessor, so
+        # the positions in earlier segments would look like those of another copy of the log.
+        scan.headers = {
+            segment.number: header
+            for segment, header in zip(segments, headers, strict=True)
+            if header is not None and segment.name not in corrupt_segments
+        }
         scan.history = LocationHistory(
             segment_location(scan.headers[each.number], each.first_sequence, scan.headers)
             for each in scan.segments

@@ -135,6 +135,27 @@ def test_corrupt_log_reports_a_rollback_only_for_positions_beyond_its_end() -> N
     assert again.lacks(LogEnd(told.batch + 1, told.place))
 
 
+@pytest.mark.parametrize("corrupt_segment", range(1, 6))
+def test_corrupt_header_of_a_compacted_segment_is_not_a_rollback(corrupt_segment: int) -> None:
+    disk = ModelDisk()
+    create(DIRECTORY, IDENTITY, disk=disk)
+    log = opened(disk)
+    log.append([AcceptedRecord(Ballot(2, 1), 1, Value(1, b"x"))])
+    log.sync()
+    told = [log.log_end]
+    for _ in range(4):  # each restart copies the last batch to a new segment
+        log.close()
+        log = opened(disk)
+        told.append(log.log_end)
+    log.compact(1)
+    log.sync()
+    log.close()  # before the compacted segments are deleted
+    disk.flip(DIRECTORY / f"segment-{corrupt_segment:010}.log", 20, 3)
+    log = opened(disk)
+    assert not [end for end in told if log.lacks(end)]
+    assert log.lacks(LogEnd(log.log_end.batch, b"another place"))
+
+
 def test_memory_log_detects_a_position_from_a_diverged_copy() -> None:
     log = MemoryStorage(IDENTITY)
     log.load()
