@@ -295,7 +295,10 @@ class MemberRules(Survey[ClusterView]):
             if own_view.node >= latest.next_node or not view.is_settled:
                 return Wait(f"configuration {latest.version} does not list this node")
             return Removed() if self._url_owner(latest.members) is None else Replaced()
-        if self._is_moving:
+        # A node that was replaced while it moved must leave and join again. With its new URL
+        # recorded, it would stay a learner for good.
+        is_replaced = not (me.part or me.url)
+        if self._is_moving and not is_replaced:
             return self._decide_move(url, view, own_view, me)
         if replaced_nodes := [each.node for each in latest.members if not (each.part or each.url)]:
             text = f"remove the replaced node {', '.join(map(str, replaced_nodes))}"
