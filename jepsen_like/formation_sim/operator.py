@@ -9,7 +9,8 @@ from functools import partial
 from jepsen_like.formation_sim.disk import Disk
 from jepsen_like.formation_sim.host import Host
 from jepsen_like.formation_sim.world import World
-from paxos.formation.directory import MOVED_TO_FILE
+from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
+from paxos.formation.messages import decode_home
 from paxos.formation.placement import Placement
 from paxos.operations import membership_plans as plans
 
@@ -39,7 +40,8 @@ class Operator:
         everyone = world.deployment
         hosts = rng.sample(everyone, rng.choice((1, len(everyone) // 2 + 1, len(everyone))))
         world.record(kind, ", ".join(map(str, hosts)))
-        world.invariants.new_node_ids_max += 2 * len(everyone)
+        if kind not in ("stray", "neighbor"):  # these touch no disk of the deployment
+            world.invariants.new_node_ids_max += 2 * len(everyone)
         other = rng.choice(everyone)
         match kind:
             case "late mount" | "late copy":
@@ -53,7 +55,7 @@ class Operator:
                 if rng.random() < 0.5:
                     self._corrections.append(partial(self._swap, hosts[0], other))
             case "copy over a peer" if other is not hosts[0]:
-                hosts[0].restart(disk=other.disk.copy())
+                self._copy_over(other, hosts[0])
             case "staging copy":
                 self._start_staging()
             case "new URLs":
@@ -100,6 +102,14 @@ class Operator:
         one.restart()
         other.restart()
 
+    def _copy_over(self, source: Host, target: Host) -> None:
+        target.restart(disk=source.disk.copy())
+        homes = [log.texts.get(HOME_FILE) for log in source.disk.logs.values()]
+        if any(home and target.placement.is_at(decode_home(home).url) for home in homes):
+            # This brings a misplaced log home. It was closed, so the two directories are equal,
+            # and the one that must never join is the one that stays behind.
+            self._swap(source, target)
+
     def _new_url(self) -> str:
         self._url_count += 1
         return f"tcp://{self._rng.choice('0x')}{self._url_count}:7001"
@@ -126,6 +136,7 @@ class Operator:
             is_listed = self._rng.random() < 0.5
             placement = Placement(url, tuple(sorted([*listed, url])), is_listed=is_listed)
             world.hosts.append(stray := Host(placement, Disk(), is_stray=True))
+            world.invariants.new_node_ids_max += 1
             self._stray_deadlines[stray] = world.time_s + _STRAY_LIFETIMES_S[is_listed]
 
     def end_strays(self, *, of_any_age: bool = False) -> None:
@@ -180,6 +191,13 @@ class Operator:
             world.record("advice: move a log away", host)
         elif "pass its certificate again" in text:
             host.has_tls_options = True
+        elif self._has_exited_at_a_new_url(host, kept):
+            self._empty(host)  # it has printed that it was removed, and its data can be deleted
+
+    def _has_exited_at_a_new_url(self, host: Host, name: str) -> bool:
+        """Only at a URL that a member has had can a node tell its replacement from a removal."""
+        urls = {m.url for each in self._world.clusters[name].history for m in each.members}
+        return bool(host.process and host.process.has_exited) and host.placement.url not in urls
 
     def _empty(self, host: Host) -> None:
         self._world.record("advice: empty the directory", host)

@@ -32,6 +32,10 @@ def test_seed_sweep_reaches_full_coverage_without_a_violation(first_seed: int) -
     [
         pytest.param(3049, id="a listed peer that is no member is in the cluster to keep"),
         pytest.param(4095, id="a voter's log comes back while its successor runs"),
+        pytest.param(950538748, id="a node is replaced while it moves"),
+        pytest.param(950538921, id="the disk of a replaced node comes back at a new URL"),
+        pytest.param(950539221, id="three strays join a cluster of one"),
+        pytest.param(950540056, id="a copy brings a misplaced log home"),
     ],
 )
 def test_printed_advice_heals_a_rare_state(seed: int) -> None:
