@@ -204,6 +204,8 @@ class SimNode(SimHost):
             if self.start_count == 1:
                 raise  # the disk is empty, so the settings are at fault
             raise Violation(0, f"{self.voter} raised {error!r} at restart") from error
+        if self._plan.duels:
+            self._replica.elector.rival_delay_s = 0.0
         if self._code_host is not None:
             self._replica.set_host(self._code_host)
         self.on_start(self._replica)

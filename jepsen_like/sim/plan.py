@@ -94,6 +94,12 @@ ROLLBACK_FAULTS = ("older copy",)
 ROLLBACK_PROBABILITY = 0.3
 """Fraction of eligible seeds that roll data directories back to older copies."""
 
+DUEL_PROBABILITY = 0.5
+"""Fraction of seeds whose nodes do not wait for each other's campaigns, as in 0.8.0.
+
+Safety must not depend on that wait, which hides the bugs that need two concurrent ballots.
+"""
+
 READER_PROBABILITY = 0.4
 """Fraction of seeds that add a read-only client, which reads from any replica.
 
@@ -220,6 +226,7 @@ class Plan:
         client_bytes_per_s: The bandwidth for a client's requests, or 0 for no limit.
         large_value_bytes: The size of the large writes, or 0 for none.
         load: The kinds of load, if the run has no faults and checks invariant 28.
+        duels: Whether nodes campaign without waiting for each other's campaigns.
     """
 
     nodes: int
@@ -282,6 +289,7 @@ class Plan:
     client_bytes_per_s: float = 0.0
     large_value_bytes: int = 0
     load: tuple[str, ...] = ()
+    duels: bool = False
 
     @property
     def has_slow_work(self) -> bool:
@@ -439,6 +447,7 @@ def _generate_common_plan(seed: int) -> Plan:
         plan = replace(plan, faults=(*plan.faults, *ROLLBACK_FAULTS))
     plan = replace(plan, reader=rng.random() < READER_PROBABILITY)
     plan = replace(plan, subscribers=rng.choice((0, 1, plan.clients)))
+    plan = replace(plan, duels=stream(seed, "duels").random() < DUEL_PROBABILITY)
     plan = _with_bandwidth(seed, _with_code_time(seed, plan))
     return _tune_for_corruption(plan) if plan.faults[:1] == CORRUPTION_FAULTS else plan
 

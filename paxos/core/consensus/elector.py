@@ -125,6 +125,7 @@ class Elector:
     Attributes:
         liveness: The peers that are slow, but alive.
         reason: Why the last verdict to campaign or to stop leading was given, for the log.
+        rival_delay_s: How long it waits for another node's campaign. The simulator varies it.
     """
 
     def __init__(
@@ -145,6 +146,7 @@ class Elector:
         self._is_acceptor = is_acceptor
         self.liveness = Liveness(timing.election_timeout_s)
         self.reason = ""
+        self.rival_delay_s = RIVAL_DELAY_FACTOR * timing.election_timeout_s
         self._campaign_reason = "no leader is known since this node started"
         # The number of the last heartbeat. It starts at a random value, so that a response to a
         # heartbeat from before a restart is not mistaken for a current one.
@@ -247,8 +249,7 @@ class Elector:
         """
         if ballot > max(promised, self._rival):
             self._rival = ballot
-            delay_s = RIVAL_DELAY_FACTOR * self._timing.election_timeout_s
-            self._rival_deadline = now.monotonic + delay_s
+            self._rival_deadline = now.monotonic + self.rival_delay_s
 
     # --- heartbeats ---
 

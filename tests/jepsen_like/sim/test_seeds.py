@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import pytest
@@ -97,10 +98,10 @@ def test_first_seeds_violate_no_invariant(profile):
         pytest.param("rights", 1310, id="idle-sessions-fill-the-table"),
     ],
 )
-def test_regression_seed_violates_no_invariant(profile, seed, monkeypatch):
+def test_regression_seed_violates_no_invariant(profile, seed):
     # These seeds reach their states only with the timing that they had when they failed.
-    monkeypatch.setattr("paxos.core.consensus.elector.RIVAL_DELAY_FACTOR", 0.0)
-    outcome = simulate(seed, plan=without_slow_work(generate_profile_plan(profile, seed)))
+    plan = replace(without_slow_work(generate_profile_plan(profile, seed)), duels=True)
+    outcome = simulate(seed, plan=plan)
     assert outcome.number is None, outcome.text
 
 
