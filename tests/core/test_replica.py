@@ -737,6 +737,18 @@ def test_heartbeat_response_from_before_a_restart_does_not_confirm_a_read() -> N
     assert len(answers(cluster, ReadAnswer)) == 1
 
 
+def test_leader_that_has_promised_a_higher_ballot_confirms_no_read() -> None:
+    """Otherwise it would form a quorum with the voter that has missed the election."""
+    cluster, old = started()
+    candidate, _ = others(cluster, old)
+    higher = cluster.replicas[old].proposer.ballot.next_for(candidate)
+    cluster.handle(old, Received(cluster.identity[candidate], Prepare(higher, 0)))
+    cluster.handle(old, ReadsRequested([(7, read(1))]))
+    cluster.run(DEFAULT_TIMING.heartbeat_interval_s, lambda t: t.target != candidate)
+    assert answers(cluster, ReadAnswer) == []
+    assert answers(cluster, Redirect)
+
+
 def test_read_after_an_election_waits_for_recovered_slots() -> None:
     """Chosen under the old leader, not yet decided under the new one."""
     cluster, old = started()
