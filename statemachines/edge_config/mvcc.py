@@ -173,6 +173,9 @@ class MvccStore:
         self._pack = Packer().pack
         self._load_base_versions(base)
         self._index = KeyIndex(list(self.latest))
+        # The keys that exist at ``oldest``. With ``_index`` instead, a capture would have to skip
+        # every key of a recent import, all within one chunk, which blocks the node.
+        self._base_index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
         self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_CHANGES_MAX``
         self._staged_changes: list[Change] = []  # written at revision + 1, not yet committed
@@ -346,11 +349,24 @@ class MvccStore:
         if self._change_index:
             for revision in revisions:
                 self._change_index.pop(revision, None)
+        deleted_keys: dict[str, None] = {}  # removed at the end, which is faster than one by one
         for changes in map(self.log.pop, revisions):
             for version, previous in changes:
-                self.history_bytes -= version_bytes(previous)
-                if self.latest[version[KEY]] is version:
-                    self.latest[version[KEY]] = self._encode_version(version)
+                key, replaced_bytes = version[KEY], version_bytes(previous)
+                self.history_bytes -= replaced_bytes
+                if self.latest[key] is version:
+                    self.latest[key] = self._encode_version(version)
+                existed, exists = replaced_bytes > 0, version[VALUE] is not None
+                if existed == exists:
+                    continue
+                if existed:
+                    deleted_keys[key] = None
+                elif key in deleted_keys:
+                    del deleted_keys[key]
+                else:
+                    self._base_index.add(key)
+        if deleted_keys:
+            self._base_index.remove_all(sorted(deleted_keys))
         self.oldest = oldest
         if self._tombstones and self._tombstones[0][REVISION] <= oldest:
             self._drop_tombstones()
@@ -517,7 +533,7 @@ class MvccStore:
 
         Several captures may exist at once. A capture's overhead ends when it is garbage collected.
         """
-        capture = StoreCapture(self, self._index.capture())
+        capture = StoreCapture(self, self._base_index.capture())
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
 
@@ -528,7 +544,7 @@ class StoreCapture:
     Args:
         store: The live store, which supplies all data that has not been compacted since the
             capture.
-        key_blocks: The retained keys, in order.
+        key_blocks: The keys that exist at ``oldest``, in order.
 
     Attributes:
         revision: The store's ``revision`` at the time of the capture.

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common import key_index, snapshot_records
 from statemachines.edge_config import client, mvcc
@@ -123,3 +124,26 @@ def test_put_and_single_put_transaction_produce_the_same_state(seed: int) -> Non
             together.apply(client.transaction_command([], [put]), at)
     assert list(alone.snapshot()) == list(together.snapshot())
     assert alone.query(client.stats_query()) == together.query(client.stats_query())
+
+
+@pytest.mark.usefixtures("tiny_pieces")
+@pytest.mark.parametrize("is_second_import", [False, True])
+def test_work_per_chunk_does_not_grow_with_the_recently_imported_keys(is_second_import):
+    """A node reads each chunk in its event loop, and the first few for every status request."""
+
+    def most_calls(batches):
+        machine = EdgeConfig()
+        keys = [[f"k/{batch}/{each}" for each in range(20)] for batch in range(batches)]
+        puts = [client.transaction_command([], [Put(key, b"") for key in each]) for each in keys]
+        deletes = [client.transaction_command([], [Delete(key) for key in each]) for each in keys]
+        second_import = [*deletes, *puts, client.compact_command(2 * batches)]
+        for slot, command in enumerate(puts + second_import * is_second_import, 1):
+            machine.apply(command, Stamp(slot, 0, slot))
+        chunks, calls, chunk = machine.snapshot(), [], b""
+        while chunk is not None:
+            with CallCounter(__file__) as counter:
+                chunk = next(chunks, None)
+            calls.append(counter.python)
+        return max(calls)
+
+    assert most_calls(50) < 2 * most_calls(5)
