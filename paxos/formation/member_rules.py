@@ -295,8 +295,8 @@ class MemberRules(Survey[ClusterView]):
             if own_view.node >= latest.next_node or not view.is_settled:
                 return Wait(f"configuration {latest.version} does not list this node")
             return Removed() if self._url_owner(latest.members) is None else Replaced()
-        # A node that was replaced while it moved must leave and join again. With its new URL
-        # recorded, it would stay a learner for good.
+        # A node that was replaced while it moved must leave, or it would stay a learner for good.
+        # It then joins again only if it has moved to the URL of a member that it can succeed.
         is_replaced = not (me.part or me.url)
         if self._is_moving and not is_replaced:
             return self._decide_move(url, view, own_view, me)
