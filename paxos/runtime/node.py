@@ -709,6 +709,7 @@ class Node(StepOrder):
         self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
         self._is_serving = True
         self._now = self._read_clocks()  # the startup is no stall
+        started_at = self._now.monotonic
         self._heartbeat_interval_s = self._setup.timing.heartbeat_interval_s
         # On virtual time, user code takes no time, and threads would make a run irreproducible.
         if not hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):
@@ -721,7 +722,7 @@ class Node(StepOrder):
                     self._writer.has_work and self._writer.can_write()
                 ):
                     self._poller.wake()  # there is work, so poll without blocking
-                self._wait_deadline = self._replica.next_deadline()
+                self._wait_deadline = max(self._replica.next_deadline(), started_at)
                 wake = min(self._wait_deadline, self._thrifty_router.deadline)
                 if self._large_responses.queues or self._replica.backpressure.deferred_requests:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)

@@ -158,3 +158,20 @@ def test_followers_run_a_slow_command_while_the_leader_is_inside_it(nodes):
     status = nodes[0].status()
     assert (status["role"], status["ballot"]) == ("leader", ballot)
     assert status["stalls"]["command"]["call"] == "Block.apply"
+
+
+def test_slow_replay_at_startup_is_not_reported_as_a_stall(tmp_path):
+    """``paxos doctor`` would otherwise report a problem after every restart of a large node."""
+    url, replay_s = f"tcp://127.0.0.1:{free_base_port(1)}", 2.0
+    machines = {"m": lambda: typed.Machine(Total, Add, BlockFirstNode, check_determinism=False)}
+    with paxos.blocking.open_node(data=tmp_path, url=url, machines=machines) as node:
+        for command in (BlockFirstNode(), Add()):
+            typed.BlockingClient(node.client, "m").submit(command, timeout=HANG_GUARD_S)
+    release.clear()
+    first_to_apply.release()
+    threading.Timer(replay_s, release.set).start()
+    with paxos.blocking.open_node(data=tmp_path, url=url, machines=machines) as node:
+        assert typed.BlockingClient(node.client, "m").submit(Add(), timeout=HANG_GUARD_S) == 2
+        assert release.is_set()
+        stalls = node.status()["stalls"].values()
+    assert [each for each in stalls if each["recent_max_s"] > replay_s / 2] == []
