@@ -35,8 +35,12 @@ class ConnectProxy:
             if b"proxy-authorization: basic " + LOGIN.lower() not in head.lower():
                 await stream.send_all(b"HTTP/1.1 407 Who are you?\r\nContent-Length: 0\r\n\r\n")
                 return
+            is_accepted = self.answer.startswith(b"HTTP/1.1 200")
+            if is_accepted and target not in self.places:  # a node that has yet to start
+                await stream.send_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")
+                return
             await stream.send_all(self.answer)
-            if not self.answer.startswith(b"HTTP/1.1 200"):
+            if not is_accepted:
                 return
             beyond = await trio.open_tcp_stream("127.0.0.1", self.places[target])
             async with beyond, trio.open_nursery() as nursery:
