@@ -175,7 +175,7 @@ class MvccStore:
         self._index = KeyIndex(list(self.latest))
         # The keys that exist at ``oldest``. With ``_index`` instead, a capture would have to skip
         # every key of a recent import, all within one chunk, which blocks the node.
-        self._base_index = KeyIndex(list(self.latest))
+        self._base_index = self._index.copy()
         self.log: dict[int, tuple[Change, ...]] = {}
         self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_CHANGES_MAX``
         self._staged_changes: list[Change] = []  # written at revision + 1, not yet committed
