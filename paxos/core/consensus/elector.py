@@ -241,13 +241,13 @@ class Elector:
         self._highest_promised = max(self._highest_promised, ballot)
 
     def observe_campaign(self, ballot: Ballot, promised: Ballot, now: Instant) -> None:
-        """Leave a campaign time to finish, if ``ballot`` is new to this node.
+        """Leave another node's campaign time to finish, if ``ballot`` is new to this node.
 
         After a disconnect, followers campaign within two heartbeat intervals of each other. A
         campaign takes two fsyncs and a round trip, so the second would often preempt the first.
         ``promised`` is this node's promise.
         """
-        if ballot > max(promised, self._rival):
+        if ballot.node != self._me.node and ballot > max(promised, self._rival):
             self._rival = ballot
             self._rival_deadline = now.monotonic + self.rival_delay_s
 
