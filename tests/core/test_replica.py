@@ -78,6 +78,16 @@ def test_single_node_cluster_commits_writes_and_serves_reads() -> None:
     assert data == [b"x", b"x"]
 
 
+def test_single_node_leads_again_as_soon_as_its_disk_has_space() -> None:
+    cluster = single_node_cluster()
+    for _ in range(2):  # the second time, its own campaign has only just ended
+        cluster.handle(1, DiskFull(True))
+        assert cluster.leaders() == []
+        cluster.handle(1, DiskFull(False))
+        cluster.run(0.02)
+        assert cluster.leaders() == [1]
+
+
 def test_restart_applies_the_decided_slots_from_the_log() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
