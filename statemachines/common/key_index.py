@@ -59,7 +59,14 @@ class KeyIndex(Generic[Key]):
     def add(self, key: Key) -> None:
         """Add a key that is not in the set."""
         if not self._blocks or key > self._last_keys[-1]:
-            self._append(key)
+            # Ascending keys, as from an import or a counter, fill each block completely.
+            if self._blocks and len(self._blocks[-1]) < self._block_keys_max:
+                self._writable_block(-1).append(key)
+                self._last_keys[-1] = key
+                if self._sums is not None:
+                    self._sums[-1] += 1  # no other item covers the last block
+            else:
+                self._append_block(key)
             self._count += 1
             return
         index = bisect_left(self._last_keys, key)
@@ -77,14 +84,7 @@ class KeyIndex(Generic[Key]):
             self._last_keys.insert(index, block[-1])
             self._last_keys[index + 1] = self._blocks[index + 1][-1]
 
-    def _append(self, key: Key) -> None:
-        """Add a key greater than all others. Ascending keys fill each block completely."""
-        if self._blocks and len(self._blocks[-1]) < self._block_keys_max:
-            self._writable_block(-1).append(key)
-            self._last_keys[-1] = key
-            if self._sums is not None:
-                self._sums[-1] += 1  # no other item covers the last block
-            return
+    def _append_block(self, key: Key) -> None:
         self._blocks.append([key])
         self._last_keys.append(key)
         self._is_block_shared.append(False)
