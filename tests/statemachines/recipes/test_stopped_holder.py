@@ -62,17 +62,21 @@ def test_holder_paused_past_its_lease_is_fenced_once_another_has_the_lock(
         paxos.blocking.open_client(cluster.config) as client,
     ):
         cluster.start(1)
+        client.config.put("it", "nobody's")
         for _ in range(times):
             stopped.begin()
             token = stopped.told()["token"]
             stopped.process.send_signal(signal.SIGSTOP)
             with client.lock("it", wait=60) as lock:
                 assert lock.token > token
+                # The token is no bound: it dates from joining the queue, when the other still held
+                # the lock and may have had a write in flight.
+                last_write = client.config.get("it").changed
                 mine = client.config.transaction(lock.guard, put={"it": "mine"})
                 assert mine.succeeded
                 stopped.process.send_signal(signal.SIGCONT)
                 told = stopped.told()
-                assert told["written"] < lock.token
+                assert told["written"] <= last_write
                 assert not told["held"]
                 entry = client.config.get("it")
                 assert (entry.value, entry.changed) == ("mine", mine.revision)
