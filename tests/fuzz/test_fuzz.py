@@ -28,6 +28,9 @@ def test_parser_accepts_a_corpus_input_and_raises_only_declared_errors_on_trunca
 )
 def test_coverage_guided_fuzzing_finds_no_crash(tmp_path) -> None:
     command = [sys.executable, "-m", "tests.fuzz", "--runs", str(RUNS), "--seed", "1"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    # libFuzzer limits its peak memory, and on Linux a child starts with its parent's peak. Ours
+    # exceeds that limit late in a long run, so a shell is the parent.
+    shell = ["sh", "-c", '"$@"; exit $?', "sh"]
+    done = subprocess.run([*shell, *command], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-5000:]
     assert f"Done {RUNS} runs" in done.stderr
