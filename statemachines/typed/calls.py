@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
-from functools import cache
 from typing import Any
 
 from paxos.core.state_machine import Stamp
 from statemachines.typed.access import allow_long_reads
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.outbox import Outbox
 from statemachines.typed.requests import Watch, get_codec
@@ -56,7 +56,7 @@ def _takes_version(request: Any) -> bool:
     return "version" in list(inspect.signature(request.answer).parameters)[2:]
 
 
-takes_version: Callable[[type], bool] = cache(_takes_version)
+takes_version: Callable[[type], bool] = cache_by_class(_takes_version)
 
 
 def encode_result(

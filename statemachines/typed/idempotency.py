@@ -12,13 +12,14 @@ from dataclasses import MISSING
 from datetime import datetime, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
-from functools import cache, partial
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import RequestFailed
 from statemachines.common.fields import fail_malformed
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.encoding import to_bytes
 from statemachines.typed.names import declared_fields, is_record, wire_name
 from statemachines.typed.nesting import call_with_stack
@@ -104,7 +105,7 @@ def _list_fields(cls: type) -> list[tuple[str, str, Any]]:
     ]
 
 
-_fields_of: Callable[[type], list[tuple[str, str, Any]]] = cache(_list_fields)
+_fields_of: Callable[[type], list[tuple[str, str, Any]]] = cache_by_class(_list_fields)
 
 
 def _canonical(value: Any, depth: int = 0) -> Any:

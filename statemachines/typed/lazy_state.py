@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from functools import cache
 from types import new_class
 from typing import Any, NoReturn
 
 from statemachines.typed.access import fail_call
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.cells import Cell, DictCell
 from statemachines.typed.index_entries import IndexEntries
 from statemachines.typed.layout import StateLayout
@@ -59,7 +59,7 @@ def make_lazy_state(
     return state, _get_attributes(state)
 
 
-@cache
+@cache_by_class
 def _lazy_class(cls: Any, attributes: tuple[str, ...], is_writable: bool) -> Any:
     """Return a subclass whose instances pass for those of ``cls``, and whose copies are."""
 
@@ -119,7 +119,7 @@ def read_only_copy(cell: Cell) -> Any:
     return copy
 
 
-@cache
+@cache_by_class
 def _read_only_class(kind: Any, path: str) -> Any:
     def refuse(*_: object, **__: object) -> NoReturn:
         raise read_only_error(path)

@@ -6,10 +6,10 @@ import dataclasses
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from typing import Annotated, Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from statemachines.typed.annotations import generic_bases, resolve
+from statemachines.typed.caching import cache_by_class
 
 _WIRE_NAME_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
 
@@ -91,7 +91,7 @@ def is_frozen(cls: Any) -> bool:
     return is_named_tuple(cls) or bool(cls.__dataclass_params__.frozen)
 
 
-@cache
+@cache_by_class
 def field_names(cls: type) -> tuple[str, ...]:
     """Return the attribute names of a record's fields."""
     return tuple(each.name for each in declared_fields(cls))

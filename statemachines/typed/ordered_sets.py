@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
-from functools import cache
 from heapq import heappop, heappush
 from typing import Any
 from uuid import UUID
 
 from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import declared_fields, is_record, wire_name
 from statemachines.typed.text_values import as_plain
@@ -72,7 +72,7 @@ def _order_key(item: Any) -> tuple[Any, ...]:
     return "other", repr(item)  # None, or something that a command has added and cannot store
 
 
-@cache
+@cache_by_class
 def _sorted_fields(cls: type) -> list[tuple[str, str]]:
     return sorted((each.wire_name, each.name) for each in declared_fields(cls))
 

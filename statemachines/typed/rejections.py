@@ -10,12 +10,12 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
 from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestFailed
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
 from statemachines.typed.level import level_in_force
 from statemachines.typed.state import StateError
@@ -93,7 +93,7 @@ def _subclasses(cls: type[CommandFailed]) -> Iterator[type]:
         yield from _subclasses(each)
 
 
-@cache
+@cache_by_class
 def _combine_classes(classes: tuple[type, ...]) -> Any:
     """Return a class that derives from ``classes`` and from ``RequestFailed``."""
     bases = [*classes, RequestFailed]

@@ -20,13 +20,13 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from enum import Enum, auto
-from functools import cache
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.annotations import generic_bases, resolve
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.defaults import (
     DEFAULT_VALUE_MARKER,
     make_default_adder,
@@ -68,6 +68,12 @@ class _Request(ABC):  # noqa: B024 - each subclass has its own abstract method
         # ``dataclass(slots=True)`` recreates the class without ``name``, but copies its attributes.
         if name is not None:
             cls.__wire_name__ = validate_name(name)  # type: ignore[attr-defined]
+
+    @classmethod
+    def __subclasshook__(cls, other: type) -> Any:
+        # Before ``ABCMeta`` says that a query is not a ``Command``, it asks every command class in
+        # the process, and each one caches its answer. That takes quadratic time and memory.
+        return cls in other.__mro__ if cls in REQUEST_BASE_CLASSES else NotImplemented
 
 
 class Command(_Request, Generic[S, R]):
@@ -162,7 +168,7 @@ class RequestCodec:
         self.resolve_result_defaults = make_default_resolver(self.result.schema, keep_set_fields)
 
 
-get_codec: Callable[..., RequestCodec] = cache(RequestCodec)
+get_codec: Callable[..., RequestCodec] = cache_by_class(RequestCodec)
 """Returns the serializers for a request class."""
 
 
@@ -335,7 +341,7 @@ def result_annotation(request: type) -> Any:
     return type_arguments(request)[1]
 
 
-@cache
+@cache_by_class
 def result_serializer(request: type, decoding: Decoding = Decoding.STORED) -> Serializer:
     """Return the serializer for the results of a request class."""
     annotation = result_annotation(request)

@@ -11,7 +11,7 @@ import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from enum import Enum, Flag
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from types import NoneType, UnionType
 from typing import (
     Any,
@@ -32,6 +32,7 @@ from statemachines.typed.annotations import (
     unwrap_annotation,
 )
 from statemachines.typed.arms import ANY_SCHEMA, NONE_SCHEMA, Schema, schema_content, schema_kind
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.determinism import scan_code
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.json_values import (
@@ -357,7 +358,7 @@ def _json_union_serializer(
 # --- records --------------------------------------------------------------------------------------
 
 
-@cache
+@cache_by_class
 def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Serializer:
     """Return the cached serializer for a request class."""
     if not dataclasses.is_dataclass(cls):

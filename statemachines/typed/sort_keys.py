@@ -14,12 +14,12 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
-from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from types import NoneType
 from typing import Any
 from uuid import UUID
 
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.names import declared_fields, is_record, wire_name
 
 # The first byte of a key. It orders values that Python cannot compare.
@@ -147,7 +147,7 @@ def _list_names(cls: type) -> tuple[list[str], bytes]:
     return [name for _, name in fields], label
 
 
-_describe_record: Callable[[type], tuple[list[str], bytes]] = cache(_list_names)
+_describe_record: Callable[[type], tuple[list[str], bytes]] = cache_by_class(_list_names)
 
 _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
     (NoneType, _NONE, lambda _: _NONE),
@@ -177,4 +177,4 @@ def _find_encoder(cls: type) -> Callable[[Any], bytes]:
     return next((encode for base, _, encode in _CLASSES if issubclass(cls, base)), _encode_other)
 
 
-_encoder_of: Callable[[type], Callable[[Any], bytes]] = cache(_find_encoder)
+_encoder_of: Callable[[type], Callable[[Any], bytes]] = cache_by_class(_find_encoder)

@@ -11,13 +11,14 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from itertools import chain, islice
 from operator import attrgetter, methodcaller
 from typing import Any, cast
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.encoding import (
     SCALARS,
     Mismatch,
@@ -184,7 +185,7 @@ def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
     return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
 
 
-_structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache(_find_structure)
+_structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
 
 
 def _may_hide_state(cls: type) -> bool:

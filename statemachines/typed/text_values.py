@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -22,6 +22,7 @@ from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath
 from typing import Any, NamedTuple
 
 from statemachines.typed.arms import Schema
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.encoding import Mismatch, Secret
 
 _IP_CLASSES = (IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network)
@@ -55,7 +56,7 @@ def text_codec(cls: type) -> TextCodec | None:
     return None
 
 
-_cached_codec: Callable[[type], TextCodec | None] = cache(text_codec)
+_cached_codec: Callable[[type], TextCodec | None] = cache_by_class(text_codec)
 
 
 def as_plain(value: Any) -> Any:

@@ -229,3 +229,21 @@ def test_buggy_state_machine_is_rejected_at_creation_or_fails_only_one_call(mist
         exercise(app)
     finally:
         del sys.modules[app.__name__]
+
+
+def test_creating_a_machine_does_not_consult_the_request_classes_of_others(monkeypatch):
+    consulted = []
+
+    class Unrelated(typed.Command):
+        @classmethod
+        def __subclasshook__(cls, other):
+            consulted.append(other)
+            return NotImplemented
+
+    app = types.ModuleType(f"ledger_{next(_numbers)}")
+    monkeypatch.setitem(sys.modules, app.__name__, app)
+    exec(SOURCE.format(**CORRECT), vars(app))
+    app.machine()
+    assert issubclass(app.Deposit, typed.Command)
+    assert not issubclass(app.Ask, typed.Command)
+    assert consulted == []
