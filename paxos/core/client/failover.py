@@ -86,7 +86,7 @@ class FailoverPolicy:
     def describe_redirect(self, leader_url: str | None) -> str:
         """Return why a redirect to ``leader_url`` delays requests, for error messages."""
         if leader_url is None:
-            return "no replica led"
+            return "no replica led (if this persists, nodes are cut off or their disks are full)"
         if leader_url == self._last_failed_endpoint and self._last_failure_reason:
             return f"the leader could not be used: {self._last_failure_reason}"
         return f"the presumed leader at {leader_url} did not accept it"
