@@ -103,7 +103,7 @@ fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj and SQLite, and under overload; update docs/performance.md (an hour).
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj and SQLite, and under overload; update docs/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.
 	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
 		status=$$?; PATH="$(abspath $(BENCHED))/bin:$$PATH" \

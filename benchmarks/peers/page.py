@@ -304,7 +304,7 @@ def draw_wide_area(samples: Samples, path: Path) -> None:
             axes.set_xticks(range(len(sites)), [f"at the {site}" for site in sites])
             axes.set_title(f"sites {delay_ms} ms apart")
         panels[0].set_ylabel("one write, p50 ms")
-        panels[0].legend(frameon=False)
+        panels[-1].legend(frameon=False)
 
 
 def parts(benchmark: str, record: Record) -> dict[str, str]:
