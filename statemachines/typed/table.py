@@ -317,7 +317,14 @@ class Table(dict[Any, Any], metaclass=_TableType):
         for key, value in items.items():
             self[key] = value
 
-    def __ior__(self, other: Any) -> Self:  # type: ignore[misc]
+    def __or__(self, other: Any) -> Any:
+        # ``dict | defaultdict`` is a ``defaultdict``, because Python asks a subclass first. That
+        # needs the built-in class on the left. At feature level 9, only tables were asked first.
+        if isinstance(other, Table) or level_in_force() >= FEATURE_TYPED_RULES:
+            return self.copy() | other
+        return super().__or__(other)
+
+    def __ior__(self, other: Any) -> Self:
         self.update(other)
         return self
 
@@ -438,6 +445,14 @@ class _PlainTable(Table):
     """Its keys and values need no conversion, so the built-in methods read them."""
 
     __slots__ = _SLOTS
+
+    # ``dict`` reads the other operand's values directly too, and they may be placeholders.
+
+    def __eq__(self, other: object) -> bool:
+        return dict.__eq__(self, other.copy() if isinstance(other, _ConvertingTable) else other)
+
+    def __ne__(self, other: object) -> bool:
+        return dict.__ne__(self, other.copy() if isinstance(other, _ConvertingTable) else other)
 
 
 class _ConvertingTable(Table):

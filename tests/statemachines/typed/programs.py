@@ -138,6 +138,7 @@ STATEMENTS = [
     "out.append((len(<map>.values()), <int> in <cash>.values()))",
     "out.append((<dict>.keys(), <dict>.values(), <dict>.items(), <map>.copy(), str(<map>)))",
     "out.append((dict(<map>), {**<map>}, <dict> | {}, {} | <dict>, OrderedDict(<dict>)))",
+    "out.append((<dict> | <dict>, <dict> != <dict>))",
     "out.append((<map> == <map>, <map> != dict(<map>), {} == <map>, bool(<map>)))",
     "out.append((sorted(<dict>.keys() & <dict>.keys()), (<key>, <int>) in <cash>.items()))",
     "out.append((isinstance(<map>, dict), type(<dict>)(), copy.copy(<map>), copy.deepcopy(<map>)))",
