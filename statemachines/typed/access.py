@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from statemachines.typed.state import StateError
 
@@ -19,19 +19,14 @@ class Access:
         long_reads: The dictionaries of which it has read many values, by path. None unless it is a
             query or a watch.
         failure: The error that fails it, whether or not it has caught that.
-        may_rebuild_table: Whether a rollback has ever left a table of the store out of order.
-        recursion_counter: The counter of the command's remaining stack frames, for such a rebuild.
-            None unless ``may_rebuild_table`` and ``is_writing`` both hold.
     """
 
-    __slots__ = ("failure", "is_writing", "long_reads", "may_rebuild_table", "recursion_counter")
+    __slots__ = ("failure", "is_writing", "long_reads")
 
     def __init__(self) -> None:
         self.is_writing = False
         self.long_reads: dict[str, LongRead] | None = None
         self.failure: StateError | None = None
-        self.may_rebuild_table = False
-        self.recursion_counter: Any = None
 
 
 CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)

@@ -27,7 +27,6 @@ from typing import Any, Literal, TypeVar
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.errors import Interrupted
-from paxos.core.serving.recursion import add_frames
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.access import CURRENT_CALL, Access, require_call
 from statemachines.typed.cells import Cell, Change, CounterCell, DictCell, make_cell
@@ -232,8 +231,6 @@ class ObjectStore:
         if constants := is_writing and layout.constants:
             constants.begin()
         try:
-            if access.may_rebuild_table and is_writing:
-                access.recursion_counter = add_frames(0)
             result = function(self._live_state, *arguments)
             if access.failure is not None:
                 raise access.failure
@@ -251,7 +248,6 @@ class ObjectStore:
             raise
         finally:
             access.is_writing = False
-            access.recursion_counter = None
             access.long_reads = None
             access.failure = None
             for table in self._indexed_tables:

@@ -31,12 +31,6 @@ if TYPE_CHECKING:
     from statemachines.typed.index_entries import IndexEntries
     from statemachines.typed.stored import StoredForm
 
-_UNORDERED_ITEMS_MIN = 1_000
-"""The size from which a rollback leaves the keys out of order; see ``Table._roll_back``."""
-
-_REBUILD_FRAMES = 1_000
-"""The stack frames that a rebuild brings along. They suffice to hash any key that was stored."""
-
 _MISSING: Any = object()
 _get_item = dict.__getitem__
 _set_item = dict.__setitem__
@@ -58,7 +52,6 @@ _SLOTS = (
     "_key_changes",
     "_index_entries",
     "_log",
-    "_is_unordered",
     "__dict__",
     "__weakref__",
 )
@@ -117,7 +110,6 @@ class Table(dict[Any, Any], metaclass=_TableType):
             An iterator compares it to notice such a change.
         _index_entries: The entries of its declared indexes, if it has any.
         _log: Every key that the call loads, assigns or deletes, once it has read an index.
-        _is_unordered: Whether only ``_stored`` has the order of the committed keys.
 
     During a call, the dictionary's keys are those of ``_stored`` without ``_removed``, plus those
     of ``_touched``. Between calls, ``_touched`` and ``_removed`` are empty and ``_log`` is None.
@@ -138,7 +130,6 @@ class Table(dict[Any, Any], metaclass=_TableType):
     _key_changes: int
     _index_entries: IndexEntries | None
     _log: list[Any] | None
-    _is_unordered: bool
 
     def __new__(cls, *arguments: Any, **items: Any) -> Any:
         """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
@@ -156,7 +147,6 @@ class Table(dict[Any, Any], metaclass=_TableType):
         dict.clear(self)
         for part in stepwise.split(self._stored):
             dict.update(self, dict.fromkeys(part, _PLACEHOLDER) if self._load else part)
-        self._is_unordered = False
 
     def _show_stored(self, key: Any) -> None:
         """Make the dictionary show one stored item."""
@@ -186,9 +176,9 @@ class Table(dict[Any, Any], metaclass=_TableType):
     def _roll_back(self, *, is_order_visible: bool = True) -> None:
         """Make the dictionary show the stored items again, at the end of a call.
 
-        Only a rebuild puts a deleted key back in its place. A large table of placeholders puts that
-        off until something depends on the order, which nothing can without calling its methods. But
-        compiled code, such as a JSON encoder, may read other values directly.
+        Only a rebuild puts a deleted key back in its place. That cannot wait until a call iterates:
+        compiled code, such as pydantic's, reads the order without calling a method, and would find
+        another one than on a restored replica. A ``SortedMap`` never shows its table's order.
         """
         stored = self._stored
         removed = self._removed
@@ -198,11 +188,7 @@ class Table(dict[Any, Any], metaclass=_TableType):
             else:
                 dict.pop(self, key, None)
         self._touched.clear()
-        can_wait = (
-            type(self) is _DecodingTable and self._load and len(stored) >= _UNORDERED_ITEMS_MIN
-        )
-        if removed and (can_wait or not is_order_visible):
-            self._is_unordered = self._access.may_rebuild_table = True
+        if removed and not is_order_visible:
             for key in removed:
                 self._show_stored(find_stored_key(stored, key))
         elif removed:
@@ -210,14 +196,6 @@ class Table(dict[Any, Any], metaclass=_TableType):
         self._removed = {}
         if len(self) != len(stored):  # it was changed without its methods
             self._reset()
-
-    def _restore_order(self) -> None:
-        """Put the keys in the order that the call expects, and keep what it has touched."""
-        touched = {key: _get_item(self, key) for key in self._touched}
-        self._reset()
-        for key in self._removed:
-            _delete_item(self, key)
-        dict.update(self, touched)
 
     def _start_log(self) -> list[Any]:
         """Return ``_log``, which begins with the keys that the call has used so far."""
@@ -335,28 +313,10 @@ class Table(dict[Any, Any], metaclass=_TableType):
 
     def __iter__(self) -> Iterator[Any]:
         # With this override, ``dict(table)``, ``copy`` and ``|`` also call ``__getitem__``.
-        return self._guard(dict.__iter__(self._ordered_keys()))
+        return self._guard(dict.__iter__(self))
 
     def __reversed__(self) -> Iterator[Any]:
-        return self._guard(dict.__reversed__(self._ordered_keys()))
-
-    def _ordered_keys(self) -> dict[Any, Any]:
-        """Return a dictionary that has the keys in their order."""
-        if not self._is_unordered:
-            return self
-        # A restored replica has no rebuild to do, so this one must not overflow the command's
-        # stack. Even a call of ``add_frames`` could, which is why the store has got the counter.
-        counter = self._access.recursion_counter
-        if counter is not None:
-            counter.value += _REBUILD_FRAMES
-        try:
-            if not self._removed and len(self) == len(self._stored):
-                return self._stored
-            self._restore_order()
-            return self
-        finally:
-            if counter is not None:
-                counter.value -= _REBUILD_FRAMES
+        return self._guard(dict.__reversed__(self))
 
     def _long_read(self, count: int) -> LongRead | None:
         """Return what keeps the values if a query reads ``count`` more. None if the table does."""

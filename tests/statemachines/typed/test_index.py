@@ -8,7 +8,7 @@ from enum import Enum, IntEnum
 from typing import Any, NamedTuple
 
 import pytest
-from pydantic import SecretStr
+from pydantic import SecretStr, TypeAdapter
 
 from benchmarks.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
@@ -238,15 +238,17 @@ def test_calls_do_not_grow_with_the_state(shops, function):
     assert large <= small * 1.1
 
 
-def test_rejected_deletion_does_not_rebuild_a_large_table_and_keeps_the_order(monkeypatch):
+def test_rejected_deletion_keeps_the_order_of_a_large_table_even_for_compiled_code():
+    def dump(shop):
+        keys = {key for key in (0, 1) if shop.orders[key]}
+        return list(TypeAdapter(dict[int, Order]).dump_python(shop.orders, include=keys))
+
     replica = shop_with(1000)
-    table = replica.machine._store._cells["orders"].table
-    with monkeypatch.context() as patch:
-        patch.setattr(type(table), "_reset", None)
-        for _ in range(2):
-            with pytest.raises(CommandFailed, match="no"):
-                replica.write(reject_after_pop)
-        assert replica.read(lambda s: list(s.orders)) == repr(list(range(1000)))
+    for _ in range(2):
+        with pytest.raises(CommandFailed, match="no"):
+            replica.write(reject_after_pop)
+    assert replica.write(dump) == "[0, 1]"
+    assert replica.read(lambda s: list(s.orders)) == repr(list(range(1000)))
     changed = replica.write(lambda s: (s.orders.update({-1: s.orders.pop(5)}), [*s.orders])[1])
     assert changed == repr([*range(5), *range(6, 1000), -1])
 

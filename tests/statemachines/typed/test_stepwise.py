@@ -1,6 +1,5 @@
 """A state that is copied and sorted in steps equals one that is copied and sorted at once."""
 
-import sys
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from itertools import islice
@@ -111,25 +110,5 @@ def test_query_that_is_interrupted_while_a_table_is_rebuilt_loses_no_item(monkey
 
     monkeypatch.setattr(stepwise, "split", split_until_interrupted)
     with pytest.raises(Interrupted):
-        store.read(lambda state: state.rows._restore_order())
+        store.read(lambda state: state.rows._reset())
     assert store.read(list_items) == list_items(make_state(10))
-
-
-def test_postponed_rebuild_does_not_change_where_a_command_overflows(monkeypatch, gc_disabled):
-    monkeypatch.setattr(table, "_UNORDERED_ITEMS_MIN", 1)
-
-    def iterate_at(rows, depth):
-        return iterate_at(rows, depth - 1) if depth else iter(rows)
-
-    def deepest_iteration(state):
-        del state.rows[5]
-        for depth in reversed(range(sys.getrecursionlimit())):
-            try:
-                return depth, list(iterate_at(state.rows, depth))
-            except RecursionError:
-                continue
-
-    running, restored = make_store(10), make_store(10)
-    running.dry_run(delete_first_items)
-    assert running._cells["rows"].table._is_unordered
-    assert running.write(deepest_iteration) == restored.write(deepest_iteration)
