@@ -15,13 +15,13 @@ Each is the square of a CRC-32, because a CRC is linear: two swapped values coul
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from itertools import compress, count, takewhile
 from operator import is_not
 from typing import Any
 from zlib import crc32
 
 from statemachines.typed.encoding import to_bytes
+from statemachines.typed.stored_keys import pack_stored_key
 
 EFFECT_MODULUS = 2**32 - 5
 """A prime that reduces the sum of a command's checksums to four bytes."""
@@ -69,7 +69,7 @@ def dict_checksum(
     """
 
     def plain(key: Any) -> Any:
-        return key if type(key) in EXACT_TYPES else pack_key(find_stored_key(old, key))
+        return key if type(key) in EXACT_TYPES else pack_stored_key(pack_key, old, key)
 
     removed = _find_removed_keys(old, new)
     total = sum(checksum_of(to_bytes((plain(key),)), seed) for key in removed)
@@ -81,34 +81,6 @@ def dict_checksum(
         elif not is_unchanged(old[key], value):
             total += checksum_of(to_bytes((plain(key), value, 0)), seed)
     return total
-
-
-class _KeyProbe:
-    """Finds the same item as ``key``, and takes on the key that the dictionary has for it."""
-
-    def __init__(self, key: Any) -> None:
-        self.key = key
-
-    def __hash__(self) -> int:
-        return hash(self.key)
-
-    def __eq__(self, other: object) -> bool:
-        if is_equal := bool(other == self.key):
-            self.key = other
-        return is_equal
-
-
-def find_stored_key(items: Mapping[Any, Any], key: Any) -> Any:
-    """Return the key of ``items`` that equals ``key``, or ``key`` if it is new.
-
-    A command may find an item by a key that could not be stored, such as a ``StrEnum`` for a
-    string.
-    """
-    probe = _KeyProbe(key)
-    # A record's own ``__eq__`` may fail on the probe. Only a record of that class equals it anyway.
-    with suppress(AttributeError, TypeError, AssertionError):
-        items.get(probe)
-    return probe.key
 
 
 def _find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 
 from statemachines.common.key_index import LargeKeyIndex
 from statemachines.typed import stepwise
-from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index_spec import Attribute, IndexSpec
 from statemachines.typed.sort_keys import sort_key
 from statemachines.typed.stored import StoredForm
+from statemachines.typed.stored_keys import find_stored_key
 from statemachines.typed.table import Table
 
 Trees = dict[Any, LargeKeyIndex[bytes]]

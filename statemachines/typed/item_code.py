@@ -8,16 +8,18 @@ the field cannot take.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from zlib import crc32
 
-from statemachines.typed.effects import EXACT_TYPES, find_stored_key, is_unchanged
+from statemachines.typed.effects import EXACT_TYPES, is_unchanged
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.layout import StateField
 from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, inline_copy
+from statemachines.typed.stored_keys import pack_stored_key
 from statemachines.typed.table import Table
 
 EncodeChanges = Callable[[Table, Owners], tuple[dict[Any, Any], int]]
@@ -81,7 +83,7 @@ def generate_encode_changes(
         path=field.path,
         seed=field.checksum_seed,
         copy_key=copy_key,
-        pack_key=lambda old, key: keys.pack_key(find_stored_key(old, key)),
+        pack_key=partial(pack_stored_key, keys.pack_key),
         store=store,
         encode=values.encode,
         is_same=values.is_same,

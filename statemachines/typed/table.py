@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed import stepwise
 from statemachines.typed.access import CURRENT_CALL, Access, fail_call, require_call
-from statemachines.typed.effects import find_stored_key
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.level import level_in_force
 from statemachines.typed.long_reads import CHECKED_VALUES_MAX, LongRead
 from statemachines.typed.ordered_sets import make_ordered
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import read_only_error
+from statemachines.typed.stored_keys import find_stored_key
 from statemachines.typed.table_views import TableItems, TableKeys, TableValues
 
 if TYPE_CHECKING:
