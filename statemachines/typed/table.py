@@ -457,6 +457,13 @@ class _DecodingTable(_ConvertingTable):
     __slots__ = _SLOTS
 
 
+class _ZonedKeyTable(_DecodingTable):
+    """Only its keys need a conversion. ``pprint`` knows a dictionary by its ``__repr__``."""
+
+    __slots__ = ()
+    __repr__ = dict.__repr__
+
+
 class _DefaultTable(_ConvertingTable, defaultdict[Any, Any]):
     __slots__ = _SLOTS
 
@@ -486,6 +493,18 @@ class _CounterTable(Counter[Any], _DecodingTable):
     _builtin = Counter
 
 
+# Python's error texts name these classes, and a command may store such a text. So they keep the
+# names that they have in release 0.8.0.
+for _class, _name in (
+    (_PlainTable, "Table"),
+    (_ZonedKeyTable, "Table"),
+    (TableKeys, "_Keys"),
+    (TableValues, "_Values"),
+    (TableItems, "_Items"),
+):
+    _class.__name__ = _class.__qualname__ = _name
+
+
 def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table:
     """Return a table for ``stored`` that passes for the class of the field's default."""
     table: Table
@@ -494,10 +513,10 @@ def make_table(stored: dict[Any, Any], default: Any, **attributes: Any) -> Table
         defaultdict.__init__(table, factory)
     elif isinstance(default, Counter):
         table = dict.__new__(_CounterTable)
+    elif attributes["load"]:
+        table = dict.__new__(_DecodingTable)
     else:
-        table = dict.__new__(
-            _DecodingTable if attributes["load"] or attributes["fix_key"] else _PlainTable
-        )
+        table = dict.__new__(_ZonedKeyTable if attributes["fix_key"] else _PlainTable)
     for name, value in attributes.items():
         setattr(table, f"_{name}", value)
     table._stored = stored
