@@ -315,7 +315,8 @@ def is_storable(state):
         if isinstance(value, Seat) and 1 in value.tags:
             return False
     has_only_dicts = sum(type(each) is Counter for each in pending) == 2  # the two counter fields
-    return has_only_dicts and "text" not in [each for each in pending if isinstance(each, str)]
+    # A counter can add the misplaced string to itself, which gives "texttext".
+    return has_only_dicts and not any("text" in each for each in pending if isinstance(each, str))
 
 
 def copy_state(state):
