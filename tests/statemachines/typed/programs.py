@@ -162,7 +162,12 @@ STATEMENTS = [
     "out.append(list(itertools.islice(<counter>.elements(), 5)))",
     "out.append((<tally> + <tally>, <tally> - <tally>, <tally> | <tally>, <tally> & <tally>))",
     "out.append((+<counter>, -<counter>, <counter> | {'k0': 1}, {'k0': 1} | <counter>))",
-    "out.append((<tally> == <tally>, <tally> != <tally>, <tally> <= <tally>, <tally> > <tally>))",
+    # For any subclass of ``Counter`` on the right, Python evaluates ``a <= b`` as ``b >= a``. That
+    # can meet a misplaced string at another point, so ``total`` raises its TypeError first.
+    (
+        "out.append((<tally> == <tally>, <tally> != <tally>)); s.counts.total(), s.votes.total();"
+        " out.append((<tally> <= <tally>, <tally> > <tally>))"
+    ),
     "out.append((Counter(<counter>), isinstance(<counter>, Counter), type(<counter>)('aab')))",
     "out.append((list(reversed(<counter>.items())), <counter>.keys(), <counter>.values()))",
     "out.append(<counter>.fromkeys('ab'))",
