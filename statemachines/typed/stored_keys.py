@@ -43,9 +43,9 @@ def find_stored_key(items: Mapping[Any, Any], key: Any) -> Any:
     probe = _KeyProbe(key)
     if probe.look_up(items) or key not in items:
         return probe.key
-    # Like a dictionary, compare only keys with the same hash.
-    key_hash = hash(key)
-    return next((each for each in items if hash(each) == key_hash and each == key), key)
+    # A lookup compares only keys with the same hash, as the one in ``items`` did.
+    wanted = {key: None}
+    return next((each for each in items if each in wanted), key)
 
 
 def pack_stored_key(pack: Callable[[Any], Any], items: Mapping[Any, Any], key: Any) -> Any:
