@@ -29,6 +29,7 @@ import paxos
 from benchmarks.children import HOST, Children, ClusterFailed, children, free_ports
 from benchmarks.cluster import Cluster, wait_until
 from benchmarks.machine import rss_mib
+from benchmarks.overload.ours import EXPLAINING_EVENTS
 from benchmarks.peers import page, rows
 from benchmarks.peers.etcd import SERVER, Etcd
 from benchmarks.peers.figures import OURS
@@ -214,6 +215,14 @@ def steady_writer(system: Ours | EtcdCluster) -> Iterator[list[float]]:
         writing.result()
 
 
+def explain_elections(directory: Path) -> None:
+    """Print our nodes' stalls and campaigns, because their logs are deleted after the run."""
+    for log in sorted(directory.glob("*.log")):
+        for line in log.read_text(errors="replace").splitlines():
+            if any(event in line for event in EXPLAINING_EVENTS):
+                log_progress(f"  {line}")
+
+
 def measure(name: str, entries: int) -> Results:
     """Run one system with one size of state."""
     with children("large-state", None) as owned, ExitStack() as stack:
@@ -225,12 +234,15 @@ def measure(name: str, entries: int) -> Results:
         with steady_writer(system) as latencies:
             join_s = system.join()
             system.maintain()
+        elections = system.term() - term
+        if elections:
+            explain_elections(owned.directory)
         return {
             "MiB": memory_mib,
             "restart, s": restart_s,
             "join, s": join_s,
             "slowest write, ms": 1000 * max(latencies),
-            "elections": system.term() - term,
+            "elections": elections,
         }
 
 

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from benchmarks.large_state import explain_elections
 from benchmarks.peers import etcd, page
 
 
@@ -28,3 +29,11 @@ def test_every_figure_is_measured(system):
     assert case == f"{system}, 2,000"
     assert float(memory_mib) > 0
     assert len([float(figure.replace(",", "")) for figure in others]) == 4
+
+
+def test_an_election_is_explained_by_the_stalls_and_campaigns_of_every_node(tmp_path, capsys):
+    stall, campaign = '{"event": "stood still"}', '{"event": "campaign started"}'
+    (tmp_path / "n1.log").write_text(f'{{"event": "connected"}}\n{stall}\n')
+    (tmp_path / "n2.log").write_text(f"{campaign}\n")
+    explain_elections(tmp_path)
+    assert capsys.readouterr().err == f"  {stall}\n  {campaign}\n"
