@@ -28,7 +28,7 @@ from paxos.core.consensus.records import (
 )
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
-from paxos.core.messages import SnapshotName
+from paxos.core.messages import LogEnd, SnapshotName
 from paxos.storage.base import DataDamaged, Identity, Loaded
 from paxos.storage.batch_body import read_records
 from paxos.storage.read_only import read_directory
@@ -294,16 +294,46 @@ def test_overwritten_bytes_leave_each_slot_intact_or_reported_as_corrupt(
 ) -> None:
     seed, size, rng, length = drawn
     before = used_disk(seed, size)
-    whole = load_intact(before)
-    disk = before.copy()
     names = [each for each in offsets_of(before) if each[0].startswith("segment-")]
     name, file_bytes = rng.choice(names)
     start = rng.randrange(file_bytes)
-    noise = rng.randbytes(min(length, file_bytes - start))
+    check_overwrite(before, name, start, rng.randbytes(min(length, file_bytes - start)))
+
+
+@pytest.mark.parametrize("length", [SECTOR_BYTES, BLOCK_BYTES, 3 * BLOCK_BYTES])
+def test_zeroed_sectors_of_the_newest_segment_are_corruption_or_a_rollback(length: int) -> None:
+    # Random bytes almost never contain a sector of zeros.
+    before = used_disk(0, 900)
+    last = batch_locations(before)[-1]
+    file_bytes = before.size(DIRECTORY / last.name)
+    for start in range(0, last.stop, SECTOR_BYTES):
+        check_overwrite(before, last.name, start, bytes(min(length, file_bytes - start)))
+
+
+def check_overwrite(before: ModelDisk, name: str, start: int, noise: bytes) -> None:
+    whole = load_intact(before)
+    disk = before.copy()
     disk.overwrite(DIRECTORY / name, start, noise)
     last = batch_locations(before)[-1]
-    loaded = opened(disk)[1]
+    intact, overwritten = (stored_sectors(each, last) for each in (before, disk))
+    looks_torn = any(
+        any(old) and not any(new) for old, new in zip(intact, overwritten, strict=True)
+    )
+    changed = [
+        each
+        for each in batch_locations(before)
+        if stored_sectors(before, each) != stored_sectors(disk, each)
+    ]
+    storage, loaded = opened(disk)
     damage = loaded.damage
+    if damage is None and looks_torn:
+        # A power cut before the fsync leaves the same zeros, so the files cannot reveal this loss.
+        # Only the overwritten batches may be missing, and a peer that saw them must expose that.
+        lost = [record for each in changed for record in each.records]
+        assert [*loaded.records, *lost] == whole.records
+        assert loaded.snapshot == whole.snapshot
+        assert storage.lacks(log_end(before))
+        return
     if damage is None:
         assert loaded == whole
         return
@@ -322,6 +352,19 @@ def test_overwritten_bytes_leave_each_slot_intact_or_reported_as_corrupt(
     assert found.promised >= replay(whole.records).promised
     assert found.issued >= replay(whole.records).issued
     check_log_can_be_repaired(disk, damage.unknown)
+
+
+def stored_sectors(disk: ModelDisk, location: BatchLocation) -> list[bytes]:
+    data = disk.read(DIRECTORY / location.name)[location.start : location.stop]
+    return [data[offset : offset + SECTOR_BYTES] for offset in range(0, len(data), SECTOR_BYTES)]
+
+
+def log_end(disk: ModelDisk) -> LogEnd:
+    """Return the position of the last batch, as the node reported it to its peers."""
+    last = batch_locations(disk)[-1]
+    data = disk.read(DIRECTORY / last.name)
+    segment = decode_segment_header(data)
+    return LogEnd(decode_batch_header(data[last.start :], segment.id).sequence, segment.id)
 
 
 def check_log_can_be_repaired(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot], ...]) -> None:
