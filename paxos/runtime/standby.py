@@ -7,6 +7,9 @@ two never use a connection at once.
 A call has overrun when two polls in a row find it. Unlike a clock, that does not blame the call for
 a pause of the whole process, such as a garbage collection. One poll suffices if it has waited long
 for the GIL without a full collection: compiled code, such as a regular expression, has held it.
+
+After a poll interval without a call, the thread sleeps until the next call wakes it, which counts
+as a poll. Otherwise, a node with few commands would spend more on polls than on the commands.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from time import monotonic, process_time, sleep
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from paxos.core.errors import Interrupted
 from paxos.core.ids import ClientId
@@ -26,9 +29,6 @@ from paxos.runtime.stalls import SlowCall
 from paxos.runtime.thread_inspection import interrupt, name_running_code, wait_until_released
 
 R = TypeVar("R")
-
-IDLE_POLLS_MAX = 50
-"""After this many polls without a call, the thread sleeps until the next one begins."""
 
 GIL_HELD_S = 0.2
 """A call that has computed for this long between two polls has held the GIL."""
@@ -70,6 +70,7 @@ class Standby(CodeHost):
         self._wakeup = threading.Event()
         self._is_asleep = self._is_stopped = False
         self._calls = 0  # how many have begun
+        self._usage_before_poll = _read_usage()  # as of the last poll, or of the wakeup
         # The current call. The standby acts only if it finds the call running with the lock held,
         # and the event loop waits for the lock's release after it has ended the call.
         self._is_in_call = self._can_interrupt = self._was_interrupted = False
@@ -94,6 +95,8 @@ class Standby(CodeHost):
         self._started_at, self._thread_id = monotonic(), threading.get_ident()
         self._is_in_call = True
         if self._is_asleep:
+            # Read here, because this call may hold the GIL before the standby gets to run.
+            self._usage_before_poll = _read_usage()
             self._wakeup.set()
 
     def end_apply(self) -> None:
@@ -162,12 +165,14 @@ class Standby(CodeHost):
     # --- in the standby thread ---
 
     def _run(self) -> None:
-        last_call = idle_polls = 0
+        last_call, is_same_call = 0, False
         while self._background.interrupt_canceled() or not self._is_stopped:
-            self._sleep_until_next_call(may_sleep=idle_polls > IDLE_POLLS_MAX, last_call=last_call)
-            was_gil_held = self._wait_for_poll()
+            self._usage_before_poll = _read_usage()
+            has_slept = is_same_call and self._sleep_if_idle(last_call)
+            if not has_slept:
+                sleep(POLL_INTERVAL_S)
+            was_gil_held = self._was_gil_held()
             is_same_call, last_call = self._calls == last_call, self._calls
-            idle_polls = idle_polls + 1 if is_same_call and not self._is_in_call else 0
             # The lock is taken only for an overrun, so that the event loop does not wait for polls.
             if self._is_running(last_call) and (is_same_call or was_gil_held):
                 with self._lock:
@@ -177,21 +182,23 @@ class Standby(CodeHost):
     def _is_running(self, call: int) -> bool:
         return self._is_in_call and self._calls == call
 
-    def _sleep_until_next_call(self, *, may_sleep: bool, last_call: int) -> None:
+    def _sleep_if_idle(self, last_call: int) -> bool:
+        """Sleep until the next call, unless there is work. Return whether the thread has slept."""
         self._wakeup.clear()
-        self._is_asleep = may_sleep  # set first: either this thread or the next call sees the other
-        has_work = self._is_stopped or self._background.has_canceled_jobs
-        if may_sleep and not has_work and self._calls == last_call:
+        self._is_asleep = True  # set first: either this thread or the next call sees the other
+        has_work = self._is_in_call or self._is_stopped or self._background.has_canceled_jobs
+        is_idle = not has_work and self._calls == last_call
+        if is_idle:
             self._wakeup.wait()
         self._is_asleep = False
+        return is_idle
 
-    def _wait_for_poll(self) -> bool:
+    def _was_gil_held(self) -> bool:
         """Return whether the latest call has kept this thread waiting for the GIL."""
-        cpu_s, collections = process_time(), _count_full_collections()
-        sleep(POLL_INTERVAL_S)
+        before, now = self._usage_before_poll, _read_usage()
         return (
-            min(process_time() - cpu_s, monotonic() - self._started_at) > GIL_HELD_S
-            and _count_full_collections() == collections
+            min(now.cpu_s - before.cpu_s, monotonic() - self._started_at) > GIL_HELD_S
+            and now.full_collections == before.full_collections
         )
 
     def _on_overrun(self, *, may_interrupt: bool) -> None:
@@ -209,6 +216,12 @@ class Standby(CodeHost):
             self._was_interrupted = interrupt(self._thread_id)
 
 
-def _count_full_collections() -> int:
-    count: int = gc.get_stats()[-1]["collections"]
-    return count
+class _Usage(NamedTuple):
+    """The process's totals of CPU time and of full garbage collections."""
+
+    cpu_s: float
+    full_collections: int
+
+
+def _read_usage() -> _Usage:
+    return _Usage(process_time(), gc.get_stats()[-1]["collections"])

@@ -46,6 +46,13 @@ class Host:
         """Wait in compiled code, where no interruption arrives."""
         return [self.announced.get(timeout=HANG_GUARD_S) for _ in range(count)]
 
+    def wait_until_asleep(self):
+        """Wait until the standby has stopped polling."""
+        deadline = time.monotonic() + HANG_GUARD_S
+        while self.standby._wakeup.is_set() or not self.standby._is_asleep:
+            assert time.monotonic() < deadline
+            time.sleep(0.001)
+
     def start(self, body):
         machine = Machine()
         machine.snapshot = body
@@ -149,9 +156,16 @@ def test_job_that_catches_interruptions_is_interrupted_again(host):
     assert host.finished.get(timeout=HANG_GUARD_S) is job
 
 
-def test_call_that_holds_the_gil_is_named(host, monkeypatch):
+@pytest.mark.parametrize("is_asleep", [False, True])
+def test_call_that_holds_the_gil_is_named(host, monkeypatch, is_asleep):
     monkeypatch.setattr(standby_module, "GIL_HELD_S", 0.01)
     monkeypatch.setattr(standby_module, "POLL_INTERVAL_S", 0.02)
+    host.wait_until_asleep()
+    if not is_asleep:
+        is_polling = threading.Event()
+        monkeypatch.setattr(host.standby, "_sleep_if_idle", lambda _: is_polling.set())
+        host.standby._wakeup.set()
+        assert is_polling.wait(HANG_GUARD_S)
 
     def backtrack():
         re.match("(a+)+b", "a" * 23)
@@ -235,13 +249,24 @@ def test_hanging_call_is_reported_while_it_runs(host, monkeypatch):
     assert outcome == (Status.DONE, b"Machine.query")
 
 
-def test_sleeping_standby_wakes_for_the_next_call(host, monkeypatch):
-    is_asleep, wait = threading.Event(), host.standby._wakeup.wait
-    monkeypatch.setattr(host.standby._wakeup, "wait", lambda: (is_asleep.set(), wait()))
-    monkeypatch.setattr(standby_module, "IDLE_POLLS_MAX", 0)
-    assert is_asleep.wait(HANG_GUARD_S)
+def test_sleeping_standby_wakes_for_the_next_call(host):
+    host.wait_until_asleep()
     with pytest.raises(Interrupted):
         host.query(spin)
+
+
+def test_standby_stops_polling_soon_after_a_call(host, monkeypatch):
+    polls, interrupt_canceled = [], host.standby._background.interrupt_canceled
+    host.standby.begin_apply()
+    host.wait_for_announcements(1)
+    host.standby.end_apply()
+    monkeypatch.setattr(
+        host.standby._background,
+        "interrupt_canceled",  # called before each poll
+        lambda: polls.append(None) or interrupt_canceled(),
+    )
+    host.wait_until_asleep()
+    assert len(polls) <= 2
 
 
 def test_job_runs_with_a_short_switch_interval_that_is_restored(host):
