@@ -87,8 +87,8 @@ class BackgroundThreads:
         for job in list(self._threads):
             self.cancel(job)
 
-    def interrupt_canceled(self) -> bool:
-        """Interrupt the canceled jobs that are at a safe point. Return whether any is running."""
+    def interrupt_canceled(self) -> None:
+        """Interrupt the canceled jobs that are at a safe point, and forget those that ended."""
         if self._canceled:
             with self._lock:
                 for job in list(self._canceled):
@@ -97,7 +97,6 @@ class BackgroundThreads:
                         del self._canceled[job]
                     else:  # again and again, because a query may catch the exception
                         interrupt(thread.ident or 0)
-        return bool(self._canceled)
 
     def _forget(self, job: BackgroundJob) -> None:
         """End a job. No interruption arrives after this call."""

@@ -8,8 +8,9 @@ A call has overrun when two polls in a row find it. Unlike a clock, that does no
 a pause of the whole process, such as a garbage collection. One poll suffices if it has waited long
 for the GIL without a full collection: compiled code, such as a regular expression, has held it.
 
-After a poll interval without a call, the thread sleeps until the next call wakes it, which counts
-as a poll. Otherwise, a node with few commands would spend more on polls than on the commands.
+After a poll interval without a call, the thread sleeps until the next call wakes it. Otherwise, a
+node with few commands would spend more on polls than on the commands. The wakeup detects a held
+GIL. It is not one of the two polls, because any pause during the call would then be an overrun.
 """
 
 from __future__ import annotations
@@ -83,8 +84,8 @@ class Standby(CodeHost):
 
     def close(self) -> None:
         """End the thread, and interrupt the background jobs."""
+        self._background.cancel_all()  # first: a stopped thread ends if it finds no canceled job
         self._is_stopped = True
-        self._background.cancel_all()
         self._wakeup.set()
 
     # --- in the event loop ---
@@ -165,18 +166,25 @@ class Standby(CodeHost):
     # --- in the standby thread ---
 
     def _run(self) -> None:
-        last_call, is_same_call = 0, False
-        while self._background.interrupt_canceled() or not self._is_stopped:
+        call = 0  # the latest call, as of the last poll or wakeup
+        polled_call = 0  # the same, as of the last poll
+        has_new_call = True
+        while not self._is_stopped or self._background.has_canceled_jobs:
+            self._background.interrupt_canceled()
             self._usage_before_poll = _read_usage()
-            has_slept = is_same_call and self._sleep_if_idle(last_call)
+            has_slept = not has_new_call and self._sleep_if_idle(call)
             if not has_slept:
                 sleep(POLL_INTERVAL_S)
+            previous_call, call = call, self._calls
+            has_new_call = call != previous_call
+            is_second_poll = not has_slept and call == polled_call
+            if not has_slept:
+                polled_call = call
             was_gil_held = self._was_gil_held()
-            is_same_call, last_call = self._calls == last_call, self._calls
             # The lock is taken only for an overrun, so that the event loop does not wait for polls.
-            if self._is_running(last_call) and (is_same_call or was_gil_held):
+            if self._is_running(call) and (is_second_poll or was_gil_held):
                 with self._lock:
-                    if self._is_running(last_call):
+                    if self._is_running(call):
                         self._on_overrun(may_interrupt=not was_gil_held or self._overrun_polls > 0)
 
     def _is_running(self, call: int) -> bool:

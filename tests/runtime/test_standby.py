@@ -255,6 +255,36 @@ def test_sleeping_standby_wakes_for_the_next_call(host):
         host.query(spin)
 
 
+def test_one_pause_after_the_wakeup_is_no_overrun(host, monkeypatch):
+    polls, permits = SimpleQueue(), threading.Semaphore(0)
+    host.wait_until_asleep()
+    with monkeypatch.context() as patch:
+        patch.setattr(standby_module, "sleep", lambda _: (polls.put(None), permits.acquire()))
+        host.standby.begin_apply()
+        polls.get(timeout=HANG_GUARD_S)
+        permits.release()
+        polls.get(timeout=HANG_GUARD_S)
+        host.standby.end_apply()
+    permits.release()
+    assert not host.standby.slow_calls
+
+
+def test_job_ends_if_the_standby_polls_while_it_is_being_closed(host, monkeypatch):
+    before, cancel_all = set(threading.enumerate()), host.standby._background.cancel_all
+    host.start(spin)
+    (thread,) = set(threading.enumerate()) - before
+
+    def cancel_late():
+        host.standby._wakeup.set()
+        time.sleep(0.05)
+        cancel_all()
+
+    monkeypatch.setattr(host.standby._background, "cancel_all", cancel_late)
+    host.standby.close()
+    thread.join(HANG_GUARD_S)
+    assert not thread.is_alive()
+
+
 def test_standby_stops_polling_soon_after_a_call(host, monkeypatch):
     polls, interrupt_canceled = [], host.standby._background.interrupt_canceled
     host.standby.begin_apply()
