@@ -10,6 +10,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 from queue import SimpleQueue
+from unittest import mock
 
 import pytest
 
@@ -166,13 +167,17 @@ def test_call_that_holds_the_gil_is_named(host, monkeypatch, is_asleep):
         monkeypatch.setattr(host.standby, "_sleep_if_idle", lambda _: is_polling.set())
         host.standby._wakeup.set()
         assert is_polling.wait(HANG_GUARD_S)
+    on_overrun = mock.Mock(wraps=host.standby._on_overrun)
+    monkeypatch.setattr(host.standby, "_on_overrun", on_overrun)
+    pattern = re.compile("(a+)+b")
 
     def backtrack():
-        re.match("(a+)+b", "a" * 23)
-        time.sleep(0.001)  # lets the standby in, as the code that follows a match would
-        return b""
+        pattern.match("a" * 23)
+        return bytes(host.wait_for_announcements(1))
 
     host.query(backtrack, can_interrupt=False)
+    # An overrun that only the wait had caused would allow an interruption.
+    assert on_overrun.call_args_list[0] == mock.call(may_interrupt=False)
     assert [call[:2] for call in host.standby.slow_calls] == [("query", "Machine.query")]
 
 
