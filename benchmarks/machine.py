@@ -28,7 +28,10 @@ def rss_mib(pid: int, *, peak: bool = False) -> float:
 
 
 def written_bytes(pid: int) -> int:
-    """Return the bytes that a process has sent to storage devices so far."""
+    """Return the bytes of page cache that a process has dirtied so far.
+
+    This is an upper bound on what reaches the disk: a small write counts as its whole folio.
+    """
     counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
     return int(counters["write_bytes"])
 

@@ -70,7 +70,7 @@ class Series:
 
 @dataclass(frozen=True, slots=True)
 class IdleCost:
-    """What one node uses without clients. Writes are counted in whole pages."""
+    """What one node uses without clients. Writes are counted in whole page cache folios."""
 
     node: str
     role: str
