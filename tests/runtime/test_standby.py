@@ -26,7 +26,7 @@ from paxos.runtime import thread_inspection
 from paxos.runtime.background import SWITCH_INTERVAL_S
 from paxos.runtime.standby import Standby
 from statemachines.typed.requests import Encoding, encode
-from tests.waiting import HANG_GUARD_S
+from tests.waiting import HANG_GUARD_S, wait_until
 
 
 class Host:
@@ -49,10 +49,7 @@ class Host:
 
     def wait_until_asleep(self):
         """Wait until the standby has stopped polling."""
-        deadline = time.monotonic() + HANG_GUARD_S
-        while self.standby._wakeup.is_set() or not self.standby._is_asleep:
-            assert time.monotonic() < deadline
-            time.sleep(0.001)
+        wait_until(lambda: not self.standby._wakeup.is_set() and self.standby._is_asleep)
 
     def start(self, body):
         machine = Machine()
