@@ -271,22 +271,6 @@ def test_one_pause_after_the_wakeup_is_no_overrun(host, monkeypatch):
     assert not host.standby.slow_calls
 
 
-def test_job_ends_if_the_standby_polls_while_it_is_being_closed(host, monkeypatch):
-    before, cancel_all = set(threading.enumerate()), host.standby._background.cancel_all
-    host.start(spin)
-    (thread,) = set(threading.enumerate()) - before
-
-    def cancel_late():
-        host.standby._wakeup.set()
-        time.sleep(0.05)
-        cancel_all()
-
-    monkeypatch.setattr(host.standby._background, "cancel_all", cancel_late)
-    host.standby.close()
-    thread.join(HANG_GUARD_S)
-    assert not thread.is_alive()
-
-
 def test_standby_stops_polling_soon_after_a_call(host, monkeypatch):
     polls, interrupt_canceled = [], host.standby._background.interrupt_canceled
     host.standby.begin_apply()
@@ -317,11 +301,22 @@ def test_canceled_job_is_interrupted(host):
     host.standby.cancel(job)  # too late, and harmless
 
 
-def test_closing_ends_the_jobs_and_the_thread(host):
+@pytest.mark.parametrize("wakes_meanwhile", [False, True])
+def test_closing_ends_the_jobs_and_the_thread(host, monkeypatch, wakes_meanwhile):
+    cancel_all = host.standby._background.cancel_all
+
+    def cancel_after_a_wakeup():
+        host.standby._wakeup.set()
+        host.wait_until_asleep()  # fails if the standby has ended before the job
+        cancel_all()
+
     before = set(threading.enumerate())
     host.start(spin)
     (thread,) = set(threading.enumerate()) - before
-    host.standby.close()
+    with monkeypatch.context() as patch:  # the fixture closes the standby once more
+        if wakes_meanwhile:
+            patch.setattr(host.standby._background, "cancel_all", cancel_after_a_wakeup)
+        host.standby.close()
     thread.join(HANG_GUARD_S)
     assert not thread.is_alive()
     assert host.finished.empty()
