@@ -20,7 +20,7 @@ from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import cache, cached_property, partial
+from functools import cache
 from hashlib import blake2b
 from pathlib import Path
 from re import Pattern
@@ -30,7 +30,6 @@ from types import (
     FunctionType,
     MappingProxyType,
     MemberDescriptorType,
-    MethodType,
     ModuleType,
     NoneType,
 )
@@ -40,12 +39,21 @@ from uuid import UUID
 from paxos.core.state_machine import StateMachine
 from paxos.release import version
 from statemachines.typed import Machine
+from statemachines.typed.code_walk import (
+    OUR_PACKAGES,
+    CodeWalk,
+    closure_of,
+    codes_of,
+    is_standard,
+    module_of,
+    package_of,
+    path_of,
+)
 
 _SCALAR_TYPES = (
     *(NoneType, bool, int, float, complex, str, bytes, range),
     *(Decimal, Fraction, UUID, date, time, timedelta, tzinfo),
 )
-_OUR_PACKAGES = ("paxos", "statemachines", "transports")
 
 
 def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
@@ -60,21 +68,16 @@ def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
             roots += machine._replicated_code()
         if type(machine) is not Machine:
             roots += [machine, repr(getattr(machine, "_limits", None))]  # of a built-in one
-    walk = _Walk({_package_of(each) for each in roots if isinstance(each, type)})
-    return walk.run([version(), *roots])
+    walk = _FingerprintWalk(package_of(each) for each in roots if isinstance(each, type))
+    return walk.digest([version(), *roots])
 
 
-def _package_of(code: Any) -> str:
-    return str(getattr(code, "__module__", "")).partition(".")[0]
-
-
-class _Walk:
+class _FingerprintWalk(CodeWalk[None]):
     """Hashes everything that some objects lead to, in an order that depends only on the code."""
 
-    def __init__(self, user_packages: set[str]) -> None:
-        self._user_packages = user_packages
+    def __init__(self, packages: Iterable[str]) -> None:
+        super().__init__(packages)
         self._hash = blake2b(digest_size=8)
-        self._pending: deque[Any] = deque()
         self._visited: dict[int, tuple[int, object]] = {}  # a number for each, and a reference
         self._hashed_paths: set[str] = set()
         # Of a module or instance, only the attributes count that some visited code names. Each
@@ -82,118 +85,102 @@ class _Walk:
         self._names: dict[str, None] = {}
         self._owners: list[list[Any]] = []
 
-    def run(self, roots: Iterable[object]) -> str:
-        self._pending.extend(roots)
-        while self._pending:
-            while self._pending:
-                self._visit(self._pending.popleft())
-            self._visit_named_attributes()
+    def digest(self, values: list[object]) -> str:
+        while values:
+            self._include(*values)
+            self.run()
+            values = self._read_named_attributes()
         return self._hash.hexdigest()
 
     def _add(self, *facts: object) -> None:
         self._hash.update(repr(facts).encode())
 
-    def _visit(self, value: Any) -> None:
-        kind = type(value)  # ``isinstance`` would run the code of a proxy
+    def _include(self, *values: object) -> None:
+        self.follow(values, None)
+
+    def _should_visit(self, value: Any, _: None) -> bool:
+        if issubclass(type(value), (*_SCALAR_TYPES, Enum, tuple, frozenset)):
+            return True  # which equal ones are one object is incidental
+        if id(value) in self._visited:
+            self._add("again", self._visited[id(value)][0])
+            return False
+        self._visited[id(value)] = len(self._visited), value
+        return True
+
+    def _visit_object(self, value: Any, _: None) -> None:
+        kind = type(value)
         if issubclass(kind, Enum):
-            self._pending += [kind, value._name_, value._value_]
+            self._include(kind, value._name_, value._value_)
         elif issubclass(kind, _SCALAR_TYPES):
             self._add(hex(value) if kind is int else value)  # ``repr`` refuses a long integer
-        elif issubclass(kind, tuple | frozenset):  # which equal ones are one object is incidental
-            self._visit_collection(value)
-        elif id(value) in self._visited:
-            self._add("again", self._visited[id(value)][0])
-        else:
-            self._visited[id(value)] = len(self._visited), value
-            self._visit_object(value, kind)
-
-    def _visit_collection(self, value: Any) -> None:
-        items = list(value.items() if isinstance(value, Mapping) else value)
-        self._add(len(items))
-        self._pending += sorted(items, key=repr) if isinstance(value, set | frozenset) else items
-        if type(value) is not tuple:
-            self._pending.append(type(value))
-
-    def _visit_object(self, value: Any, kind: type) -> None:
-        if issubclass(kind, list | set | dict | deque | MappingProxyType):
+        elif issubclass(kind, tuple | frozenset | list | set | dict | deque | MappingProxyType):
             self._visit_collection(value)
         elif kind is CodeType:
             self._add(value.co_code, value.co_names, value.co_exceptiontable)
             self._names |= dict.fromkeys(value.co_names)
-            self._pending.append(value.co_consts)
-        elif kind is FunctionType:
-            self._visit_function(value)
-        elif issubclass(kind, type):
-            self._visit_class(value)
-        elif kind in (staticmethod, classmethod, MethodType):
-            self._pending += [value.__func__, getattr(value, "__self__", None)]
-        elif kind is property:
-            self._pending += [value.fget, value.fset]
-        elif kind is cached_property:
-            self._pending.append(value.func)
-        elif kind is partial:
-            self._pending += [value.func, value.args, value.keywords]
+            self._include(value.co_consts)
         elif kind is Pattern:
             self._add(value.pattern, value.flags)
         elif kind is BuiltinFunctionType:
             self._add(value.__qualname__)
         else:
             self._owners.append([value, 0])
-            self._pending.append(kind)
-            if _package_of(kind) not in _OUR_PACKAGES:  # the body of a task is no part of a command
-                self._pending.append(inspect.getattr_static(value, "__wrapped__", None))
+            self._include(kind)
+            if package_of(kind) not in OUR_PACKAGES:  # the body of a task is no part of a command
+                self._include(inspect.getattr_static(value, "__wrapped__", None))
 
-    def _visit_function(self, function: FunctionType) -> None:
+    def _visit_collection(self, value: Any) -> None:
+        items = list(value.items() if isinstance(value, Mapping) else value)
+        self._add(len(items))
+        self._include(*(sorted(items, key=repr) if isinstance(value, set | frozenset) else items))
+        if type(value) is not tuple:
+            self._include(type(value))
+
+    def _visit_function(self, function: FunctionType, _: None) -> None:
         self._add(function.__qualname__)
-        self._pending.append(vars(function).get("__wrapped__"))
-        if not self._is_user_module(function.__globals__.get("__name__", "")):
+        self._include(vars(function).get("__wrapped__"))
+        if not self._add_module(module_of(function)):
             return
-        self._pending += [function.__code__, function.__defaults__, function.__kwdefaults__]
-        for cell in function.__closure__ or ():
-            with suppress(ValueError):  # it is not assigned yet
-                self._pending.append(cell.cell_contents)
-        codes = [function.__code__]
-        for code in codes:
-            codes += [each for each in code.co_consts if type(each) is CodeType]
-            for name in code.co_names:
-                self._pending.append(function.__globals__.get(name))
-                if name not in function.__globals__ and name in sys.modules:  # a local import
-                    self._pending.append(sys.modules[name])
+        self._include(function.__code__, function.__defaults__, function.__kwdefaults__)
+        self._include(*closure_of(function).values())
+        for name in (name for code in codes_of(function) for name in code.co_names):
+            self._include(function.__globals__.get(name))
+            if name not in function.__globals__ and name in sys.modules:  # a local import
+                self._include(sys.modules[name])
 
-    def _visit_class(self, cls: type) -> None:
+    def _visit_class(self, cls: type, _: None) -> None:
         self._add(cls.__qualname__)
-        if self._is_user_module(cls.__module__):
-            self._pending += cls.__bases__
+        if self._add_module(module_of(cls)):
+            self._include(*cls.__bases__)
             for name, member in list(vars(cls).items()):
                 # The other special members are the bookkeeping of libraries.
                 if not name.startswith("__") or type(member) is FunctionType:
-                    self._pending += [name, member]
+                    self._include(name, member)
 
-    def _is_user_module(self, name: str) -> bool:
+    def _add_module(self, name: str) -> bool:
         """Return whether to follow a module's code. Of an installed library, hash only the file."""
         package = name.partition(".")[0]
-        path = getattr(sys.modules.get(name), "__file__", None) or ""
-        is_standard = package in sys.stdlib_module_names and (
-            not path or path.startswith(sys.base_prefix)
-        )
-        if is_standard or package in _OUR_PACKAGES:
+        if is_standard(package):
             return False
-        is_user_module = package in self._user_packages or "-packages" not in path
+        is_user_module = self.is_user_module(name)
         directories = getattr(sys.modules.get(package), "__path__", ()) if is_user_module else ()
-        for each in list(directories) or [path]:
+        for each in list(directories) or [path_of(name)]:
             if each and each not in self._hashed_paths:
                 self._hashed_paths.add(each)
                 self._hash.update(_digest_sources(each))
         return is_user_module
 
-    def _visit_named_attributes(self) -> None:
+    def _read_named_attributes(self) -> list[object]:
+        """Return the names and values that no earlier call has returned."""
         names = [name for name in self._names if not name.startswith("__")]
+        found: list[object] = []
         for entry in self._owners:
             owner, count = entry
             entry[1] = len(names)
             for name in names[count:]:
                 if (value := _read_attribute(owner, name)) is not None:
-                    self._pending += [name, value]
+                    found += [name, value]
+        return found
 
 
 @cache  # a running process keeps the code that it has imported

@@ -19,15 +19,32 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from fnmatch import translate
-from functools import cache, cached_property, lru_cache, partial
+from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
-from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from statemachines.typed.code_walk import (
+    ATTRIBUTE_LOADS,
+    CONSTRUCTORS,
+    GLOBAL_LOADS,
+    CodeWalk,
+    Wrapped,
+    closure_of,
+    codes_of,
+    defaults_of,
+    instructions_of,
+    is_proxy,
+    is_standard,
+    is_subscript,
+    is_task,
+    module_of,
+    package_of,
+)
 from statemachines.typed.findings import Finding, Hazard, is_exempt
 from statemachines.typed.names import is_frozen, is_record
-from statemachines.typed.network import is_proxy, uses_network
+from statemachines.typed.network import uses_network
 from statemachines.typed.records import field_values
 from statemachines.typed.set_order import find_hash_orders
 from statemachines.typed.sorted_map import SortedMap
@@ -77,16 +94,13 @@ _MUTATING_METHODS = (
 )
 _CONTAINER_TYPES = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
 _FUNCTION_TYPES = (FunctionType, MethodType, BuiltinFunctionType)
-_CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__setstate__", "model_post_init")
-_IGNORED_OPERATIONS = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
-_OUR_PACKAGES = ("paxos", "statemachines", "transports")
 
 
 class ScanResult(NamedTuple):
     """What some code can reach.
 
     Attributes:
-        findings: The forbidden uses, except those in exempt lines.
+        findings: The forbidden uses, except those in or behind exempt lines.
         tasks: The task functions that it enqueues by name.
         constants: The objects outside the state of which it may store a mutable part.
         fallbacks: Those that it uses in place of a missing value, as in ``get(key, EMPTY)``.
@@ -111,44 +125,40 @@ def scan_code(
             scanned code names it.
         methods: The classes and names of methods that replicas call.
     """
-    functions = list(functions)
-    classes = list(classes)
-    methods = list(methods)
+    roots = list(functions), list(classes), list(methods)
+    # A command's tasks and constants count wherever they are, and logged results depend on that.
+    scan = _run_scan(*roots, is_for_findings=False)
+    findings = _run_scan(*roots, is_for_findings=True).findings if scan.findings else []
+    return ScanResult(
+        list(dict.fromkeys(findings)), scan.tasks, scan.constants, scan.fallbacks, scan.aliased
+    )
+
+
+def _run_scan(
+    functions: list[Any],
+    classes: list[type],
+    methods: list[tuple[type, str]],
+    *,
+    is_for_findings: bool,
+) -> _Scan:
     roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
-    scan = _Scan({_package(each) for each in roots if not _is_standard(_package(each))})
+    scan = _Scan(map(package_of, roots), is_for_findings)
     for each in classes:
         scan.add_class(each)
     for each in functions:
         if hazard := _find_hazard(each):
             scan.findings.append(Finding(hazard, _qualified_name(each), _qualified_name(each)))
-        scan.visit(each)
+        scan.visit(each, None)
     for cls, name in methods:
         scan.visit(inspect.getattr_static(cls, name, None), cls)
-    while scan.pending:
-        _FunctionScan(scan, *scan.pending.popleft()).run()
+    scan.run()
     scan.find_hash_orders(
         [cls for cls, _ in methods],
         ["apply", *(getattr(each, "__name__", "") for each in functions)],
         # A plain state keeps the sets that commands build; see ``requests.can_order_sets``.
         are_fields_ordered=frozenset not in classes or issubclass(classes[0], State),
     )
-    return ScanResult(
-        list(dict.fromkeys(scan.findings)), scan.tasks, scan.constants, scan.fallbacks, scan.aliased
-    )
-
-
-def _package(value: Any) -> str:
-    # A decorator may have given its wrapper the ``__module__`` of another function.
-    is_function = isinstance(value, FunctionType)
-    module = value.__globals__.get("__name__") if is_function else getattr(value, "__module__", "")
-    return str(module).partition(".")[0]
-
-
-def _is_standard(package: str) -> bool:
-    """Whether a package is ours or Python's, and not a user's module with the same name."""
-    path = getattr(sys.modules.get(package), "__file__", None) or sys.base_prefix
-    is_python = package in sys.stdlib_module_names and path.startswith(sys.base_prefix)
-    return is_python or package in _OUR_PACKAGES
+    return scan
 
 
 def _qualified_name(value: Any) -> str:
@@ -186,26 +196,27 @@ def _import_library(name: str) -> Any:
     return sys.modules.get(name)
 
 
-@lru_cache(4096)
-def _instructions(code: CodeType, filename: str) -> list[dis.Instruction]:
-    """Each command is scanned separately. Code objects of different files can be equal."""
-    return [each for each in dis.get_instructions(code) if each.opname not in _IGNORED_OPERATIONS]
+class _Scan(CodeWalk[type | None]):
+    """The functions that were visited, and the classes and attribute names that they use.
 
+    The context of a function is the class of its ``self``.
 
-class _Scan:
-    """The functions that were visited, and the classes and attribute names that they use."""
+    Args:
+        packages: See ``CodeWalk``.
+        is_for_findings: Whether to stop at an exempt line, and at an installed namespace package.
+            That may be a library, such as ``opentelemetry``, whose lines the user cannot change.
+    """
 
-    def __init__(self, packages: set[str]) -> None:
+    def __init__(self, packages: Iterable[str], is_for_findings: bool) -> None:
+        super().__init__(packages)
+        self.is_for_findings = is_for_findings
         self.findings: list[Finding] = []
         self.tasks: list[Any] = []
         self.constants: list[Any] = []
         self.fallbacks: list[Any] = []
         self.aliased: list[Any] = []
         self.instances: dict[type, Any] = {}  # a shared instance of each of the user's classes
-        # The user's functions that are yet to be scanned, each with the class of its ``self``.
-        self.pending: deque[tuple[FunctionType, type | None]] = deque()
-        self._packages = packages
-        # Every such pair that was reached, a library's too. None is added to ``pending`` twice.
+        # Every function that was reached, a library's too, with its context.
         self._visited: dict[tuple[FunctionType, type | None], None] = {}
         # The user's classes that the code may hold, and the attribute names that it uses. Types are
         # not tracked, so each name is visited on each class, whichever of the two is found first.
@@ -215,15 +226,14 @@ class _Scan:
     def is_user_code(self, value: Any) -> bool:
         """Whether a function, class or instance is of the machine's package, or of no library."""
         is_code = isinstance(value, FunctionType | MethodType | type)
-        package = _package(value if is_code else type(value))
-        path = getattr(sys.modules.get(package), "__file__", None) or ""
-        return package in self._packages or not (_is_standard(package) or "-packages" in path)
+        code = value if is_code else type(value)
+        return self.is_user_module(module_of(code) if self.is_for_findings else package_of(code))
 
     def add_class(self, cls: type) -> None:
         """Visit the special methods of a class whose instances the code may hold."""
         if cls not in self.classes and self.is_user_code(cls):
             self.classes.append(cls)
-            skipped = (*_CONSTRUCTORS, "__annotate_func__", "__init_subclass__")
+            skipped = (*CONSTRUCTORS, "__annotate_func__", "__init_subclass__")
             special = [n for n in dir(cls) if n.startswith("__") and n not in skipped]
             for name in (*special, *self._attributes):
                 self._visit_method(cls, name)
@@ -284,41 +294,41 @@ class _Scan:
             if not issubclass(type(member := vars(base).get(name)), type | dict | list | tuple):
                 self.visit(member, cls)
 
-    def visit(self, value: Any, owner: type | None = None) -> None:
-        """Scan the user's code that using a value may run."""
-        if is_proxy(value) or _is_task(value):  # a worker runs a task, not the command
-            return
-        if isinstance(value, MethodType):
-            is_class_method = isinstance(value.__self__, type)
-            self.visit(value.__func__, None if is_class_method else type(value.__self__))
-        elif isinstance(value, staticmethod | classmethod):
-            self.visit(value.__func__)
-        elif isinstance(value, property):
-            self.visit(value.fget, owner)
-            self.visit(value.fset, owner)
-        elif isinstance(value, partial | cached_property):
-            self.visit(value.func, owner)
-        elif isinstance(value, dict | list | tuple):  # a table of functions
+    def _should_visit(self, value: Any, owner: type | None) -> bool:
+        return value is not None and not (is_proxy(value) or is_task(value))
+
+    def _visit_wrapper(self, wrapper: Any, wrapped: Wrapped, owner: type | None) -> None:
+        if isinstance(wrapper, MethodType):
+            owner = None if isinstance(wrapper.__self__, type) else type(wrapper.__self__)
+        elif isinstance(wrapper, staticmethod | classmethod):
+            owner = None
+        for each in wrapped.functions:
+            self.visit(each, owner)
+
+    def _visit_class(self, cls: type, owner: type | None) -> None:
+        self.add_class(cls)
+        validators = getattr(cls, "__pydantic_decorators__", None)
+        names = [
+            *CONSTRUCTORS,
+            *getattr(validators, "field_validators", ()),
+            *getattr(validators, "model_validators", ()),
+        ]
+        for name in names if self.is_user_code(cls) else ():
+            self._visit_method(cls, name)
+
+    def _visit_function(self, function: FunctionType, owner: type | None) -> None:
+        if (function, owner) not in self._visited:
+            self._visited[function, owner] = None
+            self.visit(vars(function).get("__wrapped__"), owner)
+            if self.is_user_code(function):
+                self.schedule(_FunctionScan(self, function, owner).run)
+
+    def _visit_object(self, value: Any, owner: type | None) -> None:
+        if isinstance(value, dict | list | tuple):  # a table of functions
             for each in list(value.values() if isinstance(value, dict) else value):
                 if type(each) is FunctionType:
-                    self.visit(each)
-        elif isinstance(value, type):
-            self.add_class(value)
-            validators = getattr(value, "__pydantic_decorators__", None)
-            names = [
-                *_CONSTRUCTORS,
-                *getattr(validators, "field_validators", ()),
-                *getattr(validators, "model_validators", ()),
-            ]
-            for name in names if self.is_user_code(value) else ():
-                self._visit_method(value, name)
-        elif isinstance(value, FunctionType):
-            if (value, owner) not in self._visited:
-                self._visited[value, owner] = None
-                self.visit(vars(value).get("__wrapped__"), owner)
-                if self.is_user_code(value):
-                    self.pending.append((value, owner))
-        elif value is not None and not isinstance(value, ModuleType):
+                    self.visit(each, None)
+        elif not isinstance(value, ModuleType):
             self.instances.setdefault(type(value), value)
             self.add_class(type(value))
             self.visit(inspect.getattr_static(value, "__wrapped__", None), owner)
@@ -326,17 +336,6 @@ class _Scan:
 
 def _is_field(cls: type, name: str) -> bool:
     return is_dataclass(cls) and any(each.name == name for each in fields(cls))
-
-
-def _is_task(value: object) -> bool:
-    # ``paxos.tasks`` is a higher layer, so its class declares itself. ``getattr`` could run the
-    # code of a user's metaclass.
-    return "__runs_in_worker__" in vars(type(value))
-
-
-def _is_subscript(operation: str, argument: object) -> bool:
-    # From Python 3.14 on, a subscript is the binary operation number 26.
-    return operation == "BINARY_SUBSCR" or (operation, argument) == ("BINARY_OP", 26)
 
 
 def _is_flat(container: Any) -> bool:
@@ -366,11 +365,8 @@ class _FunctionScan:
         self._function = function
         self._owner = owner
         # The last value that the scan has seen in each local or enclosing variable.
-        self._variables: dict[str, Any] = {}
+        self._variables = closure_of(function)
         code = function.__code__
-        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            with suppress(ValueError):  # it is not assigned yet
-                self._variables[name] = cell.cell_contents
         if owner is not None and code.co_argcount:
             self._variables[code.co_varnames[0]] = _SELF
         # The source position of the instruction that is being scanned.
@@ -384,36 +380,40 @@ class _FunctionScan:
 
     def run(self) -> None:
         """Scan the function and those that are nested in it."""
-        function = self._function
-        defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
-        codes = [function.__code__]
-        for code in codes:
-            codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+        for code in codes_of(self._function):
             value = None
             text = ""
-            for each in _instructions(code, code.co_filename):
+            for each in instructions_of(code):
                 self._check_use(each, value, text)
                 self._position = each.positions or dis.Positions()
+                if self._scan.is_for_findings and self._is_exempt():
+                    value, text = None, ""
+                    continue
                 value, text = self._step(each.opname, each.argval, value, text)
                 self._arguments.append(each.argval)
                 if text:
                     self._loaded[self._start] = value, text
+        defaults = defaults_of(self._function)
         self._scan.constants += filter(_may_be_mutable, [*self._constants.values(), *defaults])
 
     @property
     def _start(self) -> tuple[int | None, int | None]:
         return self._position.lineno, self._position.col_offset
 
+    def _is_exempt(self) -> bool:
+        function = self._function
+        return is_exempt(function.__code__.co_filename, self._position.lineno, function.__globals__)
+
     def _report(self, text: str, hazard: Hazard, subject: str = "") -> None:
         self._scan.report(self._function, *self._start, Finding(hazard, text, subject or text))
 
     def _check_use(self, instruction: dis.Instruction, value: Any, text: str) -> None:
         """Check what the next instruction does with a value that was just loaded."""
-        if value is None or value is _SELF or _is_task(value):
+        if value is None or value is _SELF or is_task(value):
             return
         operation = instruction.opname
         name = instruction.argval
-        is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
+        is_attribute = operation in ATTRIBUTE_LOADS
         if (is_attribute or operation in ("GET_ITER", "CONTAINS_OP")) and _is_flat(value):
             self._constants.pop(self._start, None)
         if operation == "CALL" and name == 2 and (call := instruction.positions):
@@ -434,16 +434,16 @@ class _FunctionScan:
         """Return the value that an instruction loads if it is known, and its source text."""
         start = self._start
         names = argument if isinstance(argument, tuple) else (argument,)
-        if _is_task(value) and operation in ("LOAD_ATTR", "LOAD_METHOD"):
+        if is_task(value) and operation in ATTRIBUTE_LOADS:
             if argument in ("enqueue", "options"):
                 self._scan.tasks.append(value)
             elif argument == "call" or not hasattr(value, argument):
                 self._report(f"{text}.{argument}", Hazard.TASK_METHOD, text)
             return None, f"{text}.{argument}"
-        if operation in ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"):
+        if operation in (*ATTRIBUTE_LOADS, "IMPORT_FROM"):
             owner = (self._module or value) if operation == "IMPORT_FROM" else value
             return self._load_attribute(owner, text, argument, start)
-        if operation in ("LOAD_GLOBAL", "LOAD_NAME"):
+        if operation in GLOBAL_LOADS:
             value = self._function.__globals__.get(argument, getattr(builtins, argument, None))
             return self._use(value, argument, start)
         if operation == "IMPORT_NAME":
@@ -459,7 +459,7 @@ class _FunctionScan:
         elif operation.startswith("CALL"):
             self._shared.pop(start, None)
             self._check_call(start, argument if operation == "CALL" else -1)
-        elif _is_subscript(operation, argument) and _is_flat(self._constants.get(start)):
+        elif is_subscript(operation, argument) and _is_flat(self._constants.get(start)):
             del self._constants[start]
         return None, ""
 
@@ -474,7 +474,7 @@ class _FunctionScan:
     def _check_call(self, start: object, argument_count: int) -> None:
         value, text = self._loaded.pop(start, (None, ""))
         name = text.rpartition(".")[2] if value is None else _qualified_name(value)
-        if _is_task(value):
+        if is_task(value):
             self._report(f"{text}(...)", Hazard.TASK_CALL, text)
         elif hazard := _FORBIDDEN_BY_ARGUMENT_COUNT.get((name, argument_count)):
             self._report(f"{text}()", hazard, name)
@@ -510,7 +510,7 @@ class _FunctionScan:
             value = value if type(value) in _CONTAINER_TYPES else None
         elif isinstance(owner, ModuleType):
             value = vars(owner).get(name)
-            if value is None and not _is_standard(owner.__name__.partition(".")[0]):
+            if value is None and not is_standard(owner.__name__.partition(".")[0]):
                 with suppress(Exception):  # a library may import its parts on first use
                     value = getattr(owner, name)
         elif isinstance(owner, type):
@@ -524,12 +524,12 @@ class _FunctionScan:
 
     def _may_change_frozen_record(self) -> bool:
         """A record's own methods may, because the store then validates it after each call."""
-        return self._owner in self._scan.classes or self._function.__name__ in _CONSTRUCTORS
+        return self._owner in self._scan.classes or self._function.__name__ in CONSTRUCTORS
 
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
         if value is None or value is _SELF or is_proxy(value):
             return _SELF if value is _SELF else None, text
-        if _is_task(value):
+        if is_task(value):
             return value, text
         if _may_be_mutable(value):
             self._constants[self._start] = value
@@ -549,7 +549,7 @@ class _FunctionScan:
             if hazard and not (hazard is Hazard.HASH and self._function.__name__ == "__hash__"):
                 self._report(text, hazard, _qualified_name(each))
                 return None, ""
-        self._scan.visit(value)
+        self._scan.visit(value, None)
         return value, text
 
 

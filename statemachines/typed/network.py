@@ -8,16 +8,22 @@ and the answer must not depend on what the process has imported so far.
 
 from __future__ import annotations
 
-import dis
 import inspect
 import logging
 import sys
 from collections.abc import Iterator
 from enum import Enum
-from functools import cached_property, partial
-from types import CodeType, FunctionType, MethodType, ModuleType
+from functools import partial
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
+from statemachines.typed.code_walk import (
+    ATTRIBUTE_LOADS,
+    codes_of,
+    instructions_of,
+    is_proxy,
+    unwrap,
+)
 from statemachines.typed.names import is_record
 
 _SOCKET_MODULES = ("socket", "_socket", "ssl", "_ssl")
@@ -73,11 +79,6 @@ def uses_network(value: Any, depth: int = _OBJECT_DEPTH_MAX) -> bool:
     )
 
 
-def is_proxy(value: object) -> bool:
-    """Whether even ``isinstance`` would run an object's code, as for a web framework's globals."""
-    return any("__class__" in vars(each) for each in type(value).__mro__[:-1])
-
-
 def _is_database_driver(value: Any) -> bool:
     """Whether it has the interface of PEP 249. Such a driver may have its socket in C code."""
     if isinstance(value, type):
@@ -112,22 +113,17 @@ def _leads_to_socket(start: Any) -> bool:
             if isinstance(each, FunctionType) and _imports_socket(each):
                 return True
             if not _is_skipped(each):
-                pending += [code for part in _parts(each) for code in _unwrap(part)]
+                pending += map(_code_of, _parts(each))
     _offline.update(visited)
     return False
 
 
-def _used_names(code: CodeType) -> list[str]:
-    nested = [each for each in code.co_consts if isinstance(each, CodeType)]
-    return [*code.co_names, *(name for each in nested for name in _used_names(each))]
-
-
-def _has_attribute_use(code: CodeType, name: str) -> bool:
+def _has_attribute_use(function: FunctionType, name: str) -> bool:
     """Whether code has ``x.name``. ``socket.inet_aton`` names the module, but not its class."""
     return any(
-        (each.argval == name and each.opname in ("LOAD_ATTR", "LOAD_METHOD"))
-        or (isinstance(each.argval, CodeType) and _has_attribute_use(each.argval, name))
-        for each in dis.get_instructions(code)
+        each.argval == name and each.opname in ATTRIBUTE_LOADS
+        for code in codes_of(function)
+        for each in instructions_of(code)
     )
 
 
@@ -142,7 +138,7 @@ def _parts(code: FunctionType | type) -> Iterator[Any]:
         yield from (*code.__bases__, *vars(code).values())
         return
     yield vars(code).get("__wrapped__")
-    names = _used_names(code.__code__)
+    names = [name for each in codes_of(code) for name in each.co_names]
     namespaces = [code.__globals__]
     modules: list[ModuleType] = []
     if any(name.startswith(f"{_package(code)}.") for name in names):
@@ -152,7 +148,7 @@ def _parts(code: FunctionType | type) -> Iterator[Any]:
         for name in (each for each in names if each in namespace):
             value = namespace[name]
             is_own_name = name == namespace.get("__name__") and namespace is not code.__globals__
-            if is_own_name and not _has_attribute_use(code.__code__, name):
+            if is_own_name and not _has_attribute_use(code, name):
                 continue
             if type(value) is dict:  # a table of classes, such as the pool for each URL scheme
                 yield from (each for each in list(value.values()) if _is_class_near(each, code))
@@ -172,13 +168,8 @@ def _package(code: Any) -> str:
     return str(getattr(code, "__module__", "")).partition(".")[0]
 
 
-def _unwrap(value: Any) -> list[Any]:
-    """Return the functions or classes that a global or a member of a class stands for."""
-    kind = type(value)  # ``isinstance`` would run the code of a proxy
-    if issubclass(kind, staticmethod | classmethod | MethodType):
-        return [value.__func__]
-    if issubclass(kind, property):
-        return [value.fget]
-    if issubclass(kind, partial | cached_property):
-        return [value.func]
-    return [value if issubclass(kind, FunctionType | type) else kind]
+def _code_of(value: Any) -> Any:
+    """Return the function or class that a global or a member of a class stands for."""
+    if (wrapped := unwrap(value)) is not None:
+        return wrapped.functions[0]
+    return value if issubclass(type(value), FunctionType | type) else type(value)
