@@ -18,8 +18,8 @@ _TEXTS_AND_REMEDIES = {
     ),
     "query": (
         "in a query or watch",
-        "it did not move to the background: remove sleeps, logging and long calls into compiled"
-        " code from it, and use a typed.State or copy_for_queries(); see docs/overload.md",
+        "it did not move to the background: if it is thread-safe, declare background=True on its"
+        " class. That needs a typed.State; see docs/overload.md",
     ),
     "fsync": ("waiting for its disk", 'use a faster disk, or set sync = "thread"'),
     "gil": (
@@ -55,3 +55,18 @@ def check_stalls(documents: Sequence[Mapping[str, Any]]) -> Iterator[PreflightRe
     if longest:
         texts = "; ".join(text for _, text in sorted(longest.values(), reverse=True))
         yield PreflightResult("stalls", f"in the last 10 min, {texts}", tuple(problems))
+
+
+def check_inline_calls(documents: Sequence[Mapping[str, Any]]) -> Iterator[PreflightResult]:
+    """Yield each slow call that a shared object keeps out of the background.
+
+    It is advice and fails no check, until ``check_stalls`` finds that it takes too long.
+    """
+    calls = [each for document in documents for each in document.get("inline_calls") or ()]
+    longest = {each["call"]: each for each in sorted(calls, key=lambda each: each["max_s"])}
+    for name, each in sorted(longest.items()):
+        yield PreflightResult(
+            "slow call",
+            f"{name} has delayed writes for up to {each['max_s']:.2f} s, because it uses"
+            f" {each['shared_object']}. If that is thread-safe, declare {each['declaration']}",
+        )

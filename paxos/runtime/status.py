@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import platform
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -67,6 +67,7 @@ class RuntimeStatus:
         formation: For a node with a peer list, what it waits for and its conflicts.
         archive: For a node with an archive, its location, lag and error.
         stalls: The stalls of the event loop, by cause; see ``StallMonitor.status``.
+        inline_calls: The slow calls that a shared object keeps in the event loop.
         purge: The progress of the latest purge; see ``Purger.status``.
         policy: The policy in force, and the node's own settings; see ``PolicyKeeper.status``.
     """
@@ -102,6 +103,7 @@ class RuntimeStatus:
     enqueued: Mapping[str, Any] = field(default_factory=dict)
     archive: Mapping[str, Any] | None = None
     stalls: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    inline_calls: Sequence[Mapping[str, Any]] = ()
     idempotency_keys: Mapping[str, KeyUsage] = field(default_factory=dict)
     purge: Mapping[str, Any] = field(default_factory=dict)
     policy: Mapping[str, Any] | None = None
@@ -144,6 +146,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "idempotency_keys": {n: each._asdict() for n, each in runtime.idempotency_keys.items()},
         "writes": runtime.writes,
         "stalls": dict(runtime.stalls),
+        "inline_calls": list(runtime.inline_calls),
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,
         "formation": runtime.formation,

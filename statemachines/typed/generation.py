@@ -14,8 +14,10 @@ from itertools import chain
 from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
-from paxos.core.state_machine import Stamp
+from paxos.core.state_machine import Placement, Stamp
+from statemachines.typed.access import set_stop_points
 from statemachines.typed.active_schema import find_level_10_type
+from statemachines.typed.background import declared_background, place_migration, place_query
 from statemachines.typed.compatibility import find_changed_default, find_conflict
 from statemachines.typed.constants import SharedConstants
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
@@ -28,6 +30,7 @@ from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import get_codec, index_requests, result_annotation
 from statemachines.typed.schema import schema_of
+from statemachines.typed.stopping import STOP_REQUEST, StopPoints
 from statemachines.typed.store import ObjectStore
 
 Store = PlainStore | LegacyStore | ObjectStore
@@ -50,6 +53,7 @@ class Generation:
         last_version: The last version.
         previous: The generation of version ``first - 1``, if the code still has it.
         migrate: The migration to each version, or a single one if there is only one step.
+        background_rehearsal: The user's declaration for those migrations, if any.
 
     Raises:
         TypeError: A class cannot be replicated, or a migration is missing or ambiguous.
@@ -63,7 +67,9 @@ class Generation:
         last_version: int,
         previous: Generation | None,
         migrate: Migration | Mapping[int, Migration] | None,
+        background_rehearsal: bool | None,
     ) -> None:
+        self._background_rehearsal = background_rehearsal
         self.first_version = first_version
         self.last_version = last_version
         self.layout = StateLayout(state)
@@ -75,6 +81,10 @@ class Generation:
         check_state(self.layout, classes)
         for each in classes:
             check_request(each, self._state_classes)
+        reads = (*self.requests.queries.items(), *self.requests.watches.items())
+        self._reads = {name.encode(): each for name, each in reads}
+        self.background_reads = {n: c for n, c in self._reads.items() if declared_background(c)}
+        """The queries and watches that declare ``background=True``, by their encoded names."""
         self.hooks = OptionalHooks(self.layout.cls, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
@@ -212,6 +222,16 @@ class Generation:
             index.setdefault(f"{name} {each.hazard.name} {each.subject}", []).append(str(each))
         return index
 
+    def place_query(self, name: bytes) -> Placement:
+        """Decide whether a query or watch may run in a thread. A built-in one may."""
+        request = self._reads.get(name)
+        return Placement(True) if request is None else place_query(request, self._scanned_classes)
+
+    def place_migration(self, version: int, source: Generation) -> Placement:
+        """Decide the same for the step to ``version``, from the classes of ``source``."""
+        code = [self._migrations.get(version), *self._scanned_classes, *source._scanned_classes]
+        return place_migration(version, code, self._background_rehearsal)
+
     def can_reuse_items(self, version: int) -> bool:
         """Whether ``version`` takes over the items of a transactional state as they are."""
         return self.layout.is_transactional and version not in self._migrations
@@ -232,7 +252,12 @@ class Generation:
         kind = self.store_class(is_transactional, has_objects)
         migration = self._migrations.get(at.version)
         if migration is not None:
-            return store.dry_run(lambda state: kind(layout, self._migrate(migration, state, at)))
+            # Only a rehearsal in a thread has a request, and ``place_migration`` has allowed that.
+            request = STOP_REQUEST.get()
+            stops = None if request is None else StopPoints(request, lambda: True)
+            return store.dry_run(
+                lambda state: kind(layout, self._migrate(migration, state, at, stops))
+            )
         if store.layout.cls is layout.cls:
             return convert_store(store, kind)
         if not isinstance(store, PlainStore):
@@ -247,8 +272,14 @@ class Generation:
             return ObjectStore
         return LegacyStore if is_transactional else PlainStore
 
-    def _migrate(self, migration: Migration, state: Any, at: Stamp) -> Any:
-        new = migration(state, at)
+    def _migrate(
+        self, migration: Migration, state: Any, at: Stamp, stop_points: StopPoints | None
+    ) -> Any:
+        set_stop_points(stop_points)
+        try:
+            new = migration(state, at)
+        finally:
+            set_stop_points(None)
         new = state if new is None else new
         if not isinstance(new, cls := self.layout.cls):
             expected, actual = (f"{c.__module__}.{c.__qualname__}" for c in (cls, type(new)))

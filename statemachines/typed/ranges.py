@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 from zlib import crc32
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.key_index import KeyIndex
+from statemachines.typed.access import CURRENT_CALL
 from statemachines.typed.sort_keys import sort_key
 from statemachines.typed.state import StateError
 
@@ -88,7 +90,10 @@ class Ranges(ABC, Generic[K, V]):
         """Like ``find``, but return the keys of the records, which is faster."""
         entries, first, end = self._select(values, start, stop, prefix)
         first, end = _narrow(first, end, offset, limit, reverse)
-        return list(map(self._key_of, entries.between(first, end, reverse=reverse)))
+        keys: Iterator[K] = map(self._key_of, entries.between(first, end, reverse=reverse))
+        if (call := CURRENT_CALL.get()) and call.stop_points:
+            keys = call.stop_points.between(keys, end - first)
+        return list(keys)
 
     def count(self, *values: Any, start: Any = None, stop: Any = None, prefix: Any = None) -> int:
         """Return the number of selected records."""
@@ -99,7 +104,10 @@ class Ranges(ABC, Generic[K, V]):
         """Return the number of selected records for each value of the next attribute, in order."""
         entries, position, end = self._select(values, None, None, None)
         counts = {}
+        call = CURRENT_CALL.get()
         while position < end:
+            if call and call.stop_points:
+                call.stop_points.check()
             (entry,) = entries.between(position, position + 1)
             value = self._next_value(entry, values)
             following = entries.rank(self._bound_after((*values, value)))

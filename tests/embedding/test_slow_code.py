@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from queue import SimpleQueue
 
 import pytest
@@ -28,6 +28,7 @@ first_to_apply = threading.Semaphore(0)
 @dataclass
 class Total(typed.State):
     value: int = 0
+    parts: dict[str, int] = field(default_factory=lambda: {"a": 1})
 
 
 @dataclass(frozen=True)
@@ -51,33 +52,30 @@ class BlockFirstNode(typed.Command[Total, None]):
             release.wait(HANG_GUARD_S)
 
 
-def compute_until_released():
-    """Use no part of the state, like a query that sorts or renders."""
-    in_background = threading.current_thread().name == "paxos job"
+def scan_until_released(state):
+    assert threading.current_thread().name == "paxos job"
+    signals.put("started")
     try:
-        if in_background:
-            signals.put("started")
         while not release.is_set():
-            sorted(range(1000), key=str)
+            sum(state.parts.values())
     except Interrupted:
-        if in_background:
-            signals.put("interrupted")
+        signals.put("interrupted")
         raise
 
 
 @dataclass(frozen=True)
-class Report(typed.Query[Total, int]):
+class Report(typed.Query[Total, int], background=True):
     def answer(self, state):
-        compute_until_released()
+        scan_until_released(state)
         return state.value
 
 
 @dataclass(frozen=True)
-class Reached(typed.Watch[Total, int]):
+class Reached(typed.Watch[Total, int], background=True):
     value: int
 
     def answer(self, state):
-        compute_until_released()
+        scan_until_released(state)
         return state.value if state.value >= self.value else None
 
 

@@ -33,7 +33,7 @@ from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
-from paxos.operations.stalls import check_stalls
+from paxos.operations.stalls import check_inline_calls, check_stalls
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import CredentialsInvalid
@@ -201,6 +201,7 @@ async def _check_cluster(
         *_check_cluster_id(documents),
         *_check_archive(document),
         *check_stalls(documents),
+        *check_inline_calls(documents),
         preflight.check_python_versions(documents),
         preflight.check_clocks(await _clock_offsets(target, responses)),
     ]

@@ -261,6 +261,9 @@ def make_empty_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | 
     Only this library's own classes do. ``transfer_state`` then installs the result in constant
     time.
     """
+    typed = [each for each in machines.values() if "_restore_shares_objects" in vars(type(each))]
+    if any(each._restore_shares_objects() for each in typed):
+        return None
     copies = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
     empty_copies = {name: each for name, each in copies.items() if each is not None}
     return empty_copies if len(empty_copies) == len(machines) else None

@@ -4,8 +4,9 @@ A ``Rehearse`` entry makes every member migrate a copy at the same slot, hash th
 the digest to the leader. The entry changes no replicated state. A switch takes two rehearsals:
 
 1. The *full* rehearsal hashes the whole result while commands continue. It runs in the background
-   for a ``typed.State`` that the switch converts, and otherwise hashes a few chunks at a time.
-   Equal digests show that the members have the same migration, and can store its result.
+   for a ``typed.State`` that the switch converts without a shared object, and otherwise hashes a
+   few chunks at a time. Equal digests show that the members have the same migration, and can store
+   its result.
 2. Those commands may have added data on which the migration fails. The leader therefore pauses new
    commands for the *final* rehearsal, which hashes only the start of the result, and writes the
    activation in the very next slot. A typed state machine keeps that result as its new state, so
@@ -25,11 +26,12 @@ from functools import partial
 from paxos.core.effects import Effect
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Rehearse, Rehearsed
-from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor
+from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import as_exception, rehearse
-from paxos.core.serving.host import BackgroundJob, CodeHost
+from paxos.core.serving.host import SLICE_S, BackgroundJob, CodeHost
+from paxos.core.serving.placement import place_rehearsal
 from paxos.core.serving.versions import PreparedMigration, ResultHash
-from paxos.core.state_machine import MIGRATION_CHECK_BYTES, Stamp, StateMachine
+from paxos.core.state_machine import MIGRATION_CHECK_BYTES, Placement, Stamp, StateMachine
 
 HASH_STEP_BYTES = 16 * 1024
 """How much of a full rehearsal's result is encoded and hashed at a time. This blocks the node."""
@@ -54,6 +56,7 @@ class _Rehearsal:
     started_at: float
     chunks: Iterator[bytes] | None = None  # while they are hashed in the event loop
     job: BackgroundJob | None = None
+    is_canceled: bool = False  # the job reads it
     migration_s: float = 0.0  # how long it has blocked the event loop
     digest: bytes = PENDING_DIGEST
     error: str = ""
@@ -106,9 +109,12 @@ class RehearsalCoordinator:
         self.deadline = self._now
         self._pause_count += bool(entry.agreed)
         capture = executor.rehearsal_capture(name, entry.version)
+        placement = Placement(False)
         if not entry.agreed and self.host.has_threads and capture is not None:
-            self._start_job(rehearsal, capture, at)
-            return
+            placement = place_rehearsal(executor, name, entry.version)
+            if placement.allows_thread:
+                self._start_job(rehearsal, capture, at)
+                return
         machine, started_at = self._versions.machines[name], self.host.seconds()
 
         def keep(install: Callable[[], None]) -> None:
@@ -119,11 +125,14 @@ class RehearsalCoordinator:
             name, machine, entry.version, at, keep if entry.agreed else None
         )
         rehearsal.migration_s = self.host.seconds() - started_at
+        if placement.shared_object and rehearsal.migration_s >= SLICE_S:
+            self.host.on_kept_inline(placement, rehearsal.migration_s)
 
     def _drop(self, name: str) -> None:
         self._versions.prepared_migrations.pop(name, None)
         rehearsal = self._local_rehearsals.pop(name, None)
         if rehearsal is not None and rehearsal.job is not None:
+            rehearsal.is_canceled = True
             self.host.cancel(rehearsal.job)
 
     def _start_job(
@@ -134,15 +143,15 @@ class RehearsalCoordinator:
         except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
             self._fail(rehearsal, error)
             return
-        work = partial(_hash_migrated_copy, build, rehearsal.entry, at)
+        work = partial(_hash_migrated_copy, build, rehearsal, at)
         rehearsal.job = BackgroundJob(work, partial(self._on_job_finished, rehearsal))
         self.host.start(rehearsal.job)
 
     def _on_job_finished(
         self, rehearsal: _Rehearsal, job: BackgroundJob, now: Instant, out: list[Effect]
     ) -> None:
-        if self._local_rehearsals.get(rehearsal.entry.machine) is not rehearsal:
-            return  # it was canceled
+        if rehearsal.is_canceled:
+            return
         rehearsal.job, self.deadline = None, now.monotonic
         if job.error is None:
             rehearsal.digest = job.result
@@ -325,10 +334,15 @@ class RehearsalCoordinator:
         return self.rehearsed_version(name) == version
 
 
-def _hash_migrated_copy(build: Callable[[], StateMachine], entry: Rehearse, at: Stamp) -> bytes:
-    result = ResultHash(None)
-    result.read(rehearse(entry.machine, build(), entry.version, at), NO_SIZE_LIMIT)
-    return result.digest()
+def _hash_migrated_copy(
+    build: Callable[[], StateMachine], rehearsal: _Rehearsal, at: Stamp
+) -> bytes:
+    entry, result = rehearsal.entry, ResultHash(None)
+    chunks = rehearse(entry.machine, build(), entry.version, at)
+    while not rehearsal.is_canceled:
+        if result.read(chunks, HASH_STEP_BYTES):
+            return result.digest()
+    return PENDING_DIGEST
 
 
 def _full_digest(rehearsal: _Rehearsal) -> bytes:

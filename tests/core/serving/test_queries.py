@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from paxos.core.acl import Grant
@@ -15,7 +17,7 @@ from paxos.core.serving.reads.queries import (
     BLOCKING_FAST_RUNS,
     FULL_POLL_WATCHES_MAX,
 )
-from paxos.core.state_machine import request_name
+from paxos.core.state_machine import Placement, request_name
 from tests.core.slow_code import CopyableCounter, Counter, HostedCluster, request
 
 READER, OTHER_READER = 8, 9
@@ -266,6 +268,55 @@ def test_machine_without_copies_is_never_interrupted():
     cluster = Cluster(Counter)
     cluster.read(SLOW)
     assert (cluster.results(), cluster.host.jobs) == ({1: b"0"}, [])
+
+
+SHARED = Placement(False, "Report", "LOCK in Report.answer", "background=True")
+
+
+class PlacingCounter(CopyableCounter):
+    """Like a typed machine, it decides for each kind. No query of it reaches a stop point."""
+
+    def __init__(self):
+        super().__init__()
+        self.placement = SHARED
+        self.host.spend = partial(self.host.spend, has_stop_point=False)
+
+    def _declares_background(self, query):
+        return request_name(query) == b"Declared"
+
+    def _place_query(self, name):
+        return Placement(True) if name == b"Declared" else self.placement
+
+
+def test_query_with_a_shared_object_stays_inline_and_is_reported():
+    cluster = Cluster(PlacingCounter)
+    cluster.replica.queries.on_blocking_kind(("c", b"Report"))  # whatever a peer says
+    cluster.read(SLOW, SLOW)
+    cluster.drain()
+    assert (cluster.results(), cluster.host.jobs) == ({1: b"0", 2: b"0"}, [])
+    assert cluster.host.kept_inline == [(SHARED, pytest.approx(1.0))] * 2
+
+
+def test_query_that_ends_inline_keeps_its_result_and_the_next_one_gets_a_copy():
+    cluster = Cluster(PlacingCounter)
+    cluster.counter.placement = Placement(True)
+    cluster.read(SLOW, SLOW)
+    cluster.drain()
+    assert (cluster.results(), len(cluster.host.jobs)) == ({1: b"0"}, 1)
+    cluster.counter.placement = SHARED  # the program has rebound a global name
+    cluster.read(SLOW, first=3)
+    cluster.drain()
+    assert (list(cluster.results()), len(cluster.host.jobs)) == ([1, 3], 1)
+
+
+def test_declared_query_gets_a_copy_however_fast_it_is():
+    cluster = Cluster(PlacingCounter)
+    for number in (1, 2):
+        assert cluster.replica.queries.query_directly("c", request("Declared"), "") is None
+        cluster.read(request("Declared"), first=number)
+        assert number not in cluster.results()
+        cluster.finish()
+    assert cluster.results() == {1: b"0", 2: b"0"}
 
 
 def test_wrapper_does_not_inherit_copies_by_forwarding():

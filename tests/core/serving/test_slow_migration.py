@@ -12,6 +12,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import Activate, OpenSession, Rehearse, Submit
 from paxos.core.serving.executor import Executor
+from paxos.core.serving.hooks import make_empty_copies
 from paxos.core.serving.rehearsal import FAILED_DIGEST, PENDING_DIGEST, RehearsalCoordinator
 from paxos.core.serving.versions import encode_batch_item
 from statemachines.typed.encoding import to_bytes
@@ -38,11 +39,16 @@ class Note(typed.Command[Book, None]):
 class Member:
     """An executor at version 1 with the code of version 2, whose migration takes 3 s."""
 
-    def __init__(self, *, has_threads=True, rehearses=True, machine=None):
+    def __init__(self, *, has_threads=True, rehearses=True, machine=None, declared=True):
         self.host, self.migrations, self._requests = FakeHost(), 0, 0
         self.host.has_threads = has_threads
         self.machine = machine or typed.Machine(
-            Book, Note, version=2, migrate=self._migrate, check_determinism=False
+            Book,
+            Note,
+            version=2,
+            migrate=self._migrate,
+            check_determinism=False,
+            background_rehearsal=declared,
         )
         self.executor = Executor({"m": self.machine}, codec.unpack_batch, 10, 10)
         self.rehearsals = RehearsalCoordinator(Voter(1, 1), self.executor, TIMEOUT_S)
@@ -104,6 +110,50 @@ def test_full_rehearsal_runs_in_the_background_and_gives_the_same_digest():
     assert (member.migrations, member.digest) == (0, PENDING_DIGEST)
     assert member.advance() == inline.advance() != PENDING_DIGEST
     assert dict(member.machine.state.notes) == {0: "first", 1: "meanwhile"}
+
+
+@pytest.mark.parametrize("declared", [None, False])
+def test_migration_with_a_shared_object_is_rehearsed_inline(declared):
+    member, background = Member(declared=declared), Member()
+    for each in (member, background):
+        each.apply(Rehearse("m", 2, b""))
+    assert (member.migrations, member.host.jobs) == (1, [])
+    assert member.advance() == background.advance() != PENDING_DIGEST
+    reports = [(each.call, each.shared_object) for each, _ in member.host.kept_inline]
+    expected = [("the migration to version 2", "Member._migrate")]
+    assert reports == (expected if declared is None else [])
+
+
+def add_many_notes(book, at):
+    book.notes.update({-number: "note" * 100 for number in range(1, 1000)})
+
+
+def test_migration_that_shares_nothing_needs_no_declaration():
+    member = Member(machine=typed.Machine(Book, Note, version=2, migrate=add_many_notes))
+    member.apply(Rehearse("m", 2, b""))
+    assert len(member.host.jobs) == 1
+    assert member.advance() not in (PENDING_DIGEST, FAILED_DIGEST)
+
+
+SEEN = []
+
+
+@dataclass
+class NoisyBook(Book):
+    def __post_init__(self):
+        SEEN.clear()
+
+
+@dataclass
+class BookWithHelper(Book):
+    def forget(self):
+        SEEN.clear()
+
+
+@pytest.mark.parametrize(("state", "has_copy"), [(BookWithHelper, True), (NoisyBook, False)])
+def test_thread_restores_a_snapshot_unless_a_constructor_uses_a_shared_object(state, has_copy):
+    machine = typed.Machine(state, check_determinism=False)
+    assert (make_empty_copies({"m": machine}) is not None) == has_copy
 
 
 @pytest.mark.parametrize(("feature", "migrations"), [(FEATURE, 2), (FEATURE + 1, 3)])

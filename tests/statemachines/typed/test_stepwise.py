@@ -2,14 +2,12 @@
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from itertools import islice
 from random import Random
 from uuid import UUID
 
 import pytest
 
 from paxos import typed
-from paxos.core.errors import Interrupted
 from statemachines.typed import stepwise, table
 
 EACH_COUNT = pytest.mark.parametrize("count", [0, 6, 7, 8, 9, 50])
@@ -96,19 +94,3 @@ def test_rollback_of_a_deletion_restores_the_order(count):
     store = make_store(count)
     store.dry_run(delete_first_items)
     assert store.read(list_items) == list_items(make_state(count))
-
-
-@pytest.mark.parametrize("steps", [0, 1, 2, 3])
-def test_query_that_is_interrupted_while_a_table_is_rebuilt_loses_no_item(monkeypatch, steps):
-    store = make_store(10)
-    split = stepwise.split
-
-    def split_until_interrupted(source):
-        monkeypatch.setattr(stepwise, "split", split)
-        yield from islice(split(source), steps)
-        raise Interrupted
-
-    monkeypatch.setattr(stepwise, "split", split_until_interrupted)
-    with pytest.raises(Interrupted):
-        store.read(lambda state: state.rows._reset())
-    assert store.read(list_items) == list_items(make_state(10))
