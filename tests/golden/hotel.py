@@ -48,18 +48,21 @@ def bill(guest: str) -> str:
     return f"bill for {guest}"
 
 
-def badge_task(module: str) -> TaskFunction[[str], str]:
-    """Return a task function as if ``module`` defined it. Only its checksum survives a move."""
+def badge_task(module: str, **options: Any) -> TaskFunction[[str], str]:
+    """Return a task function as if ``module`` defined it."""
 
     def print_badge(guest: str) -> str:
         return f"badge for {guest.title()}"
 
     print_badge.__module__ = module
-    return task(print_badge)
+    return task(**options)(print_badge)
 
 
 TASKS = (confirm, clean, bill, badge_task("reception"))
 """What a worker runs. The recorded badge was submitted from ``front_desk``, which is gone."""
+
+TASKS_SINCE_0_9 = (confirm, clean, bill, badge_task("reception", kind="print_badge"))
+"""A call that 0.8.0 queued finds a moved function by its checksum. Later ones need ``kind``."""
 
 
 @dataclass

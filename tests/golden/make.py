@@ -1,14 +1,14 @@
-"""Records the data of a release: clusters, edge directories, an application, and command results.
+"""Records the data of a release: clusters, edge directories, applications, and command results.
 
 Run it once per release, in an unpacked wheel of that release. Never replace recorded files::
 
-    PYTHONSAFEPATH=1 PYTHONPATH=WHEEL:. python -m tests.golden.make VERSION
+    PYTHONSAFEPATH=1 PYTHONPATH=WHEEL:$PWD python -m tests.golden.make VERSION
 
 The version must be listed in ``release.RELEASES``. Build the wheel from ``git archive COMMIT`` with
 ``pip wheel --no-deps`` and SOURCE_DATE_EPOCH set to the commit's date. The examples are
 ``git archive COMMIT examples``. The clusters of 0.2.0 hold keys only; the version of this script
 in commit 20b0b91 wrote them. The version in commit 7825415 wrote those of 0.3.0 to 0.5.0, and
-the one in a449219 those of 0.6.0. That in 683cc3c6 wrote those of 0.7.0.
+the one in a449219 those of 0.6.0. That in 683cc3c6 wrote those of 0.7.0, and 699ab652 of 0.8.0.
 
 Each cluster has three nodes and uses mutual TLS. The third node starts late and catches up. Every
 kind of state is written twice, before and after a snapshot. Before the snapshot, one typed
@@ -57,6 +57,7 @@ from tests.golden import (
     inventory,
     make_edges,
     make_hotel,
+    make_library,
     make_peer_list,
     make_results,
     release,
@@ -245,6 +246,8 @@ def main(version: str) -> None:
         pack(scratch / "peer-list", release.GOLDEN / f"peer-list-{version}.tar.gz")
         trio.run(make_hotel.write, scratch / "hotel")
         pack(scratch / "hotel", release.GOLDEN / f"hotel-{version}.tar.gz")
+        trio.run(make_library.write, scratch / "library")
+        pack(scratch / "library", release.GOLDEN / f"library-{version}.tar.gz")
     make_results.write(release.GOLDEN / f"results-{version}.jsonl", recorded.features[-1])
 
 

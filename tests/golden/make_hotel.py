@@ -15,9 +15,11 @@ in both, as after a relay that crashed.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import chdir, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -27,7 +29,7 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.archive import snapshot_uploads
+from paxos.archive import settings, snapshot_uploads
 from paxos.archive.files import ClusterArchive
 from paxos.tasks import TaskFunction, relay
 from paxos.testing.processes import free_base_port
@@ -51,6 +53,21 @@ async def until(condition: Condition) -> None:
     with trio.fail_after(120):
         while not await condition():  # noqa: ASYNC110 - files and statuses give no event
             await trio.sleep(0.05)
+
+
+@contextmanager
+def relative_archive(directory: Path) -> Iterator[None]:
+    """Work in ``directory``, and let nodes store their archive's path relative to it.
+
+    The policy would otherwise send every test to one absolute path, outside its own directory.
+    """
+    create = settings.ArchiveSettings
+
+    def create_relative(location: str, retention_us: int) -> settings.ArchiveSettings:
+        return create(os.path.relpath(location), retention_us)
+
+    with chdir(directory), mock.patch.object(settings, "ArchiveSettings", create_relative):
+        yield
 
 
 async def relay_until(
@@ -119,31 +136,32 @@ async def write(directory: Path) -> None:
     made.path.write_text(cluster.dump(made))
     archive = live / "archive"
 
-    async with paxos.open_node(made, 1, archive=archive) as node:
-        config = node.client.config
-        for phase in phases:
-            for name in ("contested", "deleted", "compared"):
-                await config.put(f"{SITE}{phase}/{name}", "first")
-        async with hotel.open_lobby(live):
-            pass  # it has fetched its first copy
-        for phase in phases:
-            await config.put(f"{SITE}{phase}/contested", "cluster")
-        contents = await write_node(node, ClusterArchive(str(archive), made.cluster))
-    async with hotel.open_lobby(live) as edge:
-        await write_edge(edge, "snapshot")
-        await edge.client.take_snapshot(edge.url)
-        await write_edge(edge, "tail")
-        contents["edge"] = await hotel.list_site(edge.client)
-        shutil.copytree(live, directory)  # while the edge runs, so its log ends as in a crash
+    with relative_archive(live):
+        async with paxos.open_node(made, 1, archive=archive) as node:
+            config = node.client.config
+            for phase in phases:
+                for name in ("contested", "deleted", "compared"):
+                    await config.put(f"{SITE}{phase}/{name}", "first")
+            async with hotel.open_lobby(live):
+                pass  # it has fetched its first copy
+            for phase in phases:
+                await config.put(f"{SITE}{phase}/contested", "cluster")
+            contents = await write_node(node, ClusterArchive(str(archive), made.cluster))
+        async with hotel.open_lobby(live) as edge:
+            await write_edge(edge, "snapshot")
+            await edge.client.take_snapshot(edge.url)
+            await write_edge(edge, "tail")
+            contents["edge"] = await hotel.list_site(edge.client)
+            shutil.copytree(live, directory)  # while the edge runs, so its log ends as in a crash
 
-    contents["time_us"] = time.time_ns() // 1000
-    contents["history"] = hotel.list_history(archive)
-    report = check_replay(made.data_directory(1), hotel.MACHINES)
-    contents["replay"] = hotel.summarize(report)
-    async with paxos.open_node(made, 1) as node:
-        async with node.client.tasks.worker(*hotel.TASKS):
-            await until(lambda: hotel.is_relayed(node.client))
-            contents["task results"] = await hotel.wait_task_results(node.client)
-        contents["next round"] = await hotel.run_round(node.client, 4)
-        contents["uploaded"] = await hotel.upload(node.client, live)
+        contents["time_us"] = time.time_ns() // 1000
+        contents["history"] = hotel.list_history(archive)
+        report = check_replay(made.data_directory(1), hotel.MACHINES)
+        contents["replay"] = hotel.summarize(report)
+        async with paxos.open_node(made, 1) as node:
+            async with node.client.tasks.worker(*hotel.TASKS_SINCE_0_9):
+                await until(lambda: hotel.is_relayed(node.client))
+                contents["task results"] = await hotel.wait_task_results(node.client)
+            contents["next round"] = await hotel.run_round(node.client, 4)
+            contents["uploaded"] = await hotel.upload(node.client, live)
     (directory / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")

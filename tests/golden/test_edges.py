@@ -14,6 +14,9 @@ from tests.golden.make_edges import SITES, Site, open_site
 
 WAIT_S = 60.0
 
+APPLIED_IN_BATCHES = {("0.9.0", "alternating"): 7}
+"""An edge that uploads in batches stopped only after the cluster had applied the whole batch."""
+
 
 @pytest.mark.slow
 @pytest.mark.gate
@@ -38,7 +41,7 @@ def test_pending_edge_writes_of_an_old_release_are_uploaded_once_in_order(
         async with paxos.open_node(made, 1) as node:
             config = node.client.config
             history = await EdgeConfigClient(node.client).history(door, 0)
-            assert len(history.events) == site.applied
+            assert len(history.events) == APPLIED_IN_BATCHES.get((version, site.name), site.applied)
             applied = []
             async with open_site(directory, site, rules={f"{site.name}/": rule}):
                 with trio.fail_after(WAIT_S):

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import time
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,45 +16,15 @@ from paxos.tasks import task
 from paxos.testing.processes import free_base_port
 from paxos.testing.replay import ReplayDiffers, check_replay
 from tests.golden import hotel, release
-from tests.waiting import HANG_GUARD_S, until
+from tests.golden.recording import Recording
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
-
-Scenario = Callable[[paxos.Client], Awaitable[None]]
-
-
-class Recording:
-    """An unpacked recording.
-
-    Attributes:
-        root: Its directory.
-        contents: What the release reported.
-        made: The cluster file that ``run`` starts.
-    """
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.contents = json.loads((root / "contents.json").read_text())
-        self.made = release.move_to_free_ports(root / "cluster" / "cluster.toml")
-
-    def run(self, scenario: Scenario, **options: Any) -> None:
-        """Run the node with its clock at the time of the recording, so that no key expires."""
-        offset_us = self.contents["time_us"] - time.time_ns() // 1000
-
-        async def main() -> None:
-            async with paxos.open_node(
-                self.made, 1, wall_clock_us=lambda: time.time_ns() // 1000 + offset_us, **options
-            ) as node:
-                with trio.fail_after(HANG_GUARD_S):
-                    await scenario(node.client)
-
-        trio.run(main)
 
 
 @pytest.fixture(params=release.SINCE_0_8, ids=lambda each: each.version)
 def recording(request: pytest.FixtureRequest, tmp_path: Path) -> Recording:
-    release.extract(release.GOLDEN / f"hotel-{request.param.version}.tar.gz", tmp_path)
-    return Recording(tmp_path / "hotel")
+    return Recording("hotel", request.param, tmp_path)
 
 
 def test_recorded_node_recovers_its_state_and_continues_like_the_release(
@@ -104,12 +71,16 @@ def test_recorded_keys_that_expired_or_were_rejected_are_free(recording: Recordi
 # --- the outbox and task identity ---
 
 
+def worker_tasks(recording: Recording) -> tuple[Any, ...]:
+    return hotel.TASKS_SINCE_0_9 if recording.release in release.SINCE_0_9 else hotel.TASKS
+
+
 def test_waiting_and_half_relayed_tasks_run_once_with_their_recorded_arguments(
     recording: Recording,
 ) -> None:
     async def scenario(client: paxos.Client) -> None:
         assert await hotel.count_enqueued(client) == {"confirm": 4, "bill": 3, "rooms.clean": 2}
-        async with client.tasks.worker(*hotel.TASKS):
+        async with client.tasks.worker(*worker_tasks(recording)):
             await until(lambda: hotel.is_relayed(client), "the outbox is empty")
             assert await hotel.wait_task_results(client) == recording.contents["task results"]
         assert {each.attempt for each in await client.tasks.list()} == {1}
@@ -126,7 +97,7 @@ def test_recorded_task_is_declined_by_other_code_and_run_by_its_moved_function(
     recording: Recording,
 ) -> None:
     async def scenario(client: paxos.Client) -> None:
-        moved = hotel.badge_task("reception")
+        *_, moved = worker_tasks(recording)
         handle = client.tasks.handle(moved, "badge")
 
         async def find_reason() -> str:
@@ -148,7 +119,7 @@ def test_recorded_task_is_declined_by_other_code_and_run_by_its_moved_function(
 @dataclass(frozen=True)
 class OtherShortResult(hotel.PlanCleaning, name="PlanCleaning"):
     def apply(self, state: hotel.Hotel, at: paxos.Stamp) -> list[list[int]]:
-        return [sorted(each) for each in super().apply(state, at)]
+        return [each[::-1] for each in super().apply(state, at)]
 
 
 @dataclass(frozen=True)
@@ -195,7 +166,10 @@ def test_code_that_contradicts_the_results_record_is_refused(
 
     with pytest.raises(ReplayDiffers) as caught:
         check_replay(recording.made.data_directory(1), machines())
-    assert caught.value.result if has_other_result else caught.value.state
+    if recording.release in release.SINCE_0_9:  # it has recorded each command's changes too
+        assert bool(caught.value.result.recorded) == has_other_result
+    else:
+        assert caught.value.result if has_other_result else caught.value.state
     built_in = {"config": paxos.EdgeConfig(), "tasks": paxos.TaskLog()}
     with pytest.raises(MachineIncompatible, match="recorded"):
         recording.run(scenario, machines=built_in | machines())
@@ -230,6 +204,8 @@ def test_node_appends_to_the_recorded_archive(recording: Recording) -> None:
     archive, before = recording.root / "archive", recording.contents["history"]
 
     async def scenario(client: paxos.Client) -> None:
+        if recording.release in release.SINCE_0_9:  # its archive has an owner, which has moved
+            await recording.run_command("archive", "take-over")
         results = await hotel.run_round(client, 4)
 
         async def list_added() -> list[str] | None:
