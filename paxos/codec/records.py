@@ -22,7 +22,7 @@ from paxos.codec.fields import (
     value_to_wire,
 )
 from paxos.codec.packer import packer
-from paxos.core.config import FEATURE_EFFECTS
+from paxos.core.config import FEATURE_EFFECTS, FEATURE_HOST_ISOLATION
 from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
@@ -62,6 +62,10 @@ RECORD_VERSION_LEVEL_10 = 5
 
 It has no new field. Its number stops an earlier release, which would replay by other rules.
 """
+
+
+RECORD_VERSION_LEVEL_11 = 6
+"""The same for feature level 11."""
 
 
 _RECORD_SPECS: dict[int, CodecSpec] = {
@@ -105,7 +109,8 @@ def _decode_record_value(payload: bytes, raw: WireValue) -> Value:
 
 def _record_version(value: Value) -> int:
     if value.change is not None and value.change.configuration.feature >= FEATURE_EFFECTS:
-        return RECORD_VERSION_LEVEL_10
+        is_level_10 = value.change.configuration.feature < FEATURE_HOST_ISOLATION
+        return RECORD_VERSION_LEVEL_10 if is_level_10 else RECORD_VERSION_LEVEL_11
     if value.follows is not None:
         return RECORD_VERSION_CHAINED_TIME
     if value.calendar is not None:
@@ -151,6 +156,8 @@ _RECORD_DECODERS: dict[int, Callable[[bytes], Record]] = {
     0x44: _decode_decided_record,
     0x53: _decode_accepted_record,
     0x54: _decode_decided_record,
+    0x63: _decode_accepted_record,
+    0x64: _decode_decided_record,
 }
 
 

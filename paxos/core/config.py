@@ -119,7 +119,10 @@ FEATURE_POLICY = 10
 """The feature level at which the cluster replicates its policy, and nodes need no grant for it."""
 FEATURE_SEND = 10
 """The feature level at which edges have send queues, and typed machines keep their marks."""
-FEATURE = 10
+FEATURE_HOST_ISOLATION = 11
+"""The feature level at which a typed machine's schema holds its decimal context, and a command
+restores only the constants that it has stored."""
+FEATURE = 11
 """The highest feature level that this release supports."""
 
 ALPHA = 64

@@ -26,7 +26,12 @@ import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from paxos.core.config import FEATURE_EFFECTS, FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
+from paxos.core.config import (
+    FEATURE_EFFECTS,
+    FEATURE_HOST_ISOLATION,
+    FEATURE_OBJECT_STATE,
+    FEATURE_TYPED_RULES,
+)
 from statemachines.typed.arms import (
     LEVEL_10_KINDS,
     Schema,
@@ -285,7 +290,7 @@ def _common_schema(
     if active is not None and exact_match is not None and may_widen:
         for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
-    level = max(min(feature, FEATURE_TYPED_RULES), level_of(base))
+    level = max(min(feature, FEATURE_HOST_ISOLATION), level_of(base))
     for each in (each for each in members if each.get("needs_level", 0) > level):
         _logger.warning("version %d cannot take effect: %s", version, _explain_needed_level(each))
         return None

@@ -87,6 +87,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE",
             "paxos.core.config.FEATURE_EFFECTS",
+            "paxos.core.config.FEATURE_HOST_ISOLATION",
             "paxos.core.config.FEATURE_KEY_QUOTA",
             "paxos.core.config.FEATURE_OBJECT_STATE",
             "paxos.core.config.FEATURE_TYPED_RULES",

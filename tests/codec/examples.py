@@ -224,6 +224,13 @@ RECORDS_10: tuple[Record, ...] = (
 )
 """Records of format 5, with a change to feature level 10."""
 
+LEVEL_11 = Configuration(6, Quorums.majority([Voter(1, 101)]), feature=11)
+RECORDS_11 = (
+    AcceptedRecord(_BALLOT, 42, Value(None, b"", Change(LEVEL_11))),
+    DecidedRecord(42, Value(None, b"", Change(LEVEL_11))),
+)
+"""Records of format 6, with a change to feature level 11."""
+
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
 
