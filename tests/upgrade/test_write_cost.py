@@ -1,0 +1,88 @@
+"""The cost gate: the bytecodes of an embedded typed write, compared with the latest release's.
+
+Both run on this interpreter with the same dependencies, so there is no figure to update.
+"""
+
+import json
+import select
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.golden import release
+from tests.selection import ROOT
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not hasattr(select, "epoll"), reason="the scheduler needs epoll"),
+]
+
+GROWTH_MAX = 0.03
+
+SLOWDOWN = """
+def _apply_slowly(*arguments, apply=Machine.apply):
+    for _ in range(150):
+        pass
+    return apply(*arguments)
+
+Machine.apply = _apply_slowly
+"""
+
+
+def measure(source):
+    """Return the bytecodes per write of the code in a directory, by writes in flight and module."""
+    variables = {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
+    with tempfile.TemporaryDirectory() as directory:  # short enough for Unix sockets
+        output = subprocess.check_output(
+            [sys.executable, "-m", "tests.upgrade.write_cost_program"],
+            cwd=directory,
+            env=release.environment(source) | variables,
+        )
+    report = json.loads(output)
+    assert Path(report["source"]).parents[1] == source
+    return {int(writers): Counter(modules) for writers, modules in report["costs"].items()}
+
+
+def describe(writers, before, after):
+    grown = ", ".join(f"{module} +{count:.0f}" for module, count in (after - before).most_common(8))
+    return (
+        f"{writers} in flight: {after.total():.0f} bytecodes per write, against"
+        f" {before.total():.0f} in {release.LATEST.version}"
+        f" ({after.total() / before.total() - 1:+.2%}). Grown most: {grown or 'nothing'}"
+    )
+
+
+def find_regressions(released, costs):
+    return [
+        describe(writers, before, costs[writers])
+        for writers, before in released.items()
+        if costs[writers].total() > before.total() * (1 + GROWTH_MAX)
+    ]
+
+
+@pytest.fixture(scope="module")
+def released(unpacked):
+    return measure(unpacked(release.LATEST))
+
+
+@pytest.mark.gate
+def test_embedded_typed_write_costs_little_more_than_in_the_latest_release(released):
+    costs = measure(ROOT)
+    for writers, before in released.items():
+        print(describe(writers, before, costs[writers]))
+    assert not find_regressions(released, costs)
+
+
+def test_planted_slowdown_fails_the_gate_and_changes_no_other_count(released, tmp_path):
+    source = release.LATEST.unpack(tmp_path)
+    with (source / "statemachines" / "typed" / "machine.py").open("a") as file:
+        file.write(SLOWDOWN)
+    costs = measure(source)
+    assert len(find_regressions(released, costs)) == len(released) == 2
+    for writers, before in released.items():
+        changes = (costs[writers] - before) + (before - costs[writers])
+        assert list(changes) == ["statemachines.typed.machine"]
