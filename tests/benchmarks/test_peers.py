@@ -27,7 +27,7 @@ from benchmarks.peers.servers import Servers, cores
 def test_load_generator_gets_a_dedicated_core_with_more_than_two_cores(
     monkeypatch: pytest.MonkeyPatch, available: set[int], servers: set[int], load: set[int]
 ) -> None:
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: available)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: available, raising=False)
     assert cores() == (servers, load)
 
 

@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from click.testing import CliRunner, Result
 
 from paxos import cluster as cluster_file
@@ -236,6 +237,8 @@ def flip_a_bit(data: Path, needle: bytes) -> Path:
 
 def find_processes(text: str) -> list[int]:
     """Return the IDs of other processes with ``text`` in their command line."""
+    if not Path("/proc").is_dir():
+        pytest.skip("this system has no /proc")
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and int(entry.name) != os.getpid():

@@ -23,6 +23,8 @@ def format_lost(lines, why):
 @pytest.fixture
 def spot(tmp_path):
     """An open file whose disk can be made full and freed again."""
+    if not os.path.exists(FULL):
+        pytest.skip(f"this system has no {FULL}")
     file = os.open(tmp_path / "log", os.O_RDWR | os.O_CREAT | os.O_APPEND)
     spare, full = os.dup(file), os.open(FULL, os.O_WRONLY)
 

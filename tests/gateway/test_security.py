@@ -315,9 +315,9 @@ async def test_gateway_does_not_start_with_another_roles_certificate(secure, pla
                 pass
 
 
-async def test_gateway_in_front_of_a_unix_socket_warns(tmp_path):
+async def test_gateway_in_front_of_a_unix_socket_warns(short_path):
     with capture_logs() as logs:
-        async with callers.open_caller_registry([f"unix://{tmp_path}/s"], timeout_s=1):
+        async with callers.open_caller_registry([f"unix://{short_path}/s"], timeout_s=1):
             pass
     assert "bypasses the file permissions" in logs[0]["event"]
 
