@@ -33,8 +33,18 @@ OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
 	tests/codec/test_round_trip.py tests/transports/test_conformance.py \
 	tests/jepsen_like/cli/test_report.py tests/jepsen_like/report/test_page.py \
 	tests/jepsen_like/harness/test_plugin.py tests/gateway/wire
-# A third one for `make bench`, with the distribution's interpreter if it is new enough. Most users
-# have that one, and an interpreter built without optimization is slower.
+# The tests of what differs between Python versions: bytecode, frames, the recursion limit,
+# reference counts, garbage collection, annotations and threads. A name is the start of a file's
+# name, in any subfolder.
+find_tests = $(sort $(foreach name,$(2),$(shell find $(1) -name 'test_$(name)*.py')))
+INTERPRETER_TESTS = \
+	$(call find_tests,tests/statemachines/typed,code_walk constants definitions determinism \
+		legacy objects operators pending_fields schema sets sharing stopping table_texts types) \
+	$(call find_tests,tests/embedding,host_ shared_objects slow_code) \
+	$(call find_tests,tests/runtime,background code_fingerprint stalls standby) \
+	tests/cluster/test_findings.py tests/core/serving/test_recursion.py tests/tasks/test_origin.py
+# A third environment for `make bench`, with the distribution's interpreter if it is new enough.
+# Most users have that one, and an interpreter built without optimization is slower.
 BENCHED := $(VENV)/bench
 BENCH_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, venv; $(NEW_ENOUGH)' 2>/dev/null \
 	&& echo /usr/bin/python3 || echo $(PYTHON))
@@ -46,7 +56,7 @@ BENCH_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, venv; $(NEW_ENOUG
 help:  ## Show this list.
 	@echo 'make <target>; each target installs what it needs into $(VENV) first.'
 	@echo
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
 	@echo 'Try it out:      make demo    (under a minute)'
 	@echo 'Before a commit: make fix check test'
@@ -79,6 +89,10 @@ oldest: $(VENV)/.oldest  ## Run a quick part of the tests with the oldest releas
 	# Old dependencies emit deprecation warnings that are not caused by our code.
 	$(OLDEST)/bin/python -m pytest -q -W default $(OLDEST_TESTS)
 	$(OLDEST)/bin/paxos demo
+
+.PHONY: interpreter
+interpreter: $(VENV)/.dev  ## Run the tests that depend on the Python version; see .ci/second-python.
+	$(PYTEST) $(INTERPRETER_TESTS)
 
 .PHONY: check
 check: $(VENV)/.dev  ## Check formatting, lint, types and import layers, without changing files.

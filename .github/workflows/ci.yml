@@ -10,17 +10,20 @@ permissions:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         include:
-          - python: "3.11"
-            command: .ci/run
+          - { os: ubuntu-24.04, python: "3.11", command: .ci/run }
           # The oldest dependencies and the earlier releases predate the newest Python.
-          - python: "3.15"
-            command: make test demo
+          - { os: ubuntu-24.04, python: "3.12", command: make test interpreter demo }
+          - { os: ubuntu-24.04, python: "3.13", command: make test interpreter demo }
+          - { os: ubuntu-24.04, python: "3.14", command: make test interpreter demo }
+          - { os: ubuntu-24.04, python: "3.15", command: make test interpreter demo }
+          # Many other slow tests need Linux, for example for /proc and /dev/full.
+          - { os: macos-15, python: "3.14", command: make test interpreter demo }
     steps:
       - uses: actions/checkout@v4
         with:

@@ -12,8 +12,12 @@ runs:
     - uses: actions/setup-python@v5
       with:
         python-version: ${{ inputs.python }}
-    - uses: mamba-org/setup-micromamba@v2 # .ci/run installs an S3 server with it
-    - shell: bash
+    - uses: mamba-org/setup-micromamba@v2 # .ci/run installs an S3 server and a Python with it
+    - if: runner.os == 'macOS'
+      shell: bash
+      run: brew install etcd
+    - if: runner.os == 'Linux'
+      shell: bash
       run: |
         sudo apt-get update
         sudo apt-get install -y --no-install-recommends etcd-server etcd-client nginx-light prometheus
