@@ -114,14 +114,19 @@ def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
 
 @pytest.mark.parametrize("storage", release.STORAGES)
 @pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
-def test_release_0_8_can_rejoin_until_the_level_is_raised_and_then_refuses_the_directory(
-    tmp_path: Path, unpacked: Callable[[release.Release], Path], storage: str, has_compacted: bool
+@pytest.mark.parametrize("recorded", release.SINCE_0_8, ids=lambda each: each.version)
+def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_directory(
+    tmp_path: Path,
+    unpacked: Callable[[release.Release], Path],
+    recorded: release.Release,
+    storage: str,
+    has_compacted: bool,
 ) -> None:
     rolling = bootstrap_with_old_release(
         tmp_path,
-        unpacked(release.V0_8),
+        unpacked(recorded),
         storage,
-        feature=release.V0_8.features[-1],
+        feature=recorded.features[-1],
         entries=FEW_ENTRIES if has_compacted else NEVER,
     )
     rolling.new.update(NODES)
@@ -141,25 +146,27 @@ def test_release_0_8_can_rejoin_until_the_level_is_raised_and_then_refuses_the_d
             await rolling.wait_raised()
             if has_compacted:
                 await rolling.step(200)  # until the change is compacted
-            # The switch to level 10 causes a snapshot. That release opens its database before it
+            # The switch may cause a snapshot. The release opens its database before it
             # reads one, which marks it as in use and then as closed.
             refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
-            assert "the version that wrote it" in refusal or "has format 3" in refusal
+            assert "the version that wrote it" in refusal or "has format 4" in refusal
             await rolling.step()
             await rolling.end_load()
 
     trio.run(downgrade)
 
 
-def test_release_0_8_refuses_a_cluster_that_was_created_at_a_later_level(
-    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+@pytest.mark.parametrize("recorded", release.SINCE_0_8, ids=lambda each: each.version)
+def test_release_refuses_a_cluster_that_was_created_at_a_later_level(
+    tmp_path: Path, unpacked: Callable[[release.Release], Path], recorded: release.Release
 ) -> None:
     subprocess.run(release.command("init", str(tmp_path / "new"), "--replicas", "1"), check=True)
     before = fingerprint(tmp_path / "new" / "node-1")
     arguments = ["serve", "--config", str(tmp_path / "new" / "cluster.toml"), "--node", "1"]
-    refused = release.run(unpacked(release.V0_8), arguments)
+    refused = release.run(unpacked(recorded), arguments)
     assert refused.returncode != 0
-    assert b"supports feature levels up to 9; upgrade to a later release" in refused.stderr
+    expected = f"supports feature levels up to {recorded.features[-1]}; upgrade to a later release"
+    assert expected in refused.stderr.decode()
     assert fingerprint(tmp_path / "new" / "node-1") == before
 
 
