@@ -142,7 +142,11 @@ class _FingerprintWalk(CodeWalk[None]):
         if not self._add_module(module_of(function)):
             return
         self._include(function.__code__, function.__defaults__, function.__kwdefaults__)
-        self._include(*closure_of(function).values())
+        variables = closure_of(function)
+        # From Python 3.14 on, a class's annotations are a function that holds the class's whole
+        # namespace, with the caches that ``_visit_class`` leaves out.
+        variables.pop("__classdict__", None)
+        self._include(*variables.values())
         for name in (name for code in codes_of(function) for name in code.co_names):
             self._include(function.__globals__.get(name))
             if name not in function.__globals__ and name in sys.modules:  # a local import
