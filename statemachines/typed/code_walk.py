@@ -195,6 +195,13 @@ def _disassemble(code: CodeType, filename: str) -> list[dis.Instruction]:
     return [each for each in dis.get_instructions(code) if each.opname not in _IGNORED_OPERATIONS]
 
 
+def is_iteration(operation: str, argument: object) -> bool:
+    """Whether the instruction after the load of a built-in container begins a loop over it."""
+    # Later versions move ``GET_ITER``. A comprehension first saves its variables, and a generator
+    # expression is called with the container in the place of ``self``.
+    return operation in ("GET_ITER", "LOAD_FAST_AND_CLEAR") or (operation, argument) == ("CALL", 0)
+
+
 def is_subscript(operation: str, argument: object) -> bool:
     """Whether an instruction reads ``container[key]``."""
     # From Python 3.14 on, a subscript is the binary operation number 26.
