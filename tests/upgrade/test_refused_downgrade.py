@@ -52,6 +52,8 @@ def fingerprint_rows(directory: Path) -> dict[str, object]:
     files, database = fingerprint(directory), directory / "log.sqlite3"
     if not database.exists():
         return files
+    if files.get("log.sqlite3-wal") == hashlib.blake2b(b"").hexdigest():
+        del files["log.sqlite3-wal"]  # SQLite creates an empty one even to read
     with closing(sqlite3.connect(f"file:{database}?immutable=1", uri=True)) as connection:
         return files | {database.name: list(connection.iterdump())}
 

@@ -11,12 +11,14 @@ import sys
 import tarfile
 
 import pytest
+import trio
 
 import paxos
 from paxos import cluster
 from paxos.testing.processes import free_base_port
 from tests.cli.launcher import directory_with_paxos
 from tests.client import web_applications as web
+from tests.edge.shop import Cloud, queue_status
 from tests.golden import release
 
 pytestmark = pytest.mark.slow
@@ -81,7 +83,7 @@ def one_dask_cluster_at_a_time(example):
 
 
 @pytest.mark.usefixtures("one_dask_cluster_at_a_time")
-@distinct_examples(r"examples/(?!web_|counter_service)\w+\.(py|sh)")  # services are tested below
+@distinct_examples(r"examples/(?!web_|counter_service|till)\w+\.(py|sh)")  # those are tested below
 def test_released_example_runs_unchanged(recorded, example, tmp_path):
     release.extract(recorded.examples, tmp_path)
     if example.endswith(".sh"):
@@ -119,6 +121,22 @@ def test_released_service_example_counts_on_after_a_crash(recorded, example, tmp
             finally:
                 service.kill()
     assert 1 == totals[0] < totals[1]
+
+
+@distinct_examples(r"examples/till\.py")
+def test_released_till_example_stores_sales_at_an_offline_edge(recorded, example, tmp_path):
+    release.extract(recorded.examples, tmp_path)
+    cloud = Cloud(tmp_path)
+
+    async def sell():
+        await cloud.create_edge()
+        async with cloud.edge() as edge:
+            command = [sys.executable, "-W", "error", example, edge.url, "lamp", "piano"]
+            done = await trio.run_process(command, cwd=tmp_path, capture_stdout=True)
+            assert done.stdout == b"sale 1 is stored\nsale 2 is stored\n"
+            assert (await queue_status(edge)).pending == 2
+
+    trio.run(sell)
 
 
 @pytest.fixture
