@@ -77,7 +77,7 @@ def test_embedded_typed_write_costs_little_more_than_in_the_latest_release(relea
     assert not find_regressions(released, costs)
 
 
-def test_planted_slowdown_fails_the_gate_and_changes_no_other_count(released, tmp_path):
+def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, tmp_path):
     source = release.LATEST.unpack(tmp_path)
     with (source / "statemachines" / "typed" / "machine.py").open("a") as file:
         file.write(SLOWDOWN)
@@ -85,4 +85,6 @@ def test_planted_slowdown_fails_the_gate_and_changes_no_other_count(released, tm
     assert len(find_regressions(released, costs)) == len(released) == 2
     for writers, before in released.items():
         changes = (costs[writers] - before) + (before - costs[writers])
-        assert list(changes) == ["statemachines.typed.machine"]
+        del changes["statemachines.typed.machine"]
+        # Not zero, because trio orders equal deadlines by memory address.
+        assert changes.total() < before.total() / 1000
