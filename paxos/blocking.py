@@ -131,7 +131,8 @@ def open_node(
 
     The arguments and errors are those of ``paxos.open_node``, without ``storage``,
     ``transport_for``, ``rng`` and ``wall_clock_us``. If the node fails, every later call on it
-    raises the error, and so does leaving the ``with`` block.
+    raises the error, and so does leaving the ``with`` block. The node runs until it is closed or
+    the process exits, even if the program keeps no reference to it.
     """
     from paxos import embedding  # lazy: programs with only a client do not need it
 

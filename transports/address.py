@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from paxos.forks import close_on_fork
 from paxos.transport import TransportError
 
 _KEEPALIVE_OPTIONS = (
@@ -107,7 +108,9 @@ async def dial(url: str, target: Address, timeout_s: float) -> trio.SocketStream
     """
     try:
         with trio.fail_after(timeout_s):
-            return await trio.open_tcp_stream(target.host, target.port)
+            stream = await trio.open_tcp_stream(target.host, target.port)
+            close_on_fork(stream.socket)
+            return stream
     except trio.TooSlowError:
         raise TransportError(f"{url}: no answer within {timeout_s:g} s") from None
     except OSError as error:

@@ -15,6 +15,7 @@ from typing import NoReturn
 
 import trio
 
+from paxos.forks import close_on_fork
 from transports.address import remote_address
 from transports.forks import shutdown_on_exit
 
@@ -39,7 +40,7 @@ async def serve_isolated(
     """Run ``handle`` for each connection to a listening socket. Close ``sock`` when canceled."""
 
     async def serve(stream: trio.SocketStream) -> None:
-        with stream.socket, isolate_errors(remote_address(stream.socket)):
+        with close_on_fork(stream.socket), isolate_errors(remote_address(stream.socket)):
             await handle(stream)
 
     async with trio.SocketListener(trio.socket.from_stdlib_socket(sock)) as listener:

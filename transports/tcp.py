@@ -16,9 +16,10 @@ from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from paxos.forks import close_on_fork
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
-from transports.forks import close_on_fork, shutdown_on_exit
+from transports.forks import shutdown_on_exit
 from transports.framing import READ_BUFFER_BYTES, UNEXPECTED_TLS_ERROR, FrameDecoder, encode_frames
 from transports.rejection_log import log_rejection
 

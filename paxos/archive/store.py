@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import shutil
@@ -14,6 +13,7 @@ from typing import Protocol
 
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.settings import S3_PREFIX
+from paxos.forks import hold_flock
 from paxos.storage.disk import create_private_file, flush_and_fsync, fsync_directory, rename_durably
 
 CHUNK_BYTES = 8 * 1024 * 1024
@@ -161,8 +161,7 @@ class DirectoryStore:
         path = self._root / key
         with self._translate_errors():
             self._make_parents(path)
-            with path.with_name(f"{path.name}.lock").open("ab") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            with hold_flock(path.with_name(f"{path.name}.lock"), os.O_WRONLY | os.O_CREAT):
                 if (self.read_record(key) or (b"", None))[1] != version:
                     return False
                 write_atomically(path, [data])

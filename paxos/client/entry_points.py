@@ -10,6 +10,9 @@ from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_entered_contexts: set[object] = set()
+"""A startup hook may enter a context and drop it. Collecting its generator would stop the node."""
+
 
 def async_entry_point(
     function: Callable[P, AsyncIterator[T]],
@@ -32,10 +35,13 @@ class _AsyncOnlyContext(Generic[T]):
             f" `with paxos.blocking.{name}(...)` in code without an event loop"
         )
 
-    def __aenter__(self) -> Any:
-        return self._context_manager.__aenter__()
+    async def __aenter__(self) -> T:
+        value = await self._context_manager.__aenter__()
+        _entered_contexts.add(self)
+        return value
 
     def __aexit__(self, *error: Any) -> Any:
+        _entered_contexts.discard(self)
         return self._context_manager.__aexit__(*error)
 
     def __enter__(self, *_: object) -> NoReturn:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +14,7 @@ from paxos.cluster.storage import open_storage
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.fleet.key_layout import site_from_scope
+from paxos.forks import hold_flock
 from paxos.storage.base import Storage, StorageError
 from paxos.storage.deferred_start import open_deferred_start_storage
 
@@ -41,7 +40,8 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
     if not (data / FILE_NAME).exists():
         try:
             data.mkdir(parents=True, exist_ok=True)
-            with _lock_directory(data):
+            # Two first starts must not mistake each other's files for leftovers.
+            with hold_flock(data, os.O_RDONLY):
                 if not (data / FILE_NAME).exists():
                     _remove_interrupted_bootstrap(data)
                     return cluster_file.bootstrap_cluster(
@@ -55,19 +55,6 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
             f"{data} holds a replica of a cluster, not an edge: use another directory"
         )
     return cluster
-
-
-@contextmanager
-def _lock_directory(directory: Path) -> Iterator[None]:
-    """Keep two first starts from mistaking each other's files for leftovers."""
-    import fcntl
-
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
 
 
 def _remove_interrupted_bootstrap(data: Path) -> None:

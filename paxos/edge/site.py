@@ -24,6 +24,7 @@ import trio
 import transports
 from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
+from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing
@@ -88,7 +89,7 @@ class _Settings:
     routes: UpstreamRoutes
 
 
-@asynccontextmanager
+@async_entry_point
 async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     upstream: service.Target,
     data: str | os.PathLike[str],

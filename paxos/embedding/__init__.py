@@ -7,10 +7,7 @@ signal handlers and logging configuration.
 
 from __future__ import annotations
 
-import logging
 import os
-import sys
-import traceback
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -23,7 +20,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple, NoReturn, Unpack
+from typing import TYPE_CHECKING, NamedTuple, Unpack
 
 import transports
 from paxos import cluster as cluster_file
@@ -39,9 +36,9 @@ from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.direct import with_direct_transport
+from paxos.embedding.failure import report_failure
 from paxos.embedding.signals import watch_stop_signals
 from paxos.formation.settings import NodeSettings, read_file_node_archive, read_settings
-from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.security.options import TlsOptions
 from paxos.service import StartOptions
@@ -116,6 +113,7 @@ async def open_node(
         exit_on_failure: If the node fails after it has started, log the error and end the process
             at once with status 1, so that a supervisor restarts it. No ``finally`` block or exit
             handler runs. Use it in a web server, which keeps serving after an error in a lifespan.
+            The error also goes to standard error, however logging is configured.
         tls: The certificate of a node with a peer list; see ``TlsOptions``.
 
     Raises:
@@ -264,7 +262,9 @@ async def _open_with_client(
             if read_replica_url is not None:
                 client._set_local_reader(replica.read_nowait)
             replica.client = client
-            replica.lifecycle.on_failure = partial(_report_failure, replica, options)
+            replica.lifecycle.on_failure = partial(
+                report_failure, replica, must_exit=options.exit_on_failure
+            )
             yield replica
 
 
@@ -276,31 +276,3 @@ def _peer_entries(settings: NodeSettings, own_id: NodeId) -> list[NodeEntry]:
     placement = settings.placement
     urls = [url for url in placement.peers if not placement.is_at(url)]
     return [NodeEntry(node, url, "", 0) for node, url in enumerate(urls, own_id + 1)]
-
-
-def _report_failure(node: Node, options: StartOptions, error: BaseException) -> None:
-    """Pass a node's error to its client, and log it in case the program makes no further call."""
-    node.client._record_node_failure(node.id, error)
-    try:
-        logger(node=node.id).error(
-            "node failed",
-            why=f"{type(error).__name__}: {error}",
-            exception="".join(traceback.format_exception(error)).rstrip(),
-        )
-    finally:
-        if options.exit_on_failure:
-            _exit_process()
-
-
-def _exit_process() -> NoReturn:
-    """Flush the logs and exit with status 1.
-
-    ``sys.exit`` would end only the calling thread. SIGTERM can be ignored, and systemd treats it as
-    a clean exit that needs no restart.
-    """
-    try:
-        logging.shutdown()
-        sys.stderr.flush()
-        sys.stdout.flush()
-    finally:
-        os._exit(1)

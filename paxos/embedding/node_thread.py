@@ -375,6 +375,8 @@ class BlockingNode(_NodeFacade):
 class _NodeClient(BlockingClient):
     """The client of an embedded node. It stays open until the node is closed."""
 
+    _stops_when_collected = False  # peers and other clients use the node without this object
+
     @property
     def thread(self) -> ClientThread:
         """The thread that runs the client and the node."""

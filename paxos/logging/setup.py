@@ -143,15 +143,18 @@ def logger(**fields: object) -> NodeLog:
     """Return a logger that adds ``fields`` to every event."""
     if structlog.is_configured():
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
+    # Not at import, because ``dictConfig`` disables every logger that exists when it is called.
+    destination = logging.getLogger(_LOGGER_NAME)
+    destination.addFilter(_should_emit)
     stdlib_logger = structlog.wrap_logger(
-        _STDLIB_LOGGER,
+        destination,
         processors=[structlog.stdlib.filter_by_level, _render_text],
         wrapper_class=structlog.stdlib.BoundLogger,
     )
     return NodeLog(stdlib_logger.bind(**fields), recorder.get())
 
 
-_STDLIB_LOGGER = logging.getLogger("paxos")
+_LOGGER_NAME = "paxos"
 
 
 def _should_emit(record: logging.LogRecord) -> bool:
@@ -160,10 +163,9 @@ def _should_emit(record: logging.LogRecord) -> bool:
     The exception is why a node waits, since its program would otherwise hang without a word.
     """
     is_wait = str(record.msg).startswith("waiting: ")
-    return record.levelno >= logging.ERROR or is_wait or _STDLIB_LOGGER.hasHandlers()
-
-
-_STDLIB_LOGGER.addFilter(_should_emit)
+    return (
+        record.levelno >= logging.ERROR or is_wait or logging.getLogger(_LOGGER_NAME).hasHandlers()
+    )
 
 
 def _render_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:

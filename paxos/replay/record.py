@@ -41,6 +41,7 @@ from paxos.core.ids import Slot
 from paxos.core.serving.hooks import compared_chunks
 from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
+from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import create_private_file, flush_and_fsync
 
@@ -360,7 +361,7 @@ class RecordWriter:
         """Close the file."""
         if self._file is not None:
             file, self._file = self._file, None
-            os.close(file)
+            close_descriptor(file)
 
     def flush(self, through: Slot, trusted: tuple[Slot, Slot], compacted_through: Slot) -> None:
         """Write the buffer. The previous file is dropped once the log no longer has its slots.
@@ -423,7 +424,7 @@ class RecordWriter:
 
     def _append(self, frames: bytearray) -> None:
         # Opened each time, so that a deleted file is created again. O_NONBLOCK is for a FIFO.
-        file = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
+        file = open_descriptor(self.path, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
         try:
             file_size = os.fstat(file).st_size
             if file_size < self._size:
@@ -437,6 +438,6 @@ class RecordWriter:
                 raise OSError("the write was incomplete")
             self._size += len(frames)
         except BaseException:
-            os.close(file)
+            close_descriptor(file)
             raise
         self._has_run_frame, self._file = True, file

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
 
 from paxos.directory_pin import DirectoryPin
+from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
 
@@ -206,7 +207,7 @@ class RealDisk:
     def create(self, path: Path) -> File:
         """Create a file that only its owner can read."""
         self._check_in_place()
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         return _RealFile(self, descriptor)
 
     def rename(self, old: Path, new: Path) -> None:
@@ -272,7 +273,7 @@ class _RealFile:
         _data_sync(self._descriptor)
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        close_descriptor(self._descriptor)
 
 
 def _sync_syscall_name() -> str:

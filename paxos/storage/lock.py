@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Protocol
 
 from paxos.directory_pin import DirectoryPin
+from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.base import DirectoryInUse, StorageError
 
 LOCK_NAME = "lock"
@@ -47,7 +48,7 @@ def acquire_lock(directory: Path) -> Lock:
     """
     import fcntl
 
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = open_descriptor(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -55,7 +56,7 @@ def acquire_lock(directory: Path) -> Lock:
             raise _lock_error(directory, error) from None
         file = _acquire_lock_file(directory)
     except BaseException:
-        os.close(descriptor)
+        close_descriptor(descriptor)
         raise
     return _DirectoryLock(descriptor, file, directory / LOCK_NAME)
 
@@ -67,7 +68,7 @@ def _acquire_lock_file(directory: Path) -> int:
     path = directory / LOCK_NAME
     while True:
         # Do not truncate yet: the file may belong to another process until it is locked.
-        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        file = open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
             try:
                 _lock_file(file, fcntl.F_WRLCK)
@@ -78,9 +79,9 @@ def _acquire_lock_file(directory: Path) -> int:
                 _write_pid(file)
                 return file
         except BaseException:
-            os.close(file)
+            close_descriptor(file)
             raise
-        os.close(file)  # another machine released and deleted this file; create a new one
+        close_descriptor(file)  # another machine released and deleted this file; create a new one
 
 
 def _write_pid(file: int) -> None:
@@ -171,25 +172,28 @@ def _lock_file(descriptor: int, kind: int) -> None:
 
 
 class _DirectoryLock:
-    __slots__ = ("_directory", "_file", "_path", "_pin")
+    __slots__ = ("_directory", "_file", "_path", "_pid", "_pin")
 
     def __init__(self, directory: int, file: int, path: Path) -> None:
         self._directory = directory
         self._file = file
         self._path = path
+        self._pid = os.getpid()
         self._pin = DirectoryPin(path.parent)
 
     def release(self) -> None:
         """Release both locks, then close their descriptors.
 
-        Closing alone is not enough, because a forked child's copies of the descriptors would keep
-        the locks held.
+        Closing alone is not enough, because a child that was just forked, or forked by compiled
+        code, still has copies of the descriptors. In a child, this does nothing.
         """
         import fcntl
 
+        if self._pid != os.getpid():
+            return
         if self._pin.is_in_place:
             self._path.unlink(missing_ok=True)
         _lock_file(self._file, fcntl.F_UNLCK)
         fcntl.flock(self._directory, fcntl.LOCK_UN)
-        os.close(self._file)
-        os.close(self._directory)
+        close_descriptor(self._file)
+        close_descriptor(self._directory)

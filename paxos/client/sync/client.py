@@ -73,6 +73,8 @@ class Client(ClientFacade):
     the command is applied once or not at all.
     """
 
+    _stops_when_collected = True
+
     def __init__(self, opening: ClientFactory, *, reopens: bool = True) -> None:
         self._client_factory = opening
         self._reopen_after_fork = reopens
@@ -80,7 +82,8 @@ class Client(ClientFacade):
         # Keyed by process ID, because a forked child inherits this object but not its threads.
         self._threads = {os.getpid(): ClientThread(opening, standalone=reopens)}
         self._threads[os.getpid()].started.result()
-        weakref.finalize(self, _stop, self._threads).atexit = False  # ``_stop_all`` handles exit
+        if self._stops_when_collected:
+            weakref.finalize(self, _stop, self._threads).atexit = False  # see ``_stop_all``
 
     def __repr__(self) -> str:
         thread = self._threads.get(os.getpid())
