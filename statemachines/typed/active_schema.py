@@ -75,8 +75,6 @@ _RESTORE_FIELDS_HINT = (
     " typed.field(name=...)"
 )
 
-_logger = logging.getLogger("paxos")
-
 
 def encode(value: object) -> bytes:
     """Encode a schema or descriptions. Keys are not sorted, because field order is significant."""
@@ -292,7 +290,9 @@ def _common_schema(
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
     level = max(min(feature, FEATURE_HOST_ISOLATION), level_of(base))
     for each in (each for each in members if each.get("needs_level", 0) > level):
-        _logger.warning("version %d cannot take effect: %s", version, _explain_needed_level(each))
+        logging.getLogger("paxos").warning(
+            "version %d cannot take effect: %s", version, _explain_needed_level(each)
+        )
         return None
     modules = _common_task_modules(active or {}, members) if level >= FEATURE_TYPED_RULES else {}
     schema = {

@@ -26,8 +26,6 @@ _KEY_PATTERN = re.compile(r"[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
 _SEPARATOR = "\0"
 _FIRST_INDEX = ord("0")
 
-_logger = logging.getLogger("paxos")
-
 
 class ZoneError(ValueError):
     """A time zone cannot be stored, or this host lacks its rules."""
@@ -145,7 +143,7 @@ def _load_rules(key: str) -> ZoneInfo | None:
 
 @lru_cache(1024)
 def _warn_once(key: str) -> None:
-    _logger.warning(
+    logging.getLogger("paxos").warning(
         "this host lacks the time zone %s, or has other rules for it than the host that created a"
         " datetime. Arithmetic on that value will fail here: install the same tzdata everywhere",
         key,
