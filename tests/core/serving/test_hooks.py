@@ -71,6 +71,29 @@ def test_node_local_exception_propagates_out_of_the_executor(error: type[BaseExc
         Replica(apply=raising(error)).submit(b"a")
 
 
+@pytest.mark.parametrize(
+    "error", [MemoryError, type("Huge", (CommandFailed,), {"__str__": raising(MemoryError)})]
+)
+@pytest.mark.parametrize("names", [("query", "watch"), ("query_needs",)])
+def test_read_that_runs_out_of_memory_fails_alone(
+    error: type[BaseException], names: tuple[str, ...]
+) -> None:
+    working = dict.fromkeys(("command_needs", "query_needs", "watch"), returning(()))
+    replica = Replica(**working | dict.fromkeys(names, raising(error)))
+    replica.submit(b"grant\tann\tadminister\t\t", to=".access")
+    assert replica.executor.query("m", b"", "ann") == crashed(MemoryError)
+    assert replica.executor.watch("m", b"", "ann") == crashed(MemoryError)
+    assert list(map(type, replica.noted)) == [MemoryError] * 2
+    assert replica.submit(b"a") == [(Status.DONE, b"a")]
+
+
+@pytest.mark.parametrize("name", ["stirs", "stirred_queries"])
+def test_change_tracker_that_runs_out_of_memory_has_every_watch_polled(name: str) -> None:
+    replica = Replica(**{name: raising(MemoryError)})
+    assert replica.executor.changed_watches(by_query=True) == {}
+    assert list(map(type, replica.noted)) == [MemoryError]
+
+
 def test_result_that_spoofs_the_bytes_type_fails_the_command() -> None:
     ((status, data),) = Replica(apply=returning(Mock(spec=bytes))).submit(b"a")
     assert (status, data) == (Status.FAILED, b"the state machine returned Mock, not bytes")

@@ -284,8 +284,7 @@ def test_failing_query_returns_a_failed_status() -> None:
     executor = ExecutorDriver().executor
     assert executor.query("j", b"refuse") == (Status.FAILED, b"unknown")
     assert executor.query("x", b"")[0] == Status.FAILED
-    with pytest.raises(MemoryError):
-        executor.query("j", b"out of memory")
+    assert executor.query("j", b"out of memory") == (Status.FAILED, b"MemoryError")
 
 
 def test_watch_returns_a_result_once_the_state_changes() -> None:
@@ -295,8 +294,7 @@ def test_watch_returns_a_result_once_the_state_changes() -> None:
     log.apply(submit(session, 1, b"a"))
     assert log.executor.watch("j", b"0") == (Status.DONE, b"more")
     assert log.executor.watch("j", b"refuse") == (Status.FAILED, b"compacted")
-    with pytest.raises(MemoryError):
-        log.executor.watch("j", b"out of memory")
+    assert log.executor.watch("j", b"out of memory") == (Status.FAILED, b"MemoryError")
 
 
 def test_watch_on_a_state_machine_without_watch_support_fails() -> None:
