@@ -26,7 +26,7 @@ app = FastAPI(lifespan=lifespan)
 @app.get("/health")
 async def health() -> dict[str, bool]:
     if not app.state.replica.is_running:
-        raise HTTPException(503, "the replica has stopped")
+        raise HTTPException(503, "the replica has stopped or hangs")
     return {"leader": app.state.replica.is_leader}
 
 

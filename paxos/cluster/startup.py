@@ -22,10 +22,13 @@ from paxos.cluster.storage import open_storage
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.logging import setup as log_setup
+from paxos.logging.flight_recorder import FlightRecorder
 from paxos.replay.history import read_history
 from paxos.replay.record import NodeRun, is_built_in, read_record
 from paxos.replay.recorder import RecordingConfig
 from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
+from paxos.replay.unfinished import log_unfinished
+from paxos.runtime.watchdog import Watchdog
 from paxos.storage.base import Storage, StorageError
 from statemachines.typed import Machine
 from statemachines.typed.findings import EXEMPTION_COMMENT
@@ -144,8 +147,12 @@ async def _check_replay(
             # If the log itself is the cause, loading it fails next, and gives the fix.
             log_setup.logger(node=node).warning("the replay check was skipped", why=str(error))
         else:
+            with log_setup.recording_to(FlightRecorder(directory)):
+                log = log_setup.logger(node=node)
+            log_unfinished(node, history.entries, history.record, history.latest)
             # Not in a worker thread: a state machine is only ever used by its node's thread.
-            check_at_startup(history, run, machines)
+            with Watchdog(log):
+                check_at_startup(history, run, machines)
             return RecordingConfig(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
     return RecordingConfig(

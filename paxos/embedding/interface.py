@@ -30,7 +30,11 @@ class Node(Protocol):
 
     @property
     def is_running(self) -> bool:
-        """Whether the node has neither stopped nor failed. This never blocks."""
+        """Whether the node has not stopped or failed, and does not hang. This never blocks.
+
+        A node hangs after 30 s in one command, timer or query, or after 10 minutes in other work,
+        such as a migration. If that call returns, this is true again.
+        """
 
     @property
     def failure(self) -> BaseException | None:

@@ -107,7 +107,7 @@ class _NodeFacade:
 
     @property
     def is_running(self) -> bool:
-        """Whether the node has neither stopped nor failed. This never blocks."""
+        """Whether the node has not stopped or failed, and does not hang; see ``paxos.Node``."""
         return self._node.is_running and self._thread.pid == os.getpid()
 
     @property

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Literal, TextIO
 
@@ -137,6 +138,16 @@ class NodeLog:
 
 recorder: ContextVar[FlightRecorder | None] = ContextVar("recorder", default=None)
 """The flight recorder for loggers that are created in this context."""
+
+
+@contextmanager
+def recording_to(flight_recorder: FlightRecorder | None) -> Iterator[None]:
+    """Set the flight recorder of the loggers that are created in the block."""
+    token = recorder.set(flight_recorder)
+    try:
+        yield
+    finally:
+        recorder.reset(token)
 
 
 def logger(**fields: object) -> NodeLog:

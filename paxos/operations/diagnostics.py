@@ -37,6 +37,11 @@ FOREIGN_PEER_REMEDY = (
     " merged, so move it aside"
 )
 
+STUCK_NODE_HINT = (
+    "If a node runs but does not respond, or keeps exiting, a command may hang or run out of"
+    " memory: its log names the command, and so does `paxos doctor` on its machine, with PAXOS_DATA"
+)
+
 _EDGE_REMEDIES = {
     "unreachable": "check the network and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
@@ -289,7 +294,7 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
-            f" URL DIR`); if it will not return: `paxos member remove {node}`"
+            f" URL DIR`); if it will not return: `paxos member remove {node}`. {STUCK_NODE_HINT}"
         ),
         is_urgent=role in ("voter", "witness"),
     )

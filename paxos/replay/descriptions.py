@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos.core.messages import Result
 from paxos.core.serving.results import REJECTED_PLACEHOLDER
-from paxos.core.state_machine import CRASH_PREFIX, StateMachine
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, StateMachine, request_name
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
@@ -71,12 +71,24 @@ def _describe_failure(data: bytes) -> str:
 
 def decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
     """Decode a logged command, without its idempotency key or its place in an edge's queue."""
-    kind, fields, _ = parse(command)
-    if kind == KEYED_COMMAND:
-        command = KeyedCommand.parse(fields).command
-    elif kind == SENT_COMMAND and isinstance(sent := SentCommand.parse(fields).command, bytes):
-        command = sent
-    return decode_request(command, machine._commands)
+    return decode_request(unwrap_command(command), machine._commands)
+
+
+def unwrap_command(command: bytes) -> bytes:
+    """Remove the idempotency key or the place in an edge's queue. Other bytes stay as they are."""
+    name = request_name(command)
+    with suppress(CommandFailed):  # a malformed wrapper is shown as it is
+        if name == KEYED_COMMAND.encode():
+            return KeyedCommand.parse(parse(command)[1]).command
+        if name == SENT_COMMAND.encode():
+            sent = SentCommand.parse(parse(command)[1]).command
+            return sent if isinstance(sent, bytes) else command
+    return command
+
+
+def command_name(command: bytes) -> str:
+    """Return the wire name of a typed command, or "". This runs none of the application's code."""
+    return request_name(unwrap_command(command)).decode(errors="replace")
 
 
 def idempotency_key(command: bytes) -> str | None:

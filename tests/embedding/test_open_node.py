@@ -493,5 +493,9 @@ def test_exit_on_failure_ends_the_process_with_the_traceback(file: ClusterFile) 
         check=False,
     )
     assert (done.returncode, done.stdout) == (1, "started\n")
-    assert done.stderr.startswith("node failed: node=1")
-    assert done.stderr.endswith("\nMemoryError: no room for this\n")
+    first, second, *_, error, problem, remedy = done.stderr.splitlines()
+    assert first.startswith("out of memory: node=1")
+    assert second.startswith("node failed: node=1")
+    assert error == "MemoryError: no room for this"
+    assert problem.startswith("the command Fragile.apply in slot ")
+    assert "`paxos doctor`" in remedy

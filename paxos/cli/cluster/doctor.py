@@ -31,10 +31,11 @@ from paxos.formation.settings import NodeSettings, read_settings, resolve_data_p
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
-from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
+from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
 from paxos.operations.stalls import check_inline_calls, check_stalls
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
+from paxos.operations.stuck_commands import check_commands
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import CredentialsInvalid
 
@@ -52,13 +53,16 @@ def doctor(target: Target) -> None:
     Checks disks, clocks, open file limits, ports, addresses and certificates on this machine, and
     the health of the reachable replicas. Run it on each machine, with the node's variables.
     Addresses and certificates are checked once the node has run. It reads back what a restore
-    from the archive needs, and changes nothing.
+    from the archive needs, and changes nothing. If the node is down or hangs, it reads the data
+    directory, and names the command that may be the cause.
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     A stopped cluster is one, except before the first start of this machine's node.
     """
     responses = run(partial(fetch_statuses, target, use_full_timeout=True))
-    checks = [] if target.file is None else _check_host(target.file, responses)
+    checks: list[PreflightResult] = []
+    if target.file is not None:
+        checks += [*_check_logs(target.file, responses), *_check_host(target.file, responses)]
     options = click.get_current_context().params
     is_local = not (options["endpoints"] or options["config_file"])
     if is_local:
@@ -85,6 +89,18 @@ def doctor(target: Target) -> None:
 
 def _local_directories(cluster: ClusterFile) -> list[Path]:
     return [path for e in cluster.entries if (path := cluster.data_directory(e.id)).is_dir()]
+
+
+def _check_logs(
+    cluster: ClusterFile, responses: Sequence[NodeResponse]
+) -> Iterator[PreflightResult]:
+    """Look for a command that keeps a member on this machine down, or the whole cluster."""
+    documents = [each.document for each in responses if each.document]
+    has_leader = any(each["role"] == "leader" for each in documents)
+    serving = {each["node"] for each in documents if has_leader}
+    for node in _current_nodes(cluster, responses):
+        if node not in serving and (directory := cluster.data_directory(node)).is_dir():
+            yield from check_commands(node, directory)
 
 
 def _format_verdict(check: PreflightResult) -> str:
@@ -139,11 +155,7 @@ def _read_archive(target: Target, responses: Sequence[NodeResponse]) -> Iterator
         yield check_restorable(document["archive"]["location"], document["cluster_id"])
 
 
-def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
-    checks = [
-        preflight.check_addresses(cluster),
-        preflight.check_open_files(cluster.serving.clients_max),
-    ]
+def _current_nodes(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[NodeId]:
     nodes = [entry.id for entry in cluster.entries]
     latest = latest_configuration(each.document for each in responses if each.document)
     if latest is not None:
@@ -152,6 +164,15 @@ def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list
         nodes = [
             node for node in nodes if configuration.member(node) or node >= configuration.next_node
         ]
+    return nodes
+
+
+def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
+    checks = [
+        preflight.check_addresses(cluster),
+        preflight.check_open_files(cluster.serving.clients_max),
+    ]
+    nodes = _current_nodes(cluster, responses)
     for node in nodes:
         directory = cluster.data_directory(node)
         if directory.is_dir():
@@ -186,7 +207,8 @@ async def _check_cluster(
             if is_new:
                 warn(text)
                 return []
-            problem = Diagnostic(text, "start the nodes, or check the URLs; see `paxos status`")
+            remedy = f"start the nodes, or check the URLs; see `paxos status`. {STUCK_NODE_HINT}"
+            problem = Diagnostic(text, remedy)
             return [PreflightResult("replicas", f"0 of {len(responses)} responded", (problem,))]
         findings = tuple(Diagnostic(each.reason) for each in stuck)
         return [PreflightResult("replicas", "none serves this cluster", findings)]

@@ -365,6 +365,10 @@ def translate_node_errors(corruption_hint: str, data_loss_hint: str) -> Iterator
             f"the node stopped because an internal invariant was violated: {error}",
             "This is a bug. Keep the data directory, and report it.",
         ) from error
+    except MemoryError as error:
+        if not (notes := getattr(error, "__notes__", None)):
+            raise  # no command is to blame, so only the traceback can tell the cause
+        raise CommandError(Exit.REFUSED, f"MemoryError: {notes[0]}", *notes[1:]) from error
     except MachineInvalid as error:  # it has a line for each finding
         raise CommandError(Exit.USAGE, *str(error).splitlines()) from error
     except (StorageError, TransportError, ConfigurationInvalid) as error:

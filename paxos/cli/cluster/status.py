@@ -35,7 +35,13 @@ from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
-from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose, split_remedy
+from paxos.operations.diagnostics import (
+    STUCK_NODE_HINT,
+    Diagnostic,
+    check_divergence,
+    diagnose,
+    split_remedy,
+)
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
 from paxos.operations.status import cluster_document, describe_archive
 from paxos.security.credentials import expiry_warning
@@ -94,7 +100,7 @@ def status(target: Target, check: bool) -> None:
             cause, remedy, _ = split_remedy(reason.partition(WAITING_PREFIX)[2])
             warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
-        hint = "Are they running? Start each with `paxos serve`."
+        hint = f"Are they running? Start each with `paxos serve`. {STUCK_NODE_HINT}."
         if waiting:
             hint = (
                 "A node that is waiting gives the reason and the fix above. Start any that is down."
