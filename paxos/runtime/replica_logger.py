@@ -21,6 +21,7 @@ class ReplicaLogger:
 
     def __init__(self, replica: Replica, log: NodeLog, totals: RequestTotals) -> None:
         self._replica = replica
+        self.timer_errors: dict[str, str] = {}
         self._log = log
         self._totals = totals
         self._leader: NodeId = 0  # as last logged
@@ -55,7 +56,12 @@ class ReplicaLogger:
             if name != ROSTER_NAME and self._logged_versions.get(name) != entry.version:
                 self._logged_versions[name] = entry.version
                 self._log.info("machine version", machine=name, version=entry.version, slot=slot)
-        self._command_errors.log_timer_errors(self._replica.executor.timer_errors())
+        self.check_timers()
+
+    def check_timers(self) -> None:
+        """Update and log ``timer_errors``. This runs user code, so call it only in an iteration."""
+        self.timer_errors = self._replica.executor.timer_errors()
+        self._command_errors.log_timer_errors(self.timer_errors)
 
     def log_divergence(self) -> None:
         """Log the peers whose results differ from this node's."""

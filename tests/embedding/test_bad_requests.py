@@ -84,6 +84,11 @@ class NextReport(typed.Watch[PlainShop, list[int]]):
         return [sum(state.sold.values())] * self.days
 
 
+@dataclass(frozen=True)
+class Export(Report, background=True):
+    pass
+
+
 def convert(state: Shop, at: paxos.Stamp) -> Shop:
     visit("migration")
     return state
@@ -97,7 +102,7 @@ class Service:
         self.release = threading.Event()
 
     def open(self, state: type = Shop, version: int = 1) -> Any:
-        classes = (state, Sell, Report, NextReport)
+        classes = (state, Sell, Report, NextReport, *[Export] * (state is Shop))
         machine = typed.Machine(*classes, check_determinism=False)
         if version > 1:
             machine = typed.Machine(
@@ -152,6 +157,8 @@ def test_read_or_watch_that_runs_out_of_memory_fails_alone(service: Service, sta
             lambda days: shop.read(Report(days), max_age=60),
             lambda days: shop.watch(NextReport(days)),
         ]
+        if state is Shop:
+            reads.append(lambda days: shop.read(Export(days)))
         for read in reads:
             sold = sell(node)
             with pytest.raises(paxos.CommandCrashed, match="MemoryError"):

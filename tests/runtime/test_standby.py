@@ -27,12 +27,11 @@ class Host:
     """A standby whose callbacks the test can wait for, with one machine that runs ``body``."""
 
     def __init__(self):
-        self.announced, self.finished, self.hung = SimpleQueue(), SimpleQueue(), SimpleQueue()
+        self.announced, self.finished = SimpleQueue(), SimpleQueue()
         self.standby = Standby(
             lambda client, _: self.announced.put(client),
             0.02,
             self.finished.put,
-            self.hung.put,
             print,
         )
         self.executor = Executor({"m": Machine()}, codec.unpack_batch, 10, 10)
@@ -175,14 +174,6 @@ def test_naming_a_call_does_not_change_it(host):
     machine = type("Machine", (), {"query": query})()
     host.executor.versions.machines["m"] = machine
     assert host.query(None, can_interrupt=False) == (Status.DONE, b"\x02\x00")
-
-
-def test_hanging_call_is_reported_while_it_runs(host, monkeypatch):
-    monkeypatch.setattr(standby_module, "HUNG_POLLS", 3)
-    outcome = host.query(
-        lambda: host.hung.get(timeout=HANG_GUARD_S).name.encode(), can_interrupt=False
-    )
-    assert outcome == (Status.DONE, b"Machine.query")
 
 
 def test_sleeping_standby_wakes_for_the_next_call(host):
