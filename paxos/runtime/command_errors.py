@@ -54,6 +54,8 @@ class CommandErrorLogger:
         if isinstance(error, NotAllowed):
             self._log_limiter.warn("refused", str(error), time.monotonic(), slot=slot)
             return
+        if isinstance(error, MemoryError):  # its frames hold whatever the read has allocated
+            traceback.clear_frames(error.__traceback__)
         kind = machine, type(error), _traceback_lines(error.__traceback__)
         if kind in self._logged_errors or len(self._logged_errors) == DISTINCT_ERRORS_MAX:
             return
