@@ -13,7 +13,7 @@ SHARES = 20
 COMMITS_MAX = 50
 
 TASKS = ("paxos/tasks", "statemachines/task_log", "statemachines/worker", "statemachines/placement")
-DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py")
+DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py", "paxos/forks.py")
 
 OTHER_SUBJECTS = {
     "tests/architecture": (),  # none of these rotate
