@@ -12,6 +12,7 @@ from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, StateMachine, 
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
+from statemachines.typed.defaults import DEFAULT_VALUE_MARKER
 from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.marks import SENT_COMMAND, SentCommand
 from statemachines.typed.requests import decode_request, decode_request_result, parse
@@ -84,6 +85,11 @@ def unwrap_command(command: bytes) -> bytes:
             sent = SentCommand.parse(parse(command)[1]).command
             return sent if isinstance(sent, bytes) else command
     return command
+
+
+def format_command(command: bytes) -> str:
+    """Like ``describe_command``, but without running the application's code."""
+    return format_bytes(unwrap_command(command)).replace(f"{DEFAULT_VALUE_MARKER!r}: None, ", "", 1)
 
 
 def command_name(command: bytes) -> str:

@@ -16,8 +16,7 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.rehearsal import RehearsalCoordinator
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
-from paxos.logging.format_bytes import format_bytes
-from paxos.replay.descriptions import command_name, unwrap_command
+from paxos.replay.descriptions import command_name, format_command
 from paxos.runtime.thread_inspection import is_user_frame
 
 _KINDS = {
@@ -75,5 +74,5 @@ def identify_call(stack: Iterable[tuple[FrameType, int]]) -> RunningCall:
     call.name = call.function
     if command is not None:
         call.name = command_name(command) or call.function
-        call.command = format_bytes(unwrap_command(command))
+        call.command = format_command(command)
     return call

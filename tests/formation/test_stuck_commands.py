@@ -61,8 +61,11 @@ def test_command_that_no_node_finished_is_named_and_can_be_rejected(
     with pytest.raises(paxos.OutcomeUnknown):
         add_show(hosts, TOO_MANY, timeout=5)
     first = wait_until_quorum_is_stuck(hosts)[0]
-    slot = slot_after("AddShow in", doctor(hosts, first))
+    report = doctor(hosts, first)
+    assert "could not listen" not in report
+    slot = slot_after("AddShow in", report)
     status = hosts.run(first, "status", "--check", status=None)
+    assert "needs attention" in status or "no replica responded" in status
     assert "`paxos doctor`" in " ".join(status.split())
 
     hosts.kill("abc")
@@ -76,7 +79,7 @@ def test_command_that_no_node_finished_is_named_and_can_be_rejected(
         if name in stuck and fault != "killed":
             for text in (report, hosts.log(name)):
                 assert f"the command AddShow in slot {slot}" in text
-                assert str(TOO_MANY) in text
+                assert f"['AddShow', {{'seats': {TOO_MANY}}}]" in text
                 assert "raise CommandFailed" in text
 
     start(hosts, "abc", "rejected")

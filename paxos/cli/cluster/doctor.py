@@ -38,6 +38,7 @@ from paxos.operations.status import NodeResponse, cluster_document, describe_arc
 from paxos.operations.stuck_commands import check_commands
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import CredentialsInvalid
+from paxos.storage.lock import read_holder_pid
 
 EXAMPLES = [
     ("run on each machine before starting its node, and periodically afterwards", "paxos doctor"),
@@ -132,7 +133,8 @@ def _check_environment(
         for variable, intended in settings.misspelled.items():
             warn(f"{variable} is not a setting", hint=f"Did you mean {intended}?")
         own = [each for each in responses if settings.placement.is_at(each.url)]
-        if not any(each.document or _is_stuck(each) for each in own):
+        has_process = read_holder_pid(settings.data) is not None  # a hung node has its ports
+        if not has_process and not any(each.document or _is_stuck(each) for each in own):
             yield from _check_before_start(settings)
 
 
