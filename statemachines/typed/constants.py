@@ -2,22 +2,26 @@
 
 After ``state.carts[user] = EMPTY``, an ``append`` to that cart also changes the constant. The state
 keeps only an encoded copy, but the next user's cart would start with the item, until a restart. So
-a constant that a call has put into the state gets its content back when the call ends. So does the
-default in ``state.carts.get(user, EMPTY)``, and after a failure any constant that the code assigns
-to a variable: a command may change those before it stores them.
+a constant that a call has put into the state gets back the content that it had before that call.
+Any other object is left alone, because the program may change it on purpose, from any thread.
 
-Any other object is left alone, because the program may change it on purpose.
+Slots of feature level 10 keep their rule, on which results may depend: a constant gets the content
+that it had at the first call. So does the default in ``state.carts.get(user, EMPTY)``, and after a
+failure any constant that the code assigns to a variable, even if no call has stored them.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain
-from operator import is_not
+from operator import call, is_not
+from threading import local
 from typing import Any
 
-from paxos.core.config import FEATURE_TYPED_RULES
+from paxos.core.config import FEATURE_HOST_ISOLATION, FEATURE_TYPED_RULES
 from statemachines.typed.determinism import ScanResult
 from statemachines.typed.encoding import SCALARS
 from statemachines.typed.level import level_in_force
@@ -29,6 +33,28 @@ from statemachines.typed.table import Table
 
 _CONTAINER_TYPES = (list, deque, set, dict, SortedMap)
 
+COPIED_ITEMS_MAX = 1000
+"""How many items of constants are copied before each call, so that a large table slows no write.
+
+The others are taken to have the content of the first call.
+"""
+
+_ITEMS_PER_COPY = 10  # what a copy costs besides its items
+
+_logger = logging.getLogger("paxos")
+
+
+class _ThreadState(local):
+    """What one thread knows. A rehearsal in the background must not disturb a running command."""
+
+    def __init__(self) -> None:
+        # By identity, the functions that copy the parts within ``COPIED_ITEMS_MAX``.
+        self.copiers: dict[int, Callable[[], Any]] | None = None
+        # Their results at the start of the running call.
+        self.copies: dict[int, Any] = {}
+        # The identities of the parts that any call has stored.
+        self.stored: dict[int, None] = {}
+
 
 class SharedConstants:
     """The mutable objects outside the state that a machine's commands can reach.
@@ -36,43 +62,107 @@ class SharedConstants:
     Args:
         scans: The scans of its code.
         flat_fields: The fields of the state whose items are immutable, and need no search.
+        classes: The state class, and then the classes that it can hold.
     """
 
-    def __init__(self, scans: list[ScanResult], flat_fields: list[str]) -> None:
+    def __init__(
+        self, scans: list[ScanResult], flat_fields: list[str], classes: tuple[type, ...]
+    ) -> None:
         self._constants = [each for scan in scans for each in scan.constants]
         self._fallbacks = [each for scan in scans for each in scan.fallbacks]
         self._aliased = [each for scan in scans for each in scan.aliased]
         self._flat_fields = flat_fields
+        self._classes = classes
         # By identity, each mutable part of a constant, with its content at the first call that may
         # change the state. None before that call.
         self._originals: dict[int, tuple[Any, list[Any]]] | None = None
-        # Those of ``_originals`` that a call may have changed, until they are restored.
+        # Those of ``_originals`` that a call below level 11 may have changed, until restored.
         self._exposed: dict[int, tuple[Any, list[Any]]] = {}
+        self._thread = _ThreadState()
+        self._has_warned = False
 
     def begin(self) -> None:
         """Start a call that may change the state."""
         if self._originals is None:  # not earlier, so that the program can fill them at its start
             parts = _mutable_parts(self._constants)
             self._originals = {identity(each): (each, _content(each)) for each in parts}
-        self._restore()
+        if self._exposed:
+            self._restore_exposed()
+        if level_in_force() >= FEATURE_HOST_ISOLATION:
+            thread = self._thread
+            if thread.copiers is None or sum(map(len, thread.copies.values())) > COPIED_ITEMS_MAX:
+                thread.copiers = dict(self._select_copiers())
+            copies = map(call, thread.copiers.values())
+            thread.copies = dict(zip(thread.copiers, copies, strict=True))
+
+    def _select_copiers(self) -> Iterator[tuple[int, Callable[[], Any]]]:
+        assert self._originals is not None
+        remaining = COPIED_ITEMS_MAX
+        for key, (value, _) in self._originals.items():  # outer objects come first
+            if self._can_store(value):
+                copier = value.copy if type(value) in (list, dict) else partial(_content, value)
+                if (cost := len(copier()) + _ITEMS_PER_COPY) <= remaining:
+                    remaining -= cost
+                    yield key, copier
+
+    def _can_store(self, value: Any) -> bool:
+        return isinstance(value, _CONTAINER_TYPES) or type(value) in self._classes
 
     def end(self, used: dict[str, Any], *, has_failed: bool = False) -> None:
         """End a call, given the fields that it has used, after they were encoded."""
-        assert self._originals is not None
+        originals = self._originals
+        assert originals is not None
         searched = [value for name, value in used.items() if name not in self._flat_fields]
-        searched += self._fallbacks + self._aliased if has_failed else self._fallbacks
-        for key in map(identity, chain(used.values(), _mutable_parts(searched))):
-            if key in self._originals:
-                self._exposed[key] = self._originals[key]
-        self._restore()
+        parts = map(identity, chain(used.values(), _mutable_parts(searched)))
+        stored = dict.fromkeys(filter(originals.__contains__, parts))
+        thread = self._thread
+        thread.stored |= stored
+        if level_in_force() < FEATURE_HOST_ISOLATION:
+            suspects = self._fallbacks + self._aliased if has_failed else self._fallbacks
+            for key in chain(stored, map(identity, _mutable_parts(suspects))):
+                if key in originals:
+                    self._exposed[key] = originals[key]
+            self._restore_exposed()
+            return
+        for key in stored:
+            value, original = originals[key]
+            if self._can_store(value):
+                _restore(value, _content(thread.copies.get(key, original)))
+        if has_failed:
+            self._check_unstored()
 
-    def _restore(self) -> None:
+    def _check_unstored(self) -> None:
+        """Look for a constant that a failed call has changed before it could store it."""
+        assert self._originals is not None
+        for key, copy in self._thread.copies.items():
+            value = self._originals[key][0]
+            if key in self._thread.stored:
+                _restore(value, _content(copy))
+            elif not self._has_warned and _differs(value, _content(copy)):
+                self._has_warned = True
+                _logger.warning(
+                    "a %s outside the state changed during a failed command of %s. If the command"
+                    " changed it, replicas can diverge: change a copy, such as list(EMPTY)",
+                    type(value).__qualname__,
+                    self._classes[0].__qualname__,
+                )
+
+    def _restore_exposed(self) -> None:
         # A slot of a lower level must see the changes of the slots before it, as it did then.
-        while self._exposed and level_in_force() >= FEATURE_TYPED_RULES:
-            value, original = self._exposed.popitem()[1]
-            content = _content(value)
-            if len(content) != len(original) or any(map(is_not, content, original)):
-                _set_content(value, original)
+        while self._exposed and (level := level_in_force()) >= FEATURE_TYPED_RULES:
+            key, (value, original) = self._exposed.popitem()
+            if level < FEATURE_HOST_ISOLATION or key in self._thread.stored:
+                _restore(value, original)
+
+
+def _differs(value: Any, original: list[Any]) -> bool:
+    content = _content(value)
+    return len(content) != len(original) or any(map(is_not, content, original))
+
+
+def _restore(value: Any, original: list[Any]) -> None:
+    if _differs(value, original):
+        _set_content(value, original)
 
 
 def _mutable_parts(values: Iterable[Any]) -> Iterator[Any]:

@@ -113,7 +113,7 @@ class Generation:
         if any(each.constants for each in scans):
             fields = self.layout.fields.values()
             flat_fields = [each.attribute for each in fields if not each.value_form.can_change]
-            self.layout.constants = SharedConstants(scans, flat_fields)
+            self.layout.constants = SharedConstants(scans, flat_fields, self._scanned_classes)
 
     @property
     def _scanned_classes(self) -> tuple[type, ...]:

@@ -4,6 +4,7 @@ import contextlib
 from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import ClassVar
+from unittest.mock import Mock
 
 import pydantic
 import pytest
@@ -79,6 +80,10 @@ def define(find_items):
     return typed.Machine(Shop, Add), Add
 
 
+def adopt_level(machine, level):
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+
+
 def submit(machine, command):
     at = Stamp(1, 0, 0)
     at.feature = 9
@@ -86,8 +91,10 @@ def submit(machine, command):
 
 
 @pytest.mark.parametrize("find_items", WAYS.values(), ids=WAYS)
-def test_each_user_gets_only_their_own_item(find_items):
+@pytest.mark.parametrize("level", [10, 11])
+def test_each_user_gets_only_their_own_item(find_items, level):
     machine, add = define(find_items)
+    adopt_level(machine, level)
     assert submit(machine, add("ann", "tea")) == ["tea"]
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
@@ -96,19 +103,21 @@ def test_each_user_gets_only_their_own_item(find_items):
     assert (EMPTY, GUEST, MODEL.model_fields_set) == ([], Cart([]), set())
 
 
-def test_constant_that_stands_in_for_a_missing_value_is_restored_although_it_is_not_stored():
+def test_constant_that_stands_in_for_a_missing_value_is_restored_at_level_10():
     machine, add = define(lambda shop, user: shop.lists.get(user, EMPTY))
+    adopt_level(machine, 10)
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
 
 
-def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored():
+def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored_at_level_10():
     def find_items(shop, user):
         items = shop.lists.get(user) or EMPTY
         return items
 
     machine, add = define(find_items)
+    adopt_level(machine, 10)
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert EMPTY == []
@@ -132,10 +141,11 @@ def test_items_of_an_immutable_list_are_not_searched_for_constants(monkeypatch):
     assert (1, 2) not in visited
 
 
-def test_slot_of_level_9_replays_with_the_changed_constant():
+@pytest.mark.parametrize("later", [10, 11])
+def test_slot_of_level_9_replays_with_the_changed_constant(later):
     machine, add = define(WAYS["list"])
-    for level, user, items in [(9, "a", ["a"]), (9, "b", ["a", "b"]), (10, "c", ["c"])]:
-        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+    for level, user, items in [(9, "a", ["a"]), (9, "b", ["a", "b"]), (later, "c", ["c"])]:
+        adopt_level(machine, level)
         assert submit(machine, add(user, user)) == items
 
 
@@ -158,3 +168,76 @@ def test_table_that_commands_only_read_costs_them_nothing():
                 till.total += len(each)
 
     assert typed.Machine(Till, Pay)._store.layout.constants is None
+
+
+@dataclass
+class Settings:
+    limit: int = 100
+    banned: list[str] = field(default_factory=list)
+
+
+def read_through_variable(settings, meanwhile):
+    def find_items(shop, user):
+        current = settings
+        meanwhile()
+        return [str(current.limit)]
+
+    return find_items
+
+
+def read_as_fallback(settings, meanwhile):
+    def find_items(shop, user):
+        meanwhile()
+        return list(shop.lists.get(user, settings.banned))
+
+    return find_items
+
+
+@pytest.mark.parametrize("read", [read_through_variable, read_as_fallback])
+def test_object_that_commands_only_read_keeps_changes_from_between_and_during_them(read):
+    settings, other_thread = Settings(), Mock()
+    machine, add = define(read(settings, other_thread))
+    submit(machine, add("ann", "tea"))
+    settings.limit = 5
+    settings.banned.append("between")
+    other_thread.side_effect = lambda: settings.banned.append("during")
+    submit(machine, add("ann", "tea"))
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert settings == Settings(5, ["between", "during", "during"])
+
+
+def test_stored_object_keeps_what_the_program_has_changed_between_commands():
+    gifts = []
+    machine, add = define(lambda shop, user: shop.lists.setdefault(user, gifts))
+    submit(machine, add("ann", "tea"))
+    gifts.append("mug")
+    assert submit(machine, add("bob", "milk")) == ["mug", "milk"]
+    assert gifts == ["mug"]
+
+
+def test_large_constant_is_protected_without_a_copy_for_each_command():
+    large = ["x"] * constants.COPIED_ITEMS_MAX
+    machine, add = define(lambda shop, user: shop.lists.setdefault(user, large))
+    submit(machine, add("ann", "tea"))
+    assert "tea" not in large
+    assert large not in machine._store.layout.constants._thread.copies.values()
+
+
+def define_storing_late(empty):
+    return define(lambda shop, user: empty if user == "eve" else shop.lists.setdefault(user, empty))
+
+
+def test_constant_that_was_stored_before_is_restored_after_a_failure():
+    machine, add = define_storing_late([])
+    submit(machine, add("ann", "tea"))
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert submit(machine, add("bob", "milk")) == ["milk"]
+
+
+def test_change_of_an_unstored_object_during_a_failed_command_is_logged(caplog):
+    machine, add = define_storing_late([])
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert "a list outside the state changed during a failed command of Shop" in caplog.text
