@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import fields
+from inspect import unwrap
 from types import new_class
 from typing import Any, NoReturn
 
@@ -12,6 +14,7 @@ from statemachines.typed.caching import cache_by_class
 from statemachines.typed.cells import Cell, DictCell
 from statemachines.typed.index_entries import IndexEntries
 from statemachines.typed.layout import StateLayout
+from statemachines.typed.reports import CHARACTERS_SHOWN_MAX, clip, shorten_reports, summarize_items
 from statemachines.typed.state import State, read_only_error
 
 _get_attributes = vars(State)["__dict__"].__get__
@@ -50,12 +53,13 @@ class _LazyField:
 
 
 def make_lazy_state(
-    layout: StateLayout, load: Callable[[str], Any], *, is_writable: bool
+    layout: StateLayout, cells: dict[str, Cell], load: Callable[[str], Any], *, is_writable: bool
 ) -> tuple[Any, dict[str, Any]]:
     """Return a state that gets its fields from ``load``, and its attributes that are in use."""
     cls: type = layout.cls
     state = object.__new__(_lazy_class(cls, layout.attributes, is_writable))
     object.__setattr__(state, "__load__", load)
+    object.__setattr__(state, "__cells__", cells)
     return state, _get_attributes(state)
 
 
@@ -82,7 +86,7 @@ def _lazy_class(cls: Any, attributes: tuple[str, ...], is_writable: bool) -> Any
 
     members = {
         **{name: _LazyField(name) for name in attributes},
-        "__slots__": ("__load__",),
+        "__slots__": ("__cells__", "__load__"),
         "__module__": cls.__module__,
         "__qualname__": cls.__qualname__,
         "__class__": property(lambda state: cls),
@@ -95,7 +99,34 @@ def _lazy_class(cls: Any, attributes: tuple[str, ...], is_writable: bool) -> Any
         members["__setattr__"] = refuse_change
     elif cls.__setattr__ is State.__setattr__:
         members["__setattr__"] = object.__setattr__  # that of ``State`` is slower
-    return new_class(cls.__name__, (cls,), exec_body=lambda namespace: namespace.update(members))
+    lazy = new_class(cls.__name__, (cls,), exec_body=lambda namespace: namespace.update(members))
+    shorten_reports(lazy, _summarize_state)
+    return lazy
+
+
+def _summarize_state(state: Any) -> str:
+    """Describe a state in a report, without loading a field."""
+    cls = state.__class__
+    code = getattr(unwrap(cls.__repr__), "__code__", None)
+    if code is None or not code.co_qualname.startswith("__create_fn__"):
+        return clip(cls.__repr__(state))  # not the one of ``dataclass``, so it may hide a secret
+    parts = (f"{f.name}={_summarize_field(state, f.name)}" for f in fields(cls) if f.repr)
+    return f"{cls.__qualname__}({', '.join(parts)})"
+
+
+def _summarize_field(state: Any, name: str) -> str:
+    cell = state.__cells__[name]
+    loaded = _get_attributes(state)
+    value = loaded.get(name, cell.stored)
+
+    def describe() -> str:
+        return repr(value if name in loaded else cell.copy_value())
+
+    if isinstance(value, bytes) and len(value) > CHARACTERS_SHOWN_MAX:
+        return f"<{len(value)} bytes>"
+    if isinstance(value, Collection) and not isinstance(value, str | bytes):
+        return summarize_items(value, describe)
+    return clip(describe())
 
 
 def _create(cls: type, values: dict[str, Any]) -> Any:

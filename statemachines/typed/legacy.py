@@ -31,6 +31,7 @@ from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.plain_store import snapshot_serializer
+from statemachines.typed.reports import short_in_reports
 from statemachines.typed.serializers import Convert
 from statemachines.typed.snapshots import encode_batches, restore_batch
 from statemachines.typed.state import StateError, read_only_error
@@ -71,6 +72,7 @@ class WriteGuard:
             raise read_only_error(f"{type(self.state).__qualname__}.{name}")
 
 
+@short_in_reports
 class Container:
     """The parts that the two containers share.
 

@@ -19,6 +19,7 @@ from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.caching import cache_by_class
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.reports import short_in_reports
 from statemachines.typed.text_values import as_plain
 
 _SELF_ORDERING_TYPES = (str, int, bytes, UUID, date, timedelta)
@@ -85,6 +86,7 @@ def _sort(items: Iterator[Any]) -> list[Any]:
     return result
 
 
+@short_in_reports
 class OrderedFrozenSet(frozenset[Any]):
     """A ``frozenset`` that iterates in sorted order."""
 
@@ -104,6 +106,7 @@ class OrderedFrozenSet(frozenset[Any]):
         return _restore, (frozenset, [*self])
 
 
+@short_in_reports
 class OrderedSet(set[Any]):
     """A ``set`` that iterates in sorted order, and whose ``pop`` returns the first item."""
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any
 
+from statemachines.typed.reports import short_in_reports
+
 if TYPE_CHECKING:
     from statemachines.typed.table import Table
 
 
+@short_in_reports
 class TableKeys(KeysView[Any]):
     """Like ``dict_keys``."""
 
@@ -24,6 +27,7 @@ class TableKeys(KeysView[Any]):
         return f"dict_keys({list(self)!r})"
 
 
+@short_in_reports
 class TableValues(ValuesView[Any]):
     """Like ``dict_values``."""
 
@@ -42,6 +46,7 @@ class TableValues(ValuesView[Any]):
         return f"dict_values({list(self)!r})"
 
 
+@short_in_reports
 class TableItems(ItemsView[Any, Any]):
     """Like ``dict_items``."""
 
