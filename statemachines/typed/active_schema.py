@@ -9,7 +9,8 @@ can decode, ``result`` is its result type, and ``needs`` is whether it declares 
 ``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
 it has those of the timers. It is absent if there are none. From level 10, ``task_modules`` has the
 module of each such task that is identified by its module and name, and ``state_module`` that of the
-state class.
+state class. From level 11, ``decimal`` has the settings of the ``decimal`` context, unless they are
+the standard ones.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it,
@@ -46,6 +47,7 @@ from statemachines.typed.compatibility import (
     find_reordering,
     intersect,
 )
+from statemachines.typed.decimal_context import Settings
 
 SchemaDescription = dict[str, Any]
 
@@ -254,13 +256,18 @@ def _find_renaming(old: Iterable[str], new: Iterable[str]) -> tuple[str, str] | 
 
 
 def common_schema(
-    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool, feature: int
+    version: int,
+    descriptions: Sequence[bytes],
+    active: bytes,
+    may_widen: bool,
+    feature: int,
+    decimal: Settings,
 ) -> bytes | None:
     """Return the schema that all members can run; see ``HasSchema.common_schema``."""
     try:
         members = [_find_generation(json.loads(each), version) for each in descriptions]
         schema = _common_schema(
-            version, members, json.loads(active) if active else None, may_widen, feature
+            version, members, json.loads(active) if active else None, may_widen, feature, decimal
         )
     except PARSE_ERRORS:
         return None  # a member's machine is not typed, or its description is of a later release
@@ -278,6 +285,7 @@ def _common_schema(
     active: SchemaDescription | None,
     may_widen: bool,
     feature: int,
+    decimal: Settings,
 ) -> SchemaDescription | None:
     # Classes that also serve a later version may have commands that need its migrated state.
     exact_match = next((each for each in members if each["last"] == version), None)
@@ -295,6 +303,8 @@ def _common_schema(
         )
         return None
     modules = _common_task_modules(active or {}, members) if level >= FEATURE_TYPED_RULES else {}
+    if level_of(base) >= FEATURE_HOST_ISOLATION:
+        decimal = base.get("decimal", {})
     schema = {
         "state": base["state"],
         "timers": base["timers"],
@@ -303,6 +313,7 @@ def _common_schema(
         **({"transactional": True} if "transactional" in base else {}),
         **({"objects": True} if level >= FEATURE_OBJECT_STATE else {}),
         **({"level": level} if level > FEATURE_OBJECT_STATE else {}),
+        **({"decimal": decimal} if decimal and level >= FEATURE_HOST_ISOLATION else {}),
         "commands": dict(_common_commands(commands, members, version)),
     }
     return None if any(find_incompatibility(schema, each, version) for each in members) else schema

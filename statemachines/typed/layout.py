@@ -21,6 +21,7 @@ from statemachines.typed.arms import (
     schema_kind,
 )
 from statemachines.typed.constants import SharedConstants
+from statemachines.typed.decimal_context import settings_of
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index import find_indexes
 from statemachines.typed.index_entries import StoredIndex
@@ -119,7 +120,10 @@ class StateLayout:
         zoned_defaults: The fields whose default has a time zone that the initial state lacks. That
             state is not in the log, so it must be the same at every feature level.
         constants: The mutable constants that its commands may store, if the scan has found any.
-        decimal_context: The context that each call starts with, so that none can affect another.
+        decimal_context: The context in which it was created. Below feature level 11, each call of
+            an ``ObjectStore`` starts with a copy.
+        decimal_settings: The context that the program asks for, which a new cluster records. It
+            differs if a node's thread has called the factory; see ``paxos.cluster.machines``.
 
     Raises:
         TypeError: The class has a field that cannot be replicated.
@@ -135,6 +139,7 @@ class StateLayout:
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
         self.constants: SharedConstants | None = None
         self.decimal_context = decimal.getcontext().copy()
+        self.decimal_settings = settings_of(self.decimal_context)
         self.fields: dict[str, StateField] = {}
         errors = []
         for name, wire_name, annotation, *_ in declared_fields(cls):
@@ -170,6 +175,11 @@ class StateLayout:
         ]
         if self.zoned_defaults:
             self.factory = partial(_create_without_zones, factory, self.zoned_defaults)
+
+    def initial_state(self) -> Any:
+        """Return a new state. A snapshot omits defaults, so a computed one must never vary."""
+        with decimal.localcontext(self.decimal_context):
+            return self.factory()
 
     def _add_own_indexes(self) -> None:
         for spec in find_indexes(self.cls):

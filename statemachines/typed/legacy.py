@@ -470,7 +470,7 @@ class LegacyStore:
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
         self.layout = layout
-        self.state = state = layout.factory()
+        self.state = state = layout.initial_state()
         self._guard = WriteGuard(state)
         self._fields = tuple(layout.fields.values())
         # With two more names, the getter returns a tuple for any number of fields.
@@ -664,7 +664,7 @@ class LegacyStore:
                 decoded[name].append(field.value.store(value))
             else:
                 decoded[name] = value
-        store = cls(layout, layout.factory())
+        store = cls(layout, layout.initial_state())
         store._set_fields((fields[name], value) for name, value in decoded.items())
         return store
 

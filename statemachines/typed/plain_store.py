@@ -200,7 +200,7 @@ def _is_data_attribute(name: str, value: object) -> bool:
 
 def _build_state(layout: StateLayout, values: dict[str, Any]) -> Any:
     """Return a state with exactly these values, whatever its constructor does to its arguments."""
-    state = layout.factory()
+    state = layout.initial_state()
     if hasattr(state, "__post_init__") or layout.undeclared_attributes(state):
         # The constructor may derive other attributes from the fields, such as an index.
         defaults = {name: getattr(state, name) for name in layout.attributes}
