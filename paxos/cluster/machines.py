@@ -6,12 +6,14 @@ import importlib
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from decimal import Context, localcontext
 from pkgutil import resolve_name
 from typing import ClassVar, cast
 from weakref import WeakValueDictionary
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import StateMachine
+from paxos.opener_context import OPENER_CONTEXT
 
 DEFAULT_MACHINES: Mapping[str, str] = {
     "config": "statemachines.edge_config:EdgeConfig",
@@ -107,8 +109,25 @@ def call_factory(name: str, factory: MachineFactory | StateMachine) -> StateMach
             f"state machine {name!r} is an instance of {kind}, but a factory is required,"
             f" because each replica needs its own: pass lambda: {kind}(...)"
         )
-    machine = factory()
+    machine = _create(factory)
     check_machine(name, machine)
+    return machine
+
+
+def _create(factory: MachineFactory) -> StateMachine:
+    """Call a factory. A typed machine asks for the ``decimal`` context of the node's opener.
+
+    It needs that of this thread too, for slots below feature level 11. The factory may adjust
+    either, so it is called in both if they differ.
+    """
+    machine = factory()
+    opener = OPENER_CONTEXT.get()
+    if opener is not None and hasattr(machine, "_take_decimal_settings"):
+        from statemachines.typed.decimal_context import settings_of  # lazy: only for typed machines
+
+        if settings_of(opener) != settings_of(Context()):
+            with localcontext(opener):
+                machine._take_decimal_settings(factory())
     return machine
 
 
@@ -150,7 +169,7 @@ def load_machine(name: str, location: str) -> StateMachine:
     module_name, _, class_name = location.partition(":")
     label = f"state machine {name!r} ({location})"
     try:
-        machine: StateMachine = getattr(importlib.import_module(module_name), class_name)()
+        machine = _create(getattr(importlib.import_module(module_name), class_name))
     except ModuleNotFoundError as error:
         raise MachineInvalid(
             f"{label}: no module {error.name!r}; install it, or put its directory on PYTHONPATH"

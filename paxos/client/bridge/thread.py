@@ -43,6 +43,7 @@ from paxos.client.platforms import check_platform
 from paxos.core.errors import PaxosError
 from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
+from paxos.opener_context import OPENER_CONTEXT, copy_decimal_context
 
 ClientFactory = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens the trio client, inside the client thread's trio run."""
@@ -85,6 +86,7 @@ class ClientThread:
         for future in (self.started, self.stopped):
             future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
         self._client_factory = client_factory
+        self._opener_context = copy_decimal_context()
         # No limit is needed: each caller waits for its request, and the client limits requests in
         # flight.
         self._queue: deque[Request] = deque()
@@ -279,6 +281,7 @@ class ClientThread:
     def _run(self) -> None:
         failure: BaseException | None = None
         self._thread_id = threading.get_ident()
+        OPENER_CONTEXT.set(self._opener_context)
         try:
             trio.run(self._serve, instruments=[] if self._standalone else [self._idle_lock])
         except BaseException as error:  # noqa: BLE001 - re-raised by open or close
