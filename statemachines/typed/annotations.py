@@ -31,6 +31,8 @@ from typing import (
     get_type_hints,
 )
 
+from statemachines.typed.dates import real_class
+
 NESTING_MAX = 64
 """How deep annotations can be nested, apart from recursion."""
 
@@ -106,6 +108,8 @@ def _is_key_qualifier(kind: Any) -> bool:
 def _find_synonym(kind: Any, inner: tuple[Any, ...]) -> Any:
     if not isinstance(kind, type):
         return None
+    if real_class(kind) is not kind:
+        return real_class(kind)
     if kind in (abc.Mapping, abc.MutableMapping) or (kind is dict and not inner):
         return cast("Any", dict)[inner or (str, Any)]
     if kind is abc.MutableSequence or (kind is list and not inner):

@@ -22,6 +22,7 @@ from msgpack import ExtType, Packer, UnpackException, unpackb
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import SECRET_MARKER
+from statemachines.typed.dates import Real, real_value
 from statemachines.typed.level import level_in_force
 from statemachines.typed.zones import ZoneError, attach_zone, label_of
 
@@ -39,7 +40,7 @@ SCALARS: dict[type, tuple[type, ...]] = {
     float: (float, int, bool),
     str: (str,),
     bytes: (bytes,),
-    **{each: (each,) for each in (Decimal, UUID, date, time, datetime, timedelta)},
+    **{each: (each,) for each in (Decimal, UUID, Real.DATE, time, Real.DATETIME, timedelta)},
 }
 """The exact types of the values that each scalar annotation accepts."""
 
@@ -221,7 +222,7 @@ def _unpack_datetime(data: bytes) -> Any:
     if len(data) > _AWARE_DATETIME_BYTES and level_in_force() >= FEATURE_TYPED_RULES:
         label = data[_AWARE_DATETIME_BYTES:].decode(errors="surrogatepass")
         return attach_zone(_unpack_datetime(data[:_AWARE_DATETIME_BYTES]), label)
-    return _unpack_time(datetime, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :])
+    return _unpack_time(Real.DATETIME, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :])
 
 
 def _pack_secret(value: Secret) -> bytes:
@@ -247,9 +248,9 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
     ),
     Decimal: (2, _pack_decimal, _unpack_decimal),
     UUID: (3, lambda value: value.bytes, lambda data: UUID(bytes=data)),
-    date: (4, _pack_date, lambda data: date(*_DATE_STRUCT.unpack(data))),
+    Real.DATE: (4, _pack_date, lambda data: Real.DATE(*_DATE_STRUCT.unpack(data))),
     time: (5, _pack_time, lambda data: _unpack_time(time, (), data)),
-    datetime: (6, _pack_datetime, _unpack_datetime),
+    Real.DATETIME: (6, _pack_datetime, _unpack_datetime),
     timedelta: (
         7,
         lambda value: _DURATION_STRUCT.pack(value.days, value.seconds, value.microseconds),
@@ -259,7 +260,7 @@ _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes
 }
 """The extension code, encoder and decoder of each type. The codes are part of the wire format."""
 
-_DATETIME_CODE = _EXTENSION_CODECS[datetime][0]
+_DATETIME_CODE = _EXTENSION_CODECS[Real.DATETIME][0]
 _DECODERS = {code: decode for code, _, decode in _EXTENSION_CODECS.values()}
 
 
@@ -269,7 +270,7 @@ def may_have_aware_datetime(data: bytes) -> bool:
 
 
 def _pack_extension(value: Any) -> ExtType:
-    if type(value) not in _EXTENSION_CODECS:
+    if type(value) not in _EXTENSION_CODECS and type(value := real_value(value)) not in SCALARS:
         raise Mismatch(f"{value!r} cannot be replicated")
     code, encode, _ = _EXTENSION_CODECS[type(value)]
     try:
@@ -288,5 +289,5 @@ def _unpack_stored_extension(code: int, data: bytes) -> Any:
     if code == _DATETIME_CODE and data[11:] == _UTC_SUFFIX:
         # Times take half of a scan. This is the form of ``datetime.__reduce__``, which every Python
         # must accept. It does not check the fields, so it is not for requests.
-        return datetime(data[:7] + data[8:11], UTC)  # type: ignore[call-arg, arg-type]
+        return Real.DATETIME(data[:7] + data[8:11], UTC)  # type: ignore[call-arg, arg-type]
     return _unpack_extension(code, data)

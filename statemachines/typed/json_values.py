@@ -29,6 +29,7 @@ from statemachines.typed.arms import (
     wire_types,
 )
 from statemachines.typed.compatibility import describe
+from statemachines.typed.dates import real_class, real_value
 from statemachines.typed.encoding import SCALARS, Mismatch
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import is_typed_dict
@@ -74,6 +75,8 @@ def _pack_any(value: Any) -> Any:
     if kind is dict:
         _check_object(value)
         return {key: _pack_any(each) for key, each in value.items()}
+    if real_class(type(value)) in SCALARS:
+        return real_value(value)
     raise Mismatch(
         f"this {kind.__name__} is not a scalar, a list or a dict with str keys, so it would not"
         " come back from Any: convert it, or name its type in the annotation"

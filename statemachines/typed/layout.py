@@ -6,7 +6,6 @@ import dataclasses
 import decimal
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple, get_args, get_origin
 from zlib import crc32
@@ -21,6 +20,7 @@ from statemachines.typed.arms import (
     schema_kind,
 )
 from statemachines.typed.constants import SharedConstants
+from statemachines.typed.dates import Real
 from statemachines.typed.decimal_context import settings_of
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index import find_indexes
@@ -248,7 +248,7 @@ def _describe_by_item(field: StateField) -> StateField | None:
 
 
 def _has_zones(field: StateField, value: Any) -> bool:
-    if datetime not in (*field.key_form.classes, *field.value_form.classes):
+    if Real.DATETIME not in (*field.key_form.classes, *field.value_form.classes):
         return False
     try:
         return bool(split_zones(form_of(field.annotation, default=value).pack(value))[1])

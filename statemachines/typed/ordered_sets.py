@@ -8,7 +8,7 @@ never change. What their operators and methods return is ordered too.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, time, timedelta
+from datetime import datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
 from heapq import heappop, heappush
@@ -17,12 +17,13 @@ from uuid import UUID
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.caching import cache_by_class
+from statemachines.typed.dates import Real, real_class
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import declared_fields, is_record, wire_name
 from statemachines.typed.reports import short_in_reports
 from statemachines.typed.text_values import as_plain
 
-_SELF_ORDERING_TYPES = (str, int, bytes, UUID, date, timedelta)
+_SELF_ORDERING_TYPES = (str, int, bytes, UUID, Real.DATE, timedelta)
 
 _DERIVING_METHODS = (
     "__and__",
@@ -59,6 +60,8 @@ def _order_key(item: Any) -> tuple[Any, ...]:
         offset = item.utcoffset()
         elapsed = item.replace(tzinfo=None) - item.min - (offset or timedelta())  # cannot overflow
         return "datetime", offset is None, elapsed, item.isoformat(), str(item.tzinfo)
+    if real_class(kind) is Real.DATE:
+        return "date", item
     if isinstance(item, time):
         return "time", item.isoformat()
     if isinstance(item, tuple):

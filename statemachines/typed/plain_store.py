@@ -11,12 +11,12 @@ import copy
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
 from functools import cached_property
 from typing import Any, TypeVar, get_args
 
 from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
 from statemachines.common.snapshot_records import encode_chunks, read_records
+from statemachines.typed.dates import Real
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.level import LoweredLevel, level_in_force
@@ -69,7 +69,7 @@ class PlainStore:
         that has run a command would differ from one that has restored its effect.
         """
         forms = [form for f in self.layout.fields.values() for form in (f.key_form, f.value_form)]
-        if not any(datetime in each.classes for each in forms):
+        if not any(Real.DATETIME in each.classes for each in forms):
             return self
         records = self._snapshot_records(self._field_values(in_place=True), keep_set_fields=True)
         try:

@@ -16,6 +16,7 @@ from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestFailed
 from statemachines.typed.caching import cache_by_class
+from statemachines.typed.dates import real_class
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
 from statemachines.typed.level import level_in_force
 from statemachines.typed.state import StateError
@@ -83,7 +84,7 @@ def _is_serializable(value: object) -> bool:
     if type(value) is tuple:
         return len(value) <= ITEMS_MAX and all(map(_is_serializable, value))
     with suppress(Mismatch, ZoneError):
-        return type(value) in SCALARS and bool(to_bytes(without_zones(value)))
+        return real_class(type(value)) in SCALARS and bool(to_bytes(without_zones(value)))
     return False
 
 

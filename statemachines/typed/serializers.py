@@ -24,6 +24,7 @@ from statemachines.typed.arms import (
     union_arms,
     wire_types,
 )
+from statemachines.typed.dates import real_class, real_value
 from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, sort_by_encoding, to_bytes
 from statemachines.typed.level import level_in_force
 from statemachines.typed.names import validate_name, wire_name
@@ -89,7 +90,7 @@ def scalar_serializer(kind: type) -> Serializer:
     types = SCALARS[kind]
 
     def check(value: Any) -> Any:
-        if type(value) in types:
+        if type(value) in types or type(value := real_value(value)) in types:
             return value
         raise Mismatch(f"{value!r} is not {name}")
 
@@ -417,7 +418,7 @@ def union_serializer(
         if kind not in packers:  # a subclass of a collection, which its serializer may refuse
             kind = next(
                 (k for k in (value.__class__, dict, list) if k in packers and isinstance(value, k)),
-                kind,
+                real_class(kind),
             )
         return convert_first_match(packers.get(kind, ()), value)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import datetime
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
@@ -19,6 +18,7 @@ from typing import Any, cast
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
 from statemachines.typed.caching import cache_by_class
+from statemachines.typed.dates import Real
 from statemachines.typed.encoding import (
     SCALARS,
     Mismatch,
@@ -65,7 +65,7 @@ class StoredForm:
     def __init__(self, annotation: Any, *, is_key: bool = False) -> None:
         self.classes = list(classes_in(annotation))
         serializer = form_of(annotation, (), Decoding.STATE)
-        if is_key and datetime in self.classes:
+        if is_key and Real.DATETIME in self.classes:
             serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
         self.serializer = serializer
         self.is_encoded = not is_plain(serializer.schema)

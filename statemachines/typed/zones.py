@@ -17,6 +17,8 @@ from functools import lru_cache
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from statemachines.typed.dates import Real
+
 # The first character of a label. They are part of the wire format.
 _RULES = "Z"  # the key of a ``ZoneInfo`` follows
 _PINNED = "P"  # likewise, for a dictionary key in a repeated or skipped hour
@@ -156,7 +158,7 @@ def _warn_once(key: str) -> None:
 def _map_aware(convert: Callable[[datetime, timedelta], datetime], plain: Any) -> Any:
     """Convert each aware ``datetime`` in plain data, in the order of its encoding."""
     kind = type(plain)
-    if kind is datetime:
+    if kind is Real.DATETIME:
         return plain if (offset := plain.utcoffset()) is None else convert(plain, offset)
     if kind is not tuple and kind is not list and kind is not dict:
         return plain
