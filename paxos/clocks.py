@@ -1,8 +1,10 @@
-"""System clocks that account for suspend, which trio's clock does not."""
+"""System clocks that account for suspend, or that a test cannot freeze, unlike trio's clock."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from functools import partial
 
 _SUSPEND_CLOCK_NAMES = (
     ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"),  # Linux
@@ -20,6 +22,13 @@ def _find_suspend_clocks() -> tuple[int, int] | None:
 
 
 _SUSPEND_CLOCK_IDS = _find_suspend_clocks()
+
+monotonic: Callable[[], float] = (
+    partial(time.monotonic)
+    if _SUSPEND_CLOCK_IDS is None
+    else partial(time.clock_gettime, _SUSPEND_CLOCK_IDS[1])
+)
+"""Like ``time.monotonic``, but freezegun does not replace it."""
 
 
 def read_suspended_us() -> int:

@@ -13,6 +13,8 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 import trio
 
+from paxos.loop_clock import RealClock
+
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -68,7 +70,7 @@ class _CancellableRun:
         self._started: Future[trio.lowlevel.TrioToken] = Future()
 
     def __call__(self) -> Any:
-        return trio.run(self._run)
+        return trio.run(self._run, clock=RealClock())
 
     async def _run(self) -> Any:
         self._started.set_result(trio.lowlevel.current_trio_token())

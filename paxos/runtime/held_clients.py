@@ -13,8 +13,8 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Collection
-from time import monotonic
 
+from paxos.clocks import monotonic
 from paxos.core.ids import ClientId
 from paxos.core.messages import STILL_WORKING, ClientAnswer, Redirect
 

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import builtins
 import re
-import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 import trio
 
+from paxos.clocks import monotonic
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
@@ -174,7 +174,7 @@ class _DeadlineClient:
         self.execute = client.execute
         self._client = client
         self._task_id = task_id
-        self._now = trio.current_time if in_trio() else time.monotonic
+        self._now = trio.current_time if in_trio() else monotonic
         self._deadline = self._now() + to_micro_units(timeout, "timeout") / MICRO
 
     async def query(self, machine: str, query: bytes, level: Level = "linearizable") -> Any:

@@ -43,6 +43,7 @@ from paxos.client.platforms import check_platform
 from paxos.core.errors import PaxosError
 from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
+from paxos.loop_clock import RealClock
 from paxos.opener_context import OPENER_CONTEXT, copy_decimal_context
 
 ClientFactory = Callable[[], AbstractAsyncContextManager[Client]]
@@ -283,7 +284,11 @@ class ClientThread:
         self._thread_id = threading.get_ident()
         OPENER_CONTEXT.set(self._opener_context)
         try:
-            trio.run(self._serve, instruments=[] if self._standalone else [self._idle_lock])
+            trio.run(
+                self._serve,
+                clock=RealClock(),
+                instruments=[] if self._standalone else [self._idle_lock],
+            )
         except BaseException as error:  # noqa: BLE001 - re-raised by open or close
             failure = error
         self._has_exited, self._thread_id = True, 0
