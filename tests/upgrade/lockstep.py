@@ -119,6 +119,7 @@ class Lockstep:
 
     def _replace_threads(self):
         real_start, real_wait = threading.Thread.start, threading.Event.wait
+        real_join, ended = threading.Thread.join, set()
 
         def start(thread):
             turn, real_run = self._enqueue(lambda: True, 0), thread.run
@@ -129,6 +130,7 @@ class Lockstep:
                 try:
                     real_run()
                 finally:
+                    ended.add(thread)
                     self._resume_next()
 
             thread.run = run
@@ -140,7 +142,12 @@ class Lockstep:
             self.wait(event.is_set, timeout)
             return event.is_set()
 
-        threading.Thread.start, threading.Event.wait = start, wait
+        def join(thread, timeout=None):
+            self.wait(lambda: thread in ended, timeout)
+            if thread in ended:
+                real_join(thread)
+
+        threading.Thread.start, threading.Thread.join, threading.Event.wait = start, join, wait
 
     def _replace_fsync(self):
         real_pwritev = os.pwritev

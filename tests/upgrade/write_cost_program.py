@@ -30,7 +30,7 @@ The time lets the followers finish. It is a multiple of the heartbeat interval, 
 does not depend on when the writes begin.
 """
 
-HANG_GUARD_S = 600
+HANG_GUARD_S = 300
 
 
 @dataclass
@@ -105,7 +105,7 @@ async def main():
         shop = typed.Client(nodes[leader - 1].client, "shop")
         costs = {writers: await measure(shop, writers, *load) for writers, load in LOADS.items()}
         print(json.dumps({"source": paxos.__file__, "costs": costs}), flush=True)
-        os._exit(0)  # a shutdown joins threads, which the scheduler does not support
+        os._exit(0)  # a shutdown may wait in ways that the scheduler does not support
 
 
 if __name__ == "__main__":
