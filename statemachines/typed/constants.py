@@ -41,8 +41,6 @@ The others are taken to have the content of the first call.
 
 _ITEMS_PER_COPY = 10  # what a copy costs besides its items
 
-_logger = logging.getLogger("paxos")
-
 
 class _ThreadState(local):
     """What one thread knows. A rehearsal in the background must not disturb a running command."""
@@ -140,7 +138,7 @@ class SharedConstants:
                 _restore(value, _content(copy))
             elif not self._has_warned and _differs(value, _content(copy)):
                 self._has_warned = True
-                _logger.warning(
+                logging.getLogger("paxos").warning(
                     "a %s outside the state changed during a failed command of %s. If the command"
                     " changed it, replicas can diverge: change a copy, such as list(EMPTY)",
                     type(value).__qualname__,

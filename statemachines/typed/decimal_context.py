@@ -24,8 +24,6 @@ _STANDARD: Settings = {
     "traps": ["DivisionByZero", "InvalidOperation", "Overflow"],
 }
 
-_logger = logging.getLogger("paxos")
-
 
 def settings_of(context: decimal.Context) -> Settings:
     """Return what differs from Python's standard context, as JSON values."""
@@ -54,7 +52,7 @@ def _describe(settings: Settings, names: list[str]) -> str:
 
 @lru_cache(1024)
 def _warn_once(state: str, recorded: str, declared: str) -> None:
-    _logger.warning(
+    logging.getLogger("paxos").warning(
         "%s keeps the decimal context that its cluster has recorded (%s), although this program has"
         " another (%s). Create the machine within decimal.localcontext() with the recorded"
         " settings, so that your tests use them too. To change them, see docs/types.md",
