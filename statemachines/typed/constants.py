@@ -3,11 +3,12 @@
 After ``state.carts[user] = EMPTY``, an ``append`` to that cart also changes the constant. The state
 keeps only an encoded copy, but the next user's cart would start with the item, until a restart. So
 a constant that a call has put into the state gets back the content that it had before that call.
-Any other object is left alone, because the program may change it on purpose, from any thread.
+So does the default in ``state.carts.get(user, EMPTY)``, and after a failure a constant that the
+code assigns to a variable, if the code visibly changes it; see ``mutations``. Any other object is
+left alone, because the program may change it on purpose, from any thread.
 
 Slots of feature level 10 keep their rule, on which results may depend: a constant gets the content
-that it had at the first call. So does the default in ``state.carts.get(user, EMPTY)``, and after a
-failure any constant that the code assigns to a variable, even if no call has stored them.
+that it had at the first call, and the last two kinds do so even if the code only reads them.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from paxos.core.config import FEATURE_HOST_ISOLATION, FEATURE_TYPED_RULES
 from statemachines.typed.determinism import ScanResult
 from statemachines.typed.encoding import SCALARS
 from statemachines.typed.level import level_in_force
+from statemachines.typed.mutations import MutationSearch
 from statemachines.typed.names import is_frozen, is_pydantic_model, is_record
 from statemachines.typed.records import field_values
 from statemachines.typed.sorted_map import SortedMap
@@ -50,8 +52,6 @@ class _ThreadState(local):
         self.copiers: dict[int, Callable[[], Any]] | None = None
         # Their results at the start of the running call.
         self.copies: dict[int, Any] = {}
-        # The identities of the parts that any call has stored.
-        self.stored: dict[int, None] = {}
 
 
 class SharedConstants:
@@ -66,6 +66,11 @@ class SharedConstants:
     def __init__(
         self, scans: list[ScanResult], flat_fields: list[str], classes: tuple[type, ...]
     ) -> None:
+        self._searches = [
+            (MutationSearch(scan.functions, scan.classes), suspects)
+            for scan in scans
+            if (suspects := scan.fallbacks + scan.aliased)
+        ]
         self._constants = [each for scan in scans for each in scan.constants]
         self._fallbacks = [each for scan in scans for each in scan.fallbacks]
         self._aliased = [each for scan in scans for each in scan.aliased]
@@ -74,16 +79,20 @@ class SharedConstants:
         # By identity, each mutable part of a constant, with its content at the first call that may
         # change the state. None before that call.
         self._originals: dict[int, tuple[Any, list[Any]]] | None = None
-        # Those of ``_originals`` that a call below level 11 may have changed, until restored.
-        self._exposed: dict[int, tuple[Any, list[Any]]] = {}
+        # The keys of the parts that the code visibly changes: those to restore after every call,
+        # and those to restore after a failure.
+        self._changed_fallbacks: dict[int, None] = {}
+        self._changed: dict[int, None] = {}
+        # The keys of those that a call below level 11 may have changed, until they are restored,
+        # and whether such a call has stored them.
+        self._exposed: dict[int, bool] = {}
         self._thread = _ThreadState()
         self._has_warned = False
 
     def begin(self) -> None:
         """Start a call that may change the state."""
         if self._originals is None:  # not earlier, so that the program can fill them at its start
-            parts = _mutable_parts(self._constants)
-            self._originals = {identity(each): (each, _content(each)) for each in parts}
+            self._find_parts()
         if self._exposed:
             self._restore_exposed()
         if level_in_force() >= FEATURE_HOST_ISOLATION:
@@ -93,11 +102,28 @@ class SharedConstants:
             copies = map(call, thread.copiers.values())
             thread.copies = dict(zip(thread.copiers, copies, strict=True))
 
+    def _find_parts(self) -> None:
+        originals = {identity(v): (v, _content(v)) for v in _mutable_parts(self._constants)}
+        changed: dict[int, Any] = {}
+        for search, suspects in self._searches:
+            if search.has_source:
+                changed |= search.find_changed()
+            else:  # in doubt, keep the replicas equal
+                changed |= {identity(v): v for v in _mutable_parts(suspects)}
+
+        def select(values: list[Any]) -> dict[int, None]:
+            keys = map(identity, _mutable_parts(values))
+            return {key: None for key in keys if key in changed and key in originals}
+
+        self._changed_fallbacks = select(self._fallbacks)
+        self._changed = select(self._fallbacks + self._aliased)
+        self._originals = originals
+
     def _select_copiers(self) -> Iterator[tuple[int, Callable[[], Any]]]:
         assert self._originals is not None
         remaining = COPIED_ITEMS_MAX
         for key, (value, _) in self._originals.items():  # outer objects come first
-            if self._can_store(value):
+            if key in self._changed or self._can_store(value):
                 copier = value.copy if type(value) in (list, dict) else partial(_content, value)
                 if (cost := len(copier()) + _ITEMS_PER_COPY) <= remaining:
                     remaining -= cost
@@ -113,30 +139,26 @@ class SharedConstants:
         searched = [value for name, value in used.items() if name not in self._flat_fields]
         parts = map(identity, chain(used.values(), _mutable_parts(searched)))
         stored = dict.fromkeys(filter(originals.__contains__, parts))
-        thread = self._thread
-        thread.stored |= stored
         if level_in_force() < FEATURE_HOST_ISOLATION:
             suspects = self._fallbacks + self._aliased if has_failed else self._fallbacks
             for key in chain(stored, map(identity, _mutable_parts(suspects))):
                 if key in originals:
-                    self._exposed[key] = originals[key]
+                    self._exposed[key] = key in stored or self._exposed.get(key, False)
             self._restore_exposed()
             return
-        for key in stored:
+        for key in stored | (self._changed if has_failed else self._changed_fallbacks):
             value, original = originals[key]
-            if self._can_store(value):
-                _restore(value, _content(thread.copies.get(key, original)))
-        if has_failed:
-            self._check_unstored()
+            if key in self._changed or self._can_store(value):
+                _restore(value, _content(self._thread.copies.get(key, original)))
+        if has_failed and not self._has_warned:
+            self._warn_if_changed()
 
-    def _check_unstored(self) -> None:
-        """Look for a constant that a failed call has changed before it could store it."""
+    def _warn_if_changed(self) -> None:
+        """Look for a constant that a failed call may have changed in a way that is not visible."""
         assert self._originals is not None
         for key, copy in self._thread.copies.items():
             value = self._originals[key][0]
-            if key in self._thread.stored:
-                _restore(value, _content(copy))
-            elif not self._has_warned and _differs(value, _content(copy)):
+            if not self._has_warned and _differs(value, _content(copy)):
                 self._has_warned = True
                 logging.getLogger("paxos").warning(
                     "a %s outside the state changed during a failed command of %s. If the command"
@@ -146,11 +168,12 @@ class SharedConstants:
                 )
 
     def _restore_exposed(self) -> None:
+        assert self._originals is not None
         # A slot of a lower level must see the changes of the slots before it, as it did then.
         while self._exposed and (level := level_in_force()) >= FEATURE_TYPED_RULES:
-            key, (value, original) = self._exposed.popitem()
-            if level < FEATURE_HOST_ISOLATION or key in self._thread.stored:
-                _restore(value, original)
+            key, was_stored = self._exposed.popitem()
+            if level < FEATURE_HOST_ISOLATION or was_stored or key in self._changed:
+                _restore(*self._originals[key])
 
 
 def _differs(value: Any, original: list[Any]) -> bool:

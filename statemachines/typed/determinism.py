@@ -105,6 +105,8 @@ class ScanResult(NamedTuple):
         constants: The objects outside the state of which it may store a mutable part.
         fallbacks: Those that it uses in place of a missing value, as in ``get(key, EMPTY)``.
         aliased: Those that it assigns to a variable.
+        functions: The user's functions.
+        classes: The user's classes.
     """
 
     findings: list[Finding]
@@ -112,6 +114,8 @@ class ScanResult(NamedTuple):
     constants: list[Any]
     fallbacks: list[Any]
     aliased: list[Any]
+    functions: list[FunctionType]
+    classes: list[type]
 
 
 def scan_code(
@@ -130,7 +134,13 @@ def scan_code(
     scan = _run_scan(*roots, is_for_findings=False)
     findings = _run_scan(*roots, is_for_findings=True).findings if scan.findings else []
     return ScanResult(
-        list(dict.fromkeys(findings)), scan.tasks, scan.constants, scan.fallbacks, scan.aliased
+        list(dict.fromkeys(findings)),
+        scan.tasks,
+        scan.constants,
+        scan.fallbacks,
+        scan.aliased,
+        scan.user_functions(),
+        [*scan.classes, *(cls for cls, _ in roots[2])],
     )
 
 
@@ -229,6 +239,10 @@ class _Scan(CodeWalk[type | None]):
         code = value if is_code else type(value)
         return self.is_user_module(module_of(code) if self.is_for_findings else package_of(code))
 
+    def user_functions(self) -> list[FunctionType]:
+        """Return the user's functions that were reached, the latest first."""
+        return [each for each, _ in reversed(self._visited) if self.is_user_code(each)]
+
     def add_class(self, cls: type) -> None:
         """Visit the special methods of a class whose instances the code may hold."""
         if cls not in self.classes and self.is_user_code(cls):
@@ -276,7 +290,7 @@ class _Scan(CodeWalk[type | None]):
             for name, annotation in inspect.get_annotations(cls).items():
                 if annotations.setdefault(name, str(annotation)) != str(annotation):
                     annotations[name] = ""  # the name does not tell which field it is
-        functions = [each for each, _ in reversed(self._visited) if self.is_user_code(each)]
+        functions = self.user_functions()
         for each, node in find_hash_orders(functions, entry_names, annotations, are_fields_ordered):
             finding = Finding(Hazard.SET_ORDER, ast.unparse(node), ast.unparse(node))
             self.report(each, node.lineno, node.col_offset, finding)

@@ -1,6 +1,8 @@
 """A mutable constant that a command stores and changes does not carry items to the next command."""
 
 import contextlib
+import heapq
+import linecache
 from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import ClassVar
@@ -103,21 +105,23 @@ def test_each_user_gets_only_their_own_item(find_items, level):
     assert (EMPTY, GUEST, MODEL.model_fields_set) == ([], Cart([]), set())
 
 
-def test_constant_that_stands_in_for_a_missing_value_is_restored_at_level_10():
+@pytest.mark.parametrize("level", [10, 11])
+def test_constant_that_stands_in_for_a_missing_value_is_restored(level):
     machine, add = define(lambda shop, user: shop.lists.get(user, EMPTY))
-    adopt_level(machine, 10)
+    adopt_level(machine, level)
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
 
 
-def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored_at_level_10():
+@pytest.mark.parametrize("level", [10, 11])
+def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored(level):
     def find_items(shop, user):
         items = shop.lists.get(user) or EMPTY
         return items
 
     machine, add = define(find_items)
-    adopt_level(machine, 10)
+    adopt_level(machine, level)
     with contextlib.suppress(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert EMPTY == []
@@ -175,6 +179,9 @@ class Settings:
     limit: int = 100
     banned: list[str] = field(default_factory=list)
 
+    def ban(self, user):
+        self.banned += [user]
+
 
 def read_through_variable(settings, meanwhile):
     def find_items(shop, user):
@@ -193,7 +200,18 @@ def read_as_fallback(settings, meanwhile):
     return find_items
 
 
-@pytest.mark.parametrize("read", [read_through_variable, read_as_fallback])
+def read_and_change_copy(settings, meanwhile):
+    def find_items(shop, user):
+        meanwhile()
+        items = shop.lists.get(user, settings.banned)
+        items = items.copy()
+        items.sort()
+        return items
+
+    return find_items
+
+
+@pytest.mark.parametrize("read", [read_through_variable, read_as_fallback, read_and_change_copy])
 def test_object_that_commands_only_read_keeps_changes_from_between_and_during_them(read):
     settings, other_thread = Settings(), Mock()
     machine, add = define(read(settings, other_thread))
@@ -228,16 +246,70 @@ def define_storing_late(empty):
     return define(lambda shop, user: empty if user == "eve" else shop.lists.setdefault(user, empty))
 
 
-def test_constant_that_was_stored_before_is_restored_after_a_failure():
+@pytest.mark.parametrize("was_stored", [False, True])
+def test_restore_after_a_failure_does_not_depend_on_earlier_commands(was_stored):
     machine, add = define_storing_late([])
-    submit(machine, add("ann", "tea"))
+    if was_stored:
+        submit(machine, add("ann", "tea"))
     with pytest.raises(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
     assert submit(machine, add("bob", "milk")) == ["milk"]
 
 
-def test_change_of_an_unstored_object_during_a_failed_command_is_logged(caplog):
-    machine, add = define_storing_late([])
+def assign_field(settings):
+    settings.limit -= 1
+
+
+def change_in_loop(settings):
+    for each in [settings.banned]:
+        each[:] = ["eve"]
+
+
+def change_unless_copied(settings):
+    items = settings.banned
+    if items:
+        items = list(items)
+    items.append("eve")
+
+
+CHANGES = [
+    assign_field,
+    change_in_loop,
+    change_unless_copied,
+    lambda settings: settings.ban("eve"),
+    lambda settings: heapq.heappush(settings.banned, "eve"),
+]
+
+
+def fail_after(change):
+    default = Settings()
+
+    def find_items(shop, user):
+        settings = default
+        change(settings)
+        return []
+
+    machine, add = define(find_items)
     with pytest.raises(paxos.CommandFailed):
         submit(machine, add("eve", "poison"))
+    return default
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_visible_change_of_a_failed_command_is_undone(change):
+    assert fail_after(change) == Settings()
+
+
+def test_change_is_undone_without_source_files(monkeypatch):
+    monkeypatch.setattr(linecache, "getlines", lambda *_: [])
+    assert fail_after(assign_field) == Settings()
+
+
+def test_change_of_a_class_variable_that_stands_in_for_a_missing_value_is_undone():
+    machine, add = define(lambda shop, user: shop.lists.get(user, shop.NOTHING))
+    assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
+
+
+def test_hidden_change_during_a_failed_command_is_logged(caplog):
+    fail_after(lambda settings: vars(settings)["banned"].append("eve"))
     assert "a list outside the state changed during a failed command of Shop" in caplog.text
