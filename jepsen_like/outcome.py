@@ -21,3 +21,11 @@ class Outcome:
     name: str
     text: str
     hits: Mapping[str, int]
+
+
+class Violation(Exception):
+    """A property does not hold."""
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(text)
+        self.name = name

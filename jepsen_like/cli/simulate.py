@@ -37,7 +37,7 @@ from jepsen_like.verdict import Verdict
 TRACE_TAIL_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
-STANDALONE_PROFILES = ("edges", "formation")
+STANDALONE_PROFILES = ("deployments", "edges", "formation")
 """The profiles that run a separate simulator instead of the protocol simulator."""
 
 VERDICT_BY_EXIT_CODE: dict[int, Verdict] = {
@@ -128,7 +128,8 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
     " (the task log), outbox (enqueued tasks and idempotency keys), locks (a leased lock), rights"
     " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), edges"
-    " (edges of a modeled cluster) or formation (starting from a peer list).",
+    " (edges of a modeled cluster), formation (starting from a peer list) or deployments"
+    " (edited code without a version).",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."

@@ -1,4 +1,4 @@
-"""``simulate`` for the profiles ``edges`` and ``formation``, which are separate simulators."""
+"""``simulate`` for the profiles that are separate simulators."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from functools import partial
 import click
 
 from jepsen_like.cli.exits import ExitCode
+from jepsen_like.deploy_sim import simulation as deployments
 from jepsen_like.edge_sim import simulation as edges
 from jepsen_like.formation_sim import simulation as formation
 from jepsen_like.outcome import Outcome
 from jepsen_like.time_limit import time_limit
 
-SIMULATORS = {"edges": edges, "formation": formation}
+SIMULATORS = {"deployments": deployments, "edges": edges, "formation": formation}
 """Each has ``simulate``, ``summary`` and ``REQUIRED_EVENTS``."""
 
 SEEDS_PER_CHUNK = 5

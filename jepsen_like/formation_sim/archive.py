@@ -10,7 +10,8 @@ from dataclasses import replace
 from random import Random
 
 from jepsen_like.formation_sim.consensus import Cluster, State
-from jepsen_like.formation_sim.disk import Log, Violation
+from jepsen_like.formation_sim.disk import Log
+from jepsen_like.outcome import Violation
 from paxos.archive.catalog import ArchivedCluster, read_catalog
 from paxos.archive.coverage import restorable_ranges
 from paxos.archive.errors import ArchiveUnreachable

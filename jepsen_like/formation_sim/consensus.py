@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import NamedTuple
 
-from jepsen_like.formation_sim.disk import Log, Violation
+from jepsen_like.formation_sim.disk import Log
+from jepsen_like.outcome import Violation
 from paxos.archive.format import Entry
 from paxos.core.config import Configuration
 from paxos.core.consensus.membership import change_error

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
 
+from jepsen_like.outcome import Violation
 from paxos.cluster import FILE_NAME, ClusterFile, parse
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
@@ -18,14 +19,6 @@ CLUSTER_FILE_PATH = Path("data", FILE_NAME)
 
 class Crash(Exception):
     """The node's process died."""
-
-
-class Violation(Exception):
-    """A property does not hold."""
-
-    def __init__(self, name: str, text: str) -> None:
-        super().__init__(text)
-        self.name = name
 
 
 @dataclass(slots=True, eq=False)

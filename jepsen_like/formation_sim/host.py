@@ -8,7 +8,8 @@ from random import Random
 from typing import Any
 
 from jepsen_like.formation_sim.archive import Archiver
-from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount, Violation
+from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount
+from jepsen_like.outcome import Violation
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.config import Configuration

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from jepsen_like.formation_sim.consensus import Cluster
-from jepsen_like.formation_sim.disk import Disk, Log, Violation
+from jepsen_like.formation_sim.disk import Disk, Log
 from jepsen_like.formation_sim.host import Host
+from jepsen_like.outcome import Violation
 from paxos.core.ids import Voter
 from paxos.formation.messages import BootstrapRecord
 from paxos.formation.retirement import RETIRED_FILE

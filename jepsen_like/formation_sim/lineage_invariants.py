@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 from jepsen_like.formation_sim.archive import Bucket
 from jepsen_like.formation_sim.consensus import Cluster, State
-from jepsen_like.formation_sim.disk import Violation
 from jepsen_like.formation_sim.host import Host
+from jepsen_like.outcome import Violation
 from paxos.archive.points import RestoreRequest
 from paxos.cluster import ClusterFile
 

@@ -8,12 +8,12 @@ from random import Random
 from typing import Final
 
 from jepsen_like.formation_sim.consensus import Cluster
-from jepsen_like.formation_sim.disk import Disk, Violation
+from jepsen_like.formation_sim.disk import Disk
 from jepsen_like.formation_sim.host import Host
 from jepsen_like.formation_sim.operator import MISTAKES, Operator
 from jepsen_like.formation_sim.restores import DISASTERS, RestoreOperator
 from jepsen_like.formation_sim.world import World
-from jepsen_like.outcome import Outcome
+from jepsen_like.outcome import Outcome, Violation
 from paxos.core.ids import Voter
 from paxos.operations import membership_plans as plans
 

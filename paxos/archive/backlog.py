@@ -69,11 +69,11 @@ class Backlog:
         return self._queue[0][0].slot - 1 if self._queue else self._captured_through
 
     def capture(self, replica: Replica, now: float) -> None:
-        """Add the newly applied slots. Call it after each event loop iteration."""
+        """Add the slots whose results are newly released. Call it after each event loop iteration."""
         executor = replica.executor
         acceptor = replica.acceptor
-        through = executor.applied_through
-        if through == self._captured_through:
+        through = replica.confirmation.released_through
+        if through <= self._captured_through:
             return
         if acceptor.compacted_through > self._captured_through:  # a snapshot has replaced them
             self.unseen_through = self._captured_through = min(acceptor.compacted_through, through)

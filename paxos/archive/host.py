@@ -30,7 +30,7 @@ class NodeView(NamedTuple):
         version_slot: The slot of the latest switch of a state machine's version.
         revocation_slot: A slot at or after the latest revocation, or 0 if there is none.
         has_diverged: Whether its own results are wrong.
-        has_diverged_peers: Whether a peer's results differ from its own.
+        has_diverged_peers: Whether a peer's results differ from its own, and may be the right ones.
         has_directory: Whether ``Host.save_keys`` survives a restart.
     """
 

@@ -177,8 +177,15 @@ class Uploader:
     def capture(self, now: float) -> None:
         """See ``Archiver``."""
         self.writer.backlog.capture(self._replica, now)
-        if self._replica.snapshots.diverged_peers:  # they may have uploaded wrong digests
-            self.writer.require_snapshot(self._replica.executor.applied_through)
+        confirmation = self._replica.confirmation
+        if peers := self._replica.snapshots.diverged_peers:  # they may have uploaded wrong digests
+            # An outvoted peer keeps running but uploads nothing more, so one snapshot is enough.
+            applied = self._replica.executor.applied_through
+            self.writer.require_snapshot(
+                max(peers.values()) if confirmation.is_enabled else applied
+            )
+        if confirmation.votes.epoch:  # perhaps no code can replay what the operator has chosen
+            self.writer.require_snapshot(confirmation.votes.epoch)
 
     def expedite(self, slot: Slot) -> bool:
         """See ``Archiver``."""
@@ -198,7 +205,7 @@ class Uploader:
     def view(self) -> NodeView:
         """See ``Host``."""
         executor = self._replica.executor
-        snapshots = self._replica.snapshots
+        snapshots, confirmation = self._replica.snapshots, self._replica.confirmation
         configuration = self._replica.agreement.configurations.latest
         return NodeView(
             now=self._clock.current_time(),
@@ -210,8 +217,12 @@ class Uploader:
             purge_slot=executor.purge_slot,
             version_slot=executor.versions.changed_at,
             revocation_slot=executor.policy.slot if executor.policy.has_revocations else 0,
-            has_diverged=bool(snapshots.must_stop),
-            has_diverged_peers=bool(snapshots.diverged_peers),
+            has_diverged=bool(snapshots.must_stop or confirmation.votes.outvoted_at),
+            has_diverged_peers=bool(
+                confirmation.votes.is_disputed
+                if confirmation.is_enabled
+                else snapshots.diverged_peers
+            ),
             has_directory=self._keys_path is not None,
         )
 

@@ -67,6 +67,7 @@ from paxos.core.messages import (
     ClientAnswer,
     ClientMessage,
     Compacted,
+    Computed,
     Decided,
     FindRequest,
     FreshAnswer,
@@ -196,6 +197,14 @@ def _decode_slot_ranges(raw: Sequence[WireValue]) -> tuple[tuple[Slot, Slot], ..
     return ranges
 
 
+def _decode_vote(raw: WireValue) -> StateDigest:
+    return NO_DIGEST if raw == NO_DIGEST else _decode_state_digest(raw)
+
+
+def _decode_base(raw: WireValue) -> StateDigest | None:
+    return None if raw is None else _decode_vote(raw)
+
+
 def _decode_report(raw: WireValue) -> Report:
     if type(raw) is not tuple:
         raise field_error("a report", raw)
@@ -245,6 +254,10 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes, check_bool)),
     0x38: (Purged, (check_integer,)),
     0x39: (Archived, (check_integer,) * 5),
+    0x3A: (
+        Computed,
+        (check_integer, _decode_vote, _decode_vote, check_integer, _decode_base, check_integer),
+    ),
     **_SNAPSHOT_MESSAGE_SPECS,
 }
 

@@ -122,6 +122,8 @@ FEATURE_SEND = 10
 FEATURE_HOST_ISOLATION = 11
 """The feature level at which a typed machine's schema holds its decimal context, and a command
 restores only the constants that it has stored."""
+FEATURE_CONFIRMATION = 11
+"""The feature level that adds ``Computed``, and the rules of the policy that concern results."""
 FEATURE = 11
 """The highest feature level that this release supports."""
 

@@ -30,7 +30,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
@@ -464,6 +464,42 @@ class BarrierAnswer:
 
 
 @dataclass(slots=True)
+class Computed:
+    """The sender's vote on results; see ``paxos.core.serving.confirmation.votes``.
+
+    Attributes:
+        epoch: The slot of the operator's latest choice between results, or 0.
+        vote: The vote.
+        confirmed: A digest that the sender knows to be confirmed.
+        flags: A sum of the constants below.
+        base: Asks the recipient to echo the vote, which extends both this and ``confirmed``.
+        doubted_slot: An outvoted sender has answered commands through this slot without waiting,
+            and asks for its confirmed digest.
+    """
+
+    WAITING: ClassVar[int] = 1
+    """The sender's responses wait for votes."""
+    RESTARTED: ClassVar[int] = 2
+    """It has restarted or joined recently."""
+    DISPUTED: ClassVar[int] = 4
+    """It knows a vote that contradicts its unconfirmed results."""
+    SUSPENDED: ClassVar[int] = 8
+    """It is outvoted, or abstains."""
+    ECHOES: ClassVar[int] = 16
+    """It votes for results that it has not computed."""
+
+    epoch: Slot
+    vote: StateDigest
+    confirmed: StateDigest
+    flags: int
+    base: StateDigest | None
+    doubted_slot: Slot
+
+    def __str__(self) -> str:
+        return f"Computed({self.vote.slot} confirmed={self.confirmed.slot} flags={self.flags})"
+
+
+@dataclass(slots=True)
 class GaveResults:
     """The sender's results in ``slot``, the first slot in which the two nodes diverge.
 
@@ -546,6 +582,7 @@ PeerMessage = (
     | Supports
     | Rehearsed
     | SubscribeVotes
+    | Computed
     | Purged
     | Archived
     | Busy

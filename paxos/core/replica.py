@@ -66,6 +66,7 @@ from paxos.core.messages import (
     Busy,
     CatchUp,
     Compacted,
+    Computed,
     Decided,
     GaveResults,
     Heartbeat,
@@ -94,6 +95,12 @@ from paxos.core.replica_status import StatusReporter, Waiting
 from paxos.core.serving.administration import AdminHandler
 from paxos.core.serving.backlog import Backlog
 from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.confirmation.coordinator import (
+    NO_USER_MACHINES,
+    Confirmation,
+    ConfirmationSetup,
+)
+from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.serving.host import CodeHost
 from paxos.core.serving.reads.handler import ReadHandler
@@ -137,6 +144,7 @@ class Replica:
         roles: The roles of this node.
         on_results: Receives the results of each batch, also during the replay at startup.
         on_replayed: Called after each slot of that replay.
+        confirmation: The users' machines, whose results are confirmed, and this node's vote.
 
     Attributes:
         role_changes: The latest campaigns (True) and step-downs (False), each with its ballot and
@@ -164,7 +172,10 @@ class Replica:
         roles: frozenset[Role] = ALL_ROLES,
         on_results: OnResults | None = None,
         on_replayed: Callable[[Executor, Value, Applied], None] = lambda *_: None,
+        confirmation: ConfirmationSetup = NO_USER_MACHINES,
     ) -> None:
+        is_founding = me in configurations.at(1).everyone and recovered.promised == BALLOT_ZERO
+        is_first_start = is_founding and not recovered.held and recovered.snapshot is None
         self._me = me
         self._configurations = configurations
         self._limits = limits
@@ -181,7 +192,13 @@ class Replica:
         self._batches = self.proposer.batches
         is_proposer = Role.PROPOSER in roles
         self.elector = Elector(me, configurations, timing, rng, is_proposer, now, is_acceptor)
-        self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
+        self.executor = Executor(
+            machines,
+            unpack,
+            limits.sessions_max,
+            limits.session_requests_max,
+            confirmation.machines,
+        )
         self.executor.on_results = on_results
         self.executor.acl.feature = configurations.at(1).feature
         timeout_s = timing.election_timeout_s
@@ -208,6 +225,7 @@ class Replica:
         self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
         self._vote_subscriptions = VoteSubscriptions(me, self.agreement, self.elector, timing)
         self._clients = ClientRouting(limits)
+        self.gate = ResponseGate(limits.pending_bytes_max)
         self.reads = ReadHandler(
             me,
             self.agreement,
@@ -215,6 +233,7 @@ class Replica:
             self.executor,
             self.snapshots,
             self._clients,
+            gate=self.gate,
             is_executor=self._is_executor,
             timing=timing,
             send_heartbeats=self._send_heartbeats,
@@ -232,10 +251,24 @@ class Replica:
         self._busy = BusySignals(self.agreement, self.elector)
         self.replaced_peers: set[NodeId] = set()
         self._submissions = SubmissionHandler(
-            self.agreement, self.executor, self._clients, limits, self._redirect
+            self.agreement, self.executor, self._clients, limits, self._redirect, self.gate
         )
-        self._results = ResultRouter(me, self.agreement, self.elector, self.executor, self._clients)
+        self._results = ResultRouter(
+            me, self.agreement, self.elector, self.executor, self._clients, self.gate
+        )
         self.has_same_code = self._results.has_same_code
+        self.confirmation = Confirmation(
+            me,
+            self.agreement,
+            self.elector,
+            self.executor,
+            self.snapshots,
+            self.gate,
+            setup=confirmation,
+            is_executor=self._is_executor,
+            has_same_code=self.has_same_code,
+            redirect=self._redirect,
+        )
         self._status_reporter = StatusReporter(
             me,
             self.agreement,
@@ -244,6 +277,7 @@ class Replica:
             snapshots=self.snapshots,
             administration=self.administration,
             activation=self.activation,
+            confirmation=self.confirmation,
             drop_counts=self._drop_counts,
         )
         self.role_changes: deque[tuple[bool, Ballot, str]] = deque(maxlen=16)
@@ -255,6 +289,7 @@ class Replica:
             on_replayed(self.executor, value, applied)
             self.snapshots.on_applied(slot)
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
+        self.confirmation.start(not is_first_start)
         self._batches.clock.on_applied(self.executor.moment, now)
 
     def _build_event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
@@ -301,6 +336,7 @@ class Replica:
             BarrierRequest: self._on_barrier_request,
             BarrierAnswer: self._on_barrier_response,
             GaveResults: self.snapshots.on_results,
+            Computed: self._on_computed,
             Purged: self.snapshots.on_purged,
             Supports: self._on_supports,
             Rehearsed: self._on_rehearsed,
@@ -432,6 +468,8 @@ class Replica:
                 self._backlog.end_slice()
             if self.queries.is_active:
                 self.queries.end_slice(out)
+        if self.confirmation.is_urgent:
+            self.confirmation.step(now, out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
     def _apply_ready(self, now: Instant, out: list[Effect], *, completely: bool = False) -> None:
@@ -482,6 +520,7 @@ class Replica:
         """
         clients = self.queries.waiting_clients()
         if self.proposer.leading:
+            clients += self.gate.waiting_clients()
             clients += self.proposer.pending.waiting_clients()
             clients += self.reads.barrier.waiting_clients()
         if self.proposer.in_flight or self._unapplied_slots:
@@ -622,6 +661,12 @@ class Replica:
         if self.snapshots.on_heartbeat(sender, m, now, out):
             self._count_dropped_message("another state at an equal slot")
 
+    def _on_computed(self, sender: Voter, m: Computed, now: Instant, out: list[Effect]) -> None:
+        was_awaited = self.confirmation.is_leader_waiting
+        self.confirmation.on_computed(sender, m, now, out)
+        if self.confirmation.is_leader_waiting and not was_awaited:
+            self._vote_subscriptions.subscribe(now, out, is_awaited=True)
+
     def _on_catch_up(self, sender: Voter, m: CatchUp, now: Instant, out: list[Effect]) -> None:
         values, through = self.agreement.decided_values_after(m.after), self.learner.decided_through
         if values and not self.snapshots.should_send_snapshot(
@@ -656,7 +701,15 @@ class Replica:
         """Install a fetched snapshot, unless this node has already caught up with it."""
         self._apply_ready(now, out, completely=True)  # compaction must not overtake the state
         source = self.snapshots.fetcher.source
+        applied_through = self.executor.applied_through
         decisions = self.snapshots.on_fetched(event, now, out)
+        if decisions is not None:
+            self.confirmation.on_snapshot_installed(now, out)
+            if event.name.through <= applied_through:  # no reader may see the state go back
+                self._queue_decisions(decisions, now, out)
+                self._apply(now, completely=True)
+                self._on_slots_decided(now, out)
+                return
         self._handle_decisions(decisions, now, out)
         if decisions is not None and source is not None:
             # The others may have compacted the next slots.
@@ -696,7 +749,10 @@ class Replica:
     def _apply_slot(self, slot: Slot, value: Value) -> None:
         applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
         self.snapshots.on_applied(slot)
-        self._results.route(applied)
+        if slot > self.gate.open_through and slot == self.executor.user_slot:
+            self._results.route_unconfirmed(applied, value)
+        else:
+            self._results.route(applied)
 
     def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
@@ -922,6 +978,7 @@ class Replica:
         self._clients.remove_client(event.client)
         self.reads.on_client_closed(event.client)
         self.proposer.forget(event.client)
+        self.gate.forget(event.client)
         self.administration.on_client_closed(event.client)
         self.snapshots.on_client_closed(event.client)
 
@@ -940,6 +997,7 @@ class Replica:
         self._retransmissions.on_connected(event.peer.node)
         self._busy.on_connected(event.peer, event.feature)
         self.has_same_code[event.peer.node] = event.has_same_code
+        self.confirmation.on_connection_changed(event.peer, now, out)
         self.peer_logs.on_connected(event.peer)
         self.elector.set_python_version(event.peer, event.python)
         self.administration.on_connected(event.peer, event.feature)
@@ -951,6 +1009,7 @@ class Replica:
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
         self._busy.on_disconnected(event.peer)
+        self.confirmation.on_connection_changed(event.peer, now, out)
         self.administration.on_disconnected(event.peer)
         self.activation.on_disconnected(event.peer)
         self._plan_activation(now)
@@ -973,8 +1032,10 @@ class Replica:
             self._send_heartbeats(now, out, event.log_end)
             self.snapshots.announce_purge(out)
             self._vote_subscriptions.expire(now)
-            if self._clients.subscriptions or self._clients.watches_by_client:
-                self._vote_subscriptions.subscribe(now, out)
+            self.confirmation.on_heartbeat_due(now, out)
+            is_awaited = self.confirmation.is_leader_waiting
+            if is_awaited or self._clients.subscriptions or self._clients.watches_by_client:
+                self._vote_subscriptions.subscribe(now, out, is_awaited=is_awaited)
             if self.proposer.leading:
                 self._request_settle(True, now, out)
                 out.extend(self.administration.transfer_leadership(now))

@@ -13,6 +13,7 @@ from paxos.core.consensus.elector import Elector
 from paxos.core.consensus.proposer import Phase
 from paxos.core.ids import Instant, NodeId, Slot, Voter
 from paxos.core.serving.administration import AdminHandler
+from paxos.core.serving.confirmation.coordinator import Confirmation, ConfirmationStatus
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
@@ -38,6 +39,7 @@ class ReplicaStatus:
         differences: The first command with a different result on each such node, if known. Empty in
             a cluster with ACLs.
         machines: The versions of each typed or versioned state machine.
+        confirmation: The confirmation of results, if this node takes part in it.
     """
 
     node: NodeId
@@ -63,6 +65,7 @@ class ReplicaStatus:
     differences: Mapping[NodeId, Difference] = field(default_factory=dict)
     waiting: Waiting | None = None
     machines: Mapping[str, MachineStatus] = field(default_factory=dict)
+    confirmation: ConfirmationStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,8 +99,10 @@ class StatusReporter:
         snapshots: SnapshotCoordinator,
         administration: AdminHandler,
         activation: VersionActivator,
+        confirmation: Confirmation,
         drop_counts: Mapping[str, int],
     ) -> None:
+        self._confirmation = confirmation
         self._me = me
         self._agreement = agreement
         self._configurations = agreement.configurations
@@ -130,6 +135,7 @@ class StatusReporter:
             dropped=dict(self._drop_counts),
             waiting=self.waiting(now),
             machines=self._activation.status(),
+            confirmation=self._confirmation.status(),
             **self._membership_status(now),
         )
 

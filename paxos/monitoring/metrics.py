@@ -286,6 +286,8 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
     replica, runtime = metrics
     configuration = runtime.latest_configuration.configuration
     voters = {member.node for member in configuration.members if member.part is not Part.LEARNER}
+    # The results may also differ from those of a node that has since stopped or restarted.
+    is_held = replica.confirmation is not None and bool(replica.confirmation.refusal)
     gauges: dict[str, float] = {
         "paxos_has_leader": replica.leader != 0,
         "paxos_is_leader": replica.role == "leader",
@@ -304,7 +306,7 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
         "paxos_disk_full": replica.disk_full,
         "paxos_damaged_places": len(runtime.corruption),
         "paxos_snapshot_failed": bool(runtime.snapshot_error),
-        "paxos_differing_nodes": len(replica.differs),
+        "paxos_differing_nodes": len(replica.differs) or is_held,
     }
     if runtime.initial_role is not Part.WITNESS:
         gauges["paxos_applied_slot"] = replica.applied_through

@@ -17,6 +17,7 @@ from paxos.net.handshake import (
     ROLLBACK_PREFIX,
     WAITING_PREFIX,
 )
+from paxos.operations.disagreement import describe_disagreement
 from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.policy import check_policy
@@ -83,8 +84,15 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
 def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
     """Return a diagnostic if replicas have diverged. It is more severe than any other."""
     difference = describe_divergence(document["nodes"])
+    vote, remedy = describe_disagreement(document["nodes"])
+    if vote:
+        text = "; ".join(filter(None, (difference, vote)))
+        return Diagnostic(f"STATES DIFFER: {text}", remedy, is_urgent=True)
     if not difference:
         return None
+    if any(node["differs"] and node.get("confirmation") for node in document["nodes"]):
+        remedy = "The replicas are still voting on these results. Run `paxos status` again."
+        return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
     remedy = (
         "A state machine must be deterministic: no clock, no random numbers, and the same release"
         f" on every node. {_advise_replica_to_keep(document)}"

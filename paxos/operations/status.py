@@ -38,6 +38,7 @@ NODE_STATUS_FIELDS = (
     "damage",
     "differs",
     "differences",
+    "confirmation",
     "certificate",
     "waiting",
     "syncs",

@@ -1,7 +1,10 @@
 """The recording of a running node's results, and the decision which of them to trust.
 
 A trusted entry stops code that contradicts it from starting. The entries of faulty code must
-therefore not be trusted, or they would block the correct code afterwards:
+therefore not be trusted, or they would block the correct code afterwards.
+
+A node trusts the results that may leave it: the confirmed ones, and all of them while confirmation
+is inactive. Below feature level 11 there is no confirmation, and these rules stand in for it:
 
 - The only full voter trusts everything, because its clients have seen those results.
 - Otherwise, results are trusted once another member reports the same results digest, or
@@ -193,6 +196,9 @@ class ResultsRecorder:
         return self._writer.purging(through)
 
     def _record_state_digests(self, replica: Replica, bytes_max: int | None) -> None:
+        votes = replica.confirmation.votes
+        if votes.outvoted_at or votes.is_disputed:
+            return  # a snapshot may replace this state, and the same slots are then applied again
         self._last_digest_slot = replica.executor.applied_through
         if self._last_digest_slot and (digests := self._compute_digests(bytes_max)):
             self._writer.add_state_digests(self._last_digest_slot, digests)
@@ -244,6 +250,16 @@ class ResultsRecorder:
             self._trusted_slots, self._flushed_through = trusted, through
             self._last_flush_failed = False
 
+    def _find_released_slots(self, replica: Replica, is_established: bool) -> tuple[Slot, Slot]:
+        votes, through = replica.confirmation.votes, replica.gate.open_through
+        applied = replica.executor.applied_through
+        if votes.outvoted_at or votes.is_disputed:  # keep only what clients can have received
+            through = max(votes.through, min(votes.answered_through, self._trusted_slots[0]))
+        # Votes cover no state digest, so only time can show that the peers have the same state.
+        is_state_trusted = is_established and through >= replica.executor.user_slot
+        states = applied if is_state_trusted else min(through, self._trusted_slots[1])
+        return min(through, ALL_SLOTS), states
+
     def _compute_trusted_slots(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
         snapshots, voters = replica.snapshots, self._configurations.latest.full_voters
@@ -252,8 +268,10 @@ class ResultsRecorder:
             return ALL_SLOTS, applied
         if snapshots.must_stop:
             return 0, 0
-        self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
         is_past_probation = self._started_at is not None and now >= self._started_at + PROBATION_S
+        if replica.confirmation.is_enabled:
+            return self._find_released_slots(replica, self._is_first_run or is_past_probation)
+        self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
         is_run_trusted = (
             is_past_probation and self._confirmed_slot >= self._last_catch_up_slot
         ) or (self._is_first_run and not self._last_catch_up_slot)

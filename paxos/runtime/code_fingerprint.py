@@ -1,17 +1,20 @@
 """A fingerprint of the code that computes the results of a node's commands.
 
-Nodes compare it in the handshake. A follower answers a write in place of the leader only if their
-fingerprints are equal. A difference merely costs latency, so in doubt, more is included.
+Nodes compare it in the handshake. While fingerprints differ, results wait for confirmation, and no
+follower answers a write in place of the leader. That merely costs latency, so in doubt, more is
+included.
 
 The fingerprint follows the state machines' classes to the functions, constants and settings that
 they name, with the values that those have when the node starts. For example, it includes a limit
 that was read from the environment at import time. No such walk finds everything, so it also
-includes the source files of the user's packages that it reaches.
+includes the source files of the user's packages that it reaches, and the versions of all installed
+packages.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 import sys
 from collections import deque
 from collections.abc import Iterable, Mapping
@@ -69,7 +72,19 @@ def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
         if type(machine) is not Machine:
             roots += [machine, repr(getattr(machine, "_limits", None))]  # of a built-in one
     walk = _FingerprintWalk(package_of(each) for each in roots if isinstance(each, type))
-    return walk.digest([version(), *roots])
+    return walk.digest([version(), *roots, _list_installed_packages(tuple(sys.path))])
+
+
+@cache  # a running process keeps the code that it has imported
+def _list_installed_packages(search_path: tuple[str, ...]) -> str:
+    """Their directories have the name and the version. Reading their metadata would take long."""
+    names: set[str] = set()
+    for directory in search_path:
+        with suppress(OSError):  # it is missing, or a zip file
+            names.update(
+                n for n in os.listdir(directory) if n.endswith((".dist-info", ".egg-info"))
+            )
+    return " ".join(sorted(names))
 
 
 class _FingerprintWalk(CodeWalk[None]):

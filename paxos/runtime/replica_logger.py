@@ -27,6 +27,7 @@ class ReplicaLogger:
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
         self._logged_versions: dict[str, int] = {}  # as last logged
+        self._hold = (False, False)  # whether it was held, and outvoted, as last logged
         self._command_errors = CommandErrorLogger(log)
         replica.executor.on_error = self._command_errors.log_exception
 
@@ -67,6 +68,21 @@ class ReplicaLogger:
         """Log the peers whose results differ from this node's."""
         snapshots = self._replica.snapshots
         self._command_errors.log_divergence(snapshots.diverged_peers, snapshots.differences)
+        self._log_confirmation()
+
+    def _log_confirmation(self) -> None:
+        confirmation, refusal = self._replica.confirmation, self._replica.gate.refusal
+        votes = confirmation.votes
+        if (hold := (bool(refusal), bool(votes.outvoted_at))) == self._hold:
+            return
+        self._hold = hold
+        if votes.outvoted_at:
+            hint = "this node still votes on the log; `paxos status` shows how it can rejoin"
+            self._log.error("results outvoted", after_slot=votes.through, hint=hint)
+        elif refusal:
+            self._log.error("state machines held", why=refusal)
+        else:
+            self._log.info("state machines resumed", confirmed_through=votes.through)
 
     def describe_first_divergence(self, node: NodeId) -> str:
         """Describe the first command whose result on ``node`` differed from a peer's, if known."""

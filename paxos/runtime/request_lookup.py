@@ -21,7 +21,7 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     ``stage`` is one of:
 
     - "applied": applied in ``slot``. ``failed`` is true if the state machine rejected the command,
-      and null if the result is no longer kept.
+      and null if the result is no longer kept, or waits for confirmation.
     - "proposed": proposed in ``slot``, which is not known to be decided.
     - "queued": queued at the leader, without a slot.
     - "ended": the client no longer needs a response.
@@ -35,7 +35,8 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     session, was_session_id_assigned = replica.executor.session(request.session)
     result = None if session is None else session.results.get(request.number)
     if result is not None:
-        failed = result.status == Status.FAILED
+        is_confirmed = min(result.slot, replica.executor.user_slot) <= replica.gate.open_through
+        failed = result.status == Status.FAILED if is_confirmed else None
         return base | {"stage": "applied", "slot": result.slot, "failed": failed}
     slot = _find_request_slot(replica, request)
     if slot is not None and slot <= replica.learner.decided_through - replica.unapplied_count:

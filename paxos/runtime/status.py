@@ -16,6 +16,7 @@ from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import FEATURE, Governing, Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
+from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
 from paxos.release import version
 from paxos.runtime.command_errors import difference_fields
 from paxos.runtime.request_stats import RequestTotals
@@ -132,6 +133,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "syncs": runtime.syncs,
         "sync_s": runtime.sync_s,
         "dropped": _merge_counters(replica.dropped, runtime.dropped),
+        "confirmation": replica.confirmation and _confirmation_fields(replica.confirmation),
         "differs": {str(node): slot for node, slot in sorted(replica.differs.items())},
         "differences": {
             str(node): difference_fields(difference)
@@ -228,3 +230,12 @@ def _merge_counters(*counters: Mapping[str, int]) -> dict[str, int]:
         for name, count in counter.items():
             total[name] = total.get(name, 0) + count
     return {name: total[name] for name in sorted(total)}
+
+
+def _confirmation_fields(status: ConfirmationStatus) -> dict[str, Any]:
+    digests = {"confirmed": status.confirmed, "position": status.position}
+    return {
+        **status._asdict(),
+        **{name: {"slot": slot, "digest": d.hex()} for name, (slot, d) in digests.items()},
+        "supporters": list(status.supporters),
+    }

@@ -51,6 +51,7 @@ from paxos.core.messages import (
     Submit,
 )
 from paxos.core.replica import ALL_ROLES, Replica, Role
+from paxos.core.serving.confirmation.coordinator import NO_USER_MACHINES, ConfirmationSetup
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
@@ -170,9 +171,13 @@ class SteppedCluster:
             limits=self._limits,
             timing=self._timing,
             roles=roles,
+            confirmation=self._confirmation_setup(node),
         )
         self._nodes[node] = _Node(self, node)
         return self.replicas[node]
+
+    def _confirmation_setup(self, node: NodeId) -> ConfirmationSetup:
+        return NO_USER_MACHINES
 
     def stop(self, node: NodeId) -> None:
         """Stop a node, dropping its unsynced writes and the messages in flight to it."""

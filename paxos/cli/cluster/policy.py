@@ -17,9 +17,10 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, warn
-from paxos.core.config import FEATURE_POLICY
+from paxos.core.config import FEATURE_CONFIRMATION, FEATURE_POLICY
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
     ARCHIVE,
     FORGOTTEN,
     POLICY_MACHINE,
@@ -65,6 +66,11 @@ _Status = Mapping[str, Any]
     type=click.Choice(REPORTED_SETTINGS),
     help="Accept that the nodes have lost this setting, or are about to. Repeatable.",
 )
+@click.option(
+    "--confirm",
+    type=click.Choice(["always", "deployments"]),
+    help="When the results of your state machines wait until a majority has computed them.",
+)
 @client_options
 def policy(
     target: Target,
@@ -74,8 +80,9 @@ def policy(
     retention: str | None,
     unrevoke: tuple[str, ...],
     forget: tuple[str, ...],
+    confirm: str | None,
 ) -> None:
-    """Show or weaken the protection that the cluster remembers.
+    """Show or change the protection that the cluster remembers.
 
     The cluster replicates its archive, the retention period and the revoked certificates. A node's
     settings can turn them on or tighten them, so a lost variable costs no protection. Only this
@@ -93,12 +100,20 @@ def policy(
         with translate_admin_errors():
             discovery = await status_client(target).discover_members()
         statuses = list(discovery.documents.values())
-        _check_supported(statuses, discovery.governing.configuration.feature)
+        level = discovery.governing.configuration.feature
+        _check_supported(statuses, level)
+        if confirm and level < FEATURE_CONFIRMATION:
+            reason = f"--confirm needs feature level {FEATURE_CONFIRMATION}, not {level}"
+            raise CommandError(
+                Exit.REFUSED, reason, "Upgrade every node, then run `paxos upgrade`."
+            )
         async with open_client(target) as client:
             current = await read_policy(client, Policy())
             add, remove = _archive_changes(current, statuses, location, retention_us)
             add += [Rule(FORGOTTEN, f"{name} {current.slot}") for name in forget]
             remove += [rule for serial in serials for rule in _revocations_of(current, serial)]
+            if confirm:
+                (add if confirm == "always" else remove).append(ALWAYS_CONFIRM)
             if not (add or remove):
                 return current
             await client.submit(POLICY_MACHINE, policy_command(add=add, remove=remove))
@@ -217,10 +232,13 @@ def _print_policy(target: Target, current: Policy) -> None:
                 "archive": current.archive or None,
                 "retention_s": current.retention_us // 1_000_000 if current.archive else None,
                 "revoked": [{"serial": serial, "issuer": issuer} for serial, *issuer in revoked],
+                "confirm": "always" if current.always_confirms else "deployments",
             }
         )
         return
     retention = f", retention {duration_text(current.retention_us)}" * bool(current.archive)
     print_line(f"archive: {current.archive or 'none'}{retention}")
+    if current.always_confirms:
+        print_line("confirm: always")
     for serial, *issuer in revoked:
         print_line(f"revoked: {serial}" + f" (issuer: {', '.join(issuer)})" * bool(issuer))

@@ -7,6 +7,7 @@ from dataclasses import asdict
 import click
 
 from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
+from paxos.cli.cluster.keep import keep_results
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -25,6 +26,7 @@ EXAMPLES = [
     ("snapshot every node, one at a time", "paxos snapshot"),
     ("snapshot one node whose disk is nearly full", "paxos snapshot --node 2"),
     ("erase deleted data from the disks of all nodes", "paxos snapshot --purge"),
+    ("end a disagreement with the results of node 2", "paxos snapshot --keep 2"),
 ]
 
 NEVER_PURGED = (
@@ -38,8 +40,17 @@ NEVER_PURGED = (
 @click.option(
     "--purge", is_flag=True, help="Also erase the copies of deleted data from every node's disk."
 )
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="If the replicas disagree and none has a majority, give them this node's state.",
+)
+@click.option("--accept-loss", is_flag=True, help="Let --keep change acknowledged results.")
 @admin_options
-def snapshot(target: Target, node: int | None, purge: bool) -> None:
+def snapshot(
+    target: Target, node: int | None, purge: bool, keep: int | None, accept_loss: bool
+) -> None:
     """Take a snapshot now and compact the log.
 
     Nodes take snapshots automatically as their logs grow (see limits.snapshot_log_bytes and
@@ -51,7 +62,18 @@ def snapshot(target: Target, node: int | None, purge: bool) -> None:
     the configuration store. A retry of an earlier command is not applied again, but gets an error
     instead of its result. If a node is unreachable or makes no progress for --timeout, the command
     names it and exits with status 4. That node finishes the purge by itself when it can.
+
+    A node whose results were outvoted rejoins with the majority's snapshot. If there is no
+    majority, --keep chooses the results. It refuses if a client may have received other ones.
+    Start no node while it runs.
     """
+    if accept_loss and keep is None:
+        raise click.UsageError("--accept-loss belongs to --keep")
+    if keep is not None:
+        if purge or node is not None:
+            raise click.UsageError("give --keep without --node and --purge")
+        keep_results(target, keep, accept_loss=accept_loss)
+        return
     if purge:
         if node is not None:
             raise click.UsageError("a purge covers every node: leave out --node")

@@ -13,10 +13,11 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import DiscoveryResult
-from paxos.core.config import Configuration
+from paxos.core.config import FEATURE_CONFIRMATION, Configuration
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE
+from paxos.operations.status import describe_divergence
 
 EXAMPLES = [
     ("show each member's release and supported feature level", "paxos upgrade --show"),
@@ -62,6 +63,8 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
         target_level = latest.feature if show else to or latest.feature
         if not show and to is None and hold is None:
             target_level = _common_feature_level(discovery)
+        if latest.feature < FEATURE_CONFIRMATION <= target_level:
+            _require_equal_results(discovery)
         if hold is not None:
             await cluster.reconfigure(
                 plans.with_version_hold(plans.with_feature_level(latest, target_level), hold)
@@ -101,6 +104,17 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     ]
     if outdated_nodes:
         print_line(f"to raise it further, upgrade node {', '.join(outdated_nodes)} first")
+
+
+def _require_equal_results(discovery: DiscoveryResult) -> None:
+    """From this level on, replicas that disagree would hold the users' state machines."""
+    documents = [{"differs": None, "part": None, **each} for each in discovery.documents.values()]
+    if difference := describe_divergence(documents):
+        raise CommandError(
+            Exit.REFUSED,
+            f"feature level {FEATURE_CONFIRMATION} needs replicas that agree, but {difference}",
+            "Make the state machines deterministic, follow `paxos status`, and then retry.",
+        )
 
 
 def _common_feature_level(discovery: DiscoveryResult) -> int:

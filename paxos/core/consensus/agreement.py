@@ -362,6 +362,16 @@ class Agreement:
         ballot, slot = self._last_shared_vote
         return max(self.learner.decided_through, slot if ballot == self.proposer.ballot else 0)
 
+    def repeat_decisions(self, after: Slot) -> Decisions | None:
+        """Return the decided slots above ``after`` as ready again, or None if the log lacks one."""
+        ready = []
+        for slot in range(after + 1, self.learner.decided_through + 1):
+            entry = self.acceptor.entry_at(slot)
+            if entry is None or not entry.decided:
+                return None
+            ready.append((slot, entry.value))
+        return Decisions(ready=ready, writes=[], was_preempted=False)
+
     def decided_values_after(self, after: Slot) -> tuple[Value, ...]:
         """Return the consecutive decided values above ``after`` that are still in the log."""
         return self.acceptor.decided_run(after, self.learner.decided_through)

@@ -138,6 +138,8 @@ class Elector:
         now: Instant,
         is_acceptor: bool = True,
     ) -> None:
+        self.suspended_voters: set[Voter] = set()
+        """The nodes that must not lead, because their results cannot be confirmed."""
         self._me = me
         self._configurations = configurations
         self._timing = timing
@@ -553,9 +555,9 @@ class Elector:
         """Whether a node may lead.
 
         It must be a full voter of a live configuration, and must not run a Python version that is
-        less common than another among the full voters.
+        less common than another among the full voters. It must not be suspended either.
         """
-        if self._is_python_version_outlier(voter):
+        if self._is_python_version_outlier(voter) or voter in self.suspended_voters:
             return False
         live = self._configurations.live(decided_through)
         return any(voter in configuration.full_voters for configuration in live)
@@ -663,6 +665,8 @@ class Elector:
             self._reads_confirmed_at = now.monotonic
         if self._is_python_version_outlier(self._me):
             return self._step_down("most full voters run another Python version")
+        if self._me in self.suspended_voters:
+            return self._step_down("its results contradict a majority's, or its own earlier vote")
         live = self._configurations.live(decided_through)
         alive = self.liveness.alive(now.monotonic)
         supporters = {v for v, response in alive.items() if response.promised <= ballot}

@@ -36,12 +36,15 @@ class VoteSubscriptions:
         self._timing = timing
         self._renewed_at: dict[Voter, float] = {}
 
-    def subscribe(self, now: Instant, out: list[Effect]) -> None:
-        """Ask the voters for their votes, if that is useful and was not done just now."""
+    def subscribe(self, now: Instant, out: list[Effect], *, is_awaited: bool = False) -> None:
+        """Ask the voters for their votes, if that is useful and was not done just now.
+
+        If the leader awaits this node's results, it is useful on a fast network too.
+        """
         agreement, latest = self._agreement, self._agreement.configurations.latest
         age_s = now.monotonic - self._renewed_at.get(self._me, -math.inf)
         if (
-            self._elector.distant_peers
+            (is_awaited or self._elector.distant_peers)
             and 2 * age_s >= self._timing.heartbeat_interval_s
             and latest.feature >= FEATURE_FOLLOWER_LEARNING
             and self._me in latest.full_voters

@@ -10,12 +10,15 @@ Commands and the stored form are lines of text with tab-separated fields: a verb
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import NamedTuple
 
+from paxos.core.config import FEATURE, FEATURE_CONFIRMATION
 from paxos.core.ids import Slot
+from paxos.core.messages import NO_DIGEST, StateDigest
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import CommandFailed
 
@@ -38,6 +41,13 @@ REVOKED = "revoked"
 """A serial number, followed by the attribute values of its issuer, if any."""
 FORGOTTEN = "forgotten"
 """The name of a local setting that nodes may now lose, and a slot that makes the rule unique."""
+CONFIRM = "confirm"
+"""With the value "always", results wait for confirmation outside deployments too."""
+KEPT = "kept"
+"""The results that an operator has chosen: a slot and its digest. A policy has at most one.
+
+The stored rule ends with the slot of the choice itself.
+"""
 
 PROPOSE, ADD, REMOVE = "propose", "add", "remove"
 
@@ -45,6 +55,7 @@ POLICY_BYTES_MAX = 2 * 1024 * 1024
 """Room for about 40,000 revocations. It affects replicated state: never change it."""
 
 _RETENTION_DIGITS_MAX = 20
+_KEPT_PATTERN = re.compile(r"[0-9]{1,18} [0-9a-f]{16}( [0-9]{1,18})?")
 
 
 class Rule(NamedTuple):
@@ -52,6 +63,9 @@ class Rule(NamedTuple):
 
     kind: str
     value: str
+
+
+ALWAYS_CONFIRM = Rule(CONFIRM, "always")
 
 
 @dataclass(frozen=True)
@@ -87,6 +101,19 @@ class Policy:
         """Whether any certificate is revoked."""
         return any(rule.kind == REVOKED for rule in self.rules)
 
+    @cached_property
+    def always_confirms(self) -> bool:
+        """Whether results always wait for confirmation."""
+        return ALWAYS_CONFIRM in self.rules
+
+    @cached_property
+    def kept_results(self) -> tuple[Slot, StateDigest]:
+        """The slot of the operator's latest choice between results, or 0, and the chosen digest."""
+        for value in self.values(KEPT):
+            slot, digest, epoch = value.split()
+            return int(epoch), StateDigest(int(slot), bytes.fromhex(digest))
+        return 0, NO_DIGEST
+
     def missing(self, rules: Iterable[Rule]) -> frozenset[Rule]:
         """Return those of ``rules`` that a proposal would add."""
         new = frozenset(rules) - self.rules - self.overridden
@@ -102,22 +129,28 @@ class Policy:
 
     def inherited(self, *, is_successor: bool) -> Policy:
         """Return the policy of a restored cluster. Only a successor continues the archive."""
-        kinds = {REVOKED: REVOKED}
+        kinds = {REVOKED: REVOKED, CONFIRM: CONFIRM}
         if is_successor:
             kinds |= {ARCHIVE: INHERITED, INHERITED: INHERITED, RETENTION: RETENTION}
         rules = frozenset(Rule(kinds[kind], value) for kind, value in self.rules if kind in kinds)
         return Policy(rules, self.overridden if is_successor else frozenset(), self.slot)
 
-    def after(self, command: bytes, slot: Slot) -> Policy:
+    def after(self, command: bytes, slot: Slot, feature: int = FEATURE) -> Policy:
         """Return the policy after a command, which applies its removals first.
 
         Raises:
             CommandFailed: The command is malformed, or the policy would be too large.
         """
-        changes = _parse(command.removeprefix(COMMAND_PREFIX))
+        changes = _parse(command.removeprefix(COMMAND_PREFIX), feature)
         added, removed = changes[ADD], changes[REMOVE]
         if any(rule.kind == ARCHIVE for rule in added):
             removed |= {rule for rule in self.rules if rule.kind == ARCHIVE}
+        if choices := {rule for rule in added if rule.kind == KEPT}:
+            kept_slot, digest, *_ = min(choices).value.split()
+            if not 0 < int(kept_slot) < slot:
+                raise CommandFailed("malformed: not a change of the policy")
+            added = added - choices | {Rule(KEPT, f"{kept_slot} {digest} {slot}")}
+            removed |= {rule for rule in self.rules if rule.kind == KEPT}
         overridden = self.overridden | {r for r in removed if r.kind in (ARCHIVE, RETENTION)}
         result = Policy(self.rules - removed, overridden - added, self.slot)
         result = result.tightened(added | changes[PROPOSE])
@@ -174,7 +207,7 @@ def _encode(changes: dict[str, Iterable[Rule]]) -> bytes:
     return "".join(lines).encode(errors="surrogateescape")  # a path need not be UTF-8
 
 
-def _parse(lines: bytes) -> dict[str, set[Rule]]:
+def _parse(lines: bytes, feature: int = FEATURE) -> dict[str, set[Rule]]:
     changes: dict[str, set[Rule]] = {PROPOSE: set(), ADD: set(), REMOVE: set()}
     for line in filter(None, lines.decode(errors="surrogateescape").split("\n")):
         verb, _, rest = line.partition("\t")
@@ -187,6 +220,9 @@ def _parse(lines: bytes) -> dict[str, set[Rule]]:
             REVOKED: True,
             FORGOTTEN: verb != PROPOSE,
         }
+        if feature >= FEATURE_CONFIRMATION:
+            is_valid[CONFIRM] = verb != PROPOSE and value == ALWAYS_CONFIRM.value
+            is_valid[KEPT] = verb == ADD and bool(_KEPT_PATTERN.fullmatch(value))
         if verb not in changes or not is_valid.get(kind):
             raise CommandFailed("malformed: not a change of the policy")
         changes[verb].add(Rule(kind, value))

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.elector import Elector
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Reply
 from paxos.core.ids import ClientId, NodeId, SessionId, Voter
-from paxos.core.messages import Result, Results, SessionOpened
+from paxos.core.messages import Redirect, Result, Results, SessionOpened, Submit
 from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
+from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import Applied
 
@@ -30,7 +32,9 @@ class ResultRouter:
         elector: Elector,
         executor: Executor,
         clients: ClientRouting,
+        gate: ResponseGate,
     ) -> None:
+        self._gate = gate
         self._me = me
         self._acceptor = agreement.acceptor
         self._learner = agreement.learner
@@ -40,6 +44,7 @@ class ResultRouter:
         self._clients = clients
         self.has_same_code: dict[NodeId, bool] = {}
         self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}
+        self._unanswered_clients: dict[ClientId, None] = {}
         self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
 
     def route(self, applied: Applied) -> None:
@@ -55,6 +60,31 @@ class ResultRouter:
             if client is not None:
                 self._opened_sessions.append((client, SessionOpened(nonce, session)))
 
+    def route_unconfirmed(self, applied: Applied, value: Value) -> None:
+        """Like ``route``, but leave the results of users' machines at the gate."""
+        earlier, self._unsent_results = self._unsent_results, {}
+        self.route(applied)
+        routed, self._unsent_results = self._unsent_results, earlier
+        executor, slot = self._executor, self._executor.applied_through
+        built_in = {
+            (each.session, number)
+            for each in (
+                executor.submissions_in(value) if routed and executor.built_in_slot == slot else ()
+            )
+            if isinstance(each, Submit) and each.machine not in executor.user_machines
+            for number in range(each.first, each.first + len(each.commands))
+        }
+        for (client, session), results in routed.items():
+            held = results
+            if built_in and (ready := [r for r in results if (session, r.request) in built_in]):
+                earlier.setdefault((client, session), []).extend(ready)
+                held = [r for r in results if (session, r.request) not in built_in]
+            if held and self._gate.refusal:
+                self._unanswered_clients[client] = None
+            elif held:
+                size = sum([len(each.data) for each in held])
+                self._gate.hold(slot, Reply(client, Results(session, tuple(held))), size)
+
     def flush(self, out: list[Effect]) -> None:
         """Send what was collected."""
         if self._opened_sessions:
@@ -64,6 +94,10 @@ class ResultRouter:
             for (client, session), results in self._unsent_results.items():
                 out.append(Reply(client, Results(session, tuple(results))))
             self._unsent_results = {}
+        if self._unanswered_clients:  # they repeat their commands, and are told why those are held
+            redirect = Redirect(self._acceptor.promised.node)
+            out.extend([Reply(client, redirect) for client in self._unanswered_clients])
+            self._unanswered_clients = {}
 
     @property
     def _answers_subscribers(self) -> bool:
@@ -74,6 +108,7 @@ class ResultRouter:
         """
         return (
             not self._proposer.leading
+            and not self._gate.refusal
             and self.has_same_code.get(self._acceptor.promised.node, True)
             and self._elector.may_lead(self._me, self._learner.decided_through)
         )

@@ -10,11 +10,12 @@ from collections.abc import Callable, Hashable
 from paxos.core.config import FEATURE_ACL
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.effects import Effect, Reply
-from paxos.core.events import Submitted
+from paxos.core.events import Submission, Submitted
 from paxos.core.ids import CLOSE_REQUEST, ClientId, Instant
 from paxos.core.limits import Limits
-from paxos.core.messages import Overloaded
+from paxos.core.messages import Overloaded, Result, Results, Status
 from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
 
 CLOSED_CLIENTS: ClientId = 0
@@ -31,6 +32,7 @@ class SubmissionHandler:
         clients: The connected clients.
         limits: Size and count limits.
         redirect: Redirects clients to the presumed leader.
+        gate: Holds the results that wait for confirmation.
     """
 
     def __init__(
@@ -40,7 +42,9 @@ class SubmissionHandler:
         clients: ClientRouting,
         limits: Limits,
         redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
+        gate: ResponseGate,
     ) -> None:
+        self._gate = gate
         self._configurations = agreement.configurations
         self._learner = agreement.learner
         self._proposer = agreement.proposer
@@ -66,6 +70,8 @@ class SubmissionHandler:
                 text = f"a submission may have {limit} bytes, not {len(payload)}"
                 out.append(Reply(client, Overloaded(session, first, 0, text)))
                 continue
+            if (self._gate.refusal or self._gate.is_full) and self._turn_away(submission, out):
+                continue
             if has_acl or submission.needs_name:
                 if not self._supports_acl:
                     text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
@@ -89,6 +95,20 @@ class SubmissionHandler:
             else:
                 text = "the leader's proposal queue is full (pending_bytes_max)"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
+
+    def _turn_away(self, submission: Submission, out: list[Effect]) -> bool:
+        """Reject a submission if it is for a user's machine, whose results could not leave."""
+        work, session, first = submission.work, submission.session, submission.first
+        if work is None or work.kind[0] not in self._executor.user_machines:
+            return False
+        if reason := self._gate.refusal.encode():
+            numbers = range(first, min(first + work.commands, CLOSE_REQUEST))
+            results = tuple(Result(each, Status.REFUSED, 0, reason) for each in numbers)
+            out.append(Reply(submission.client, Results(session, results)))
+        else:
+            text = "too many results wait for confirmation (pending_bytes_max)"
+            out.append(Reply(submission.client, Overloaded(session, first, 100, text)))
+        return True
 
     @property
     def _supports_acl(self) -> bool:

@@ -175,6 +175,17 @@ def test_slow_query_answers_from_its_copy_while_writes_continue():
     assert not cluster.replica.is_waiting(READER)
 
 
+def test_query_on_a_copy_of_a_replaced_state_runs_again():
+    cluster = Cluster()
+    cluster.read(SLOW)
+    cluster.write()
+    cluster.replica.gate.history += 1
+    for expected in ({}, {1: b"1"}):
+        cluster.drain()
+        cluster.finish()
+        assert cluster.results() == expected
+
+
 def test_captures_for_a_query_and_a_requested_snapshot_run_under_the_host():
     cluster = Cluster()
     cluster.write()

@@ -136,6 +136,7 @@ class DivergenceDetector:
         self._last_matching_slots.pop(voter, None)
         self._first_mismatches.pop(voter, None)
         self._is_midpoint_turn.pop(voter, None)
+        self._last_sent_digest = NO_DIGEST  # a snapshot may have replaced this node's results
 
     def digest_to_send(
         self, voter: Voter | None, applied_through: Slot, get_digest: DigestLookup
@@ -166,12 +167,13 @@ class DivergenceDetector:
         digest = get_digest(slot)
         return NO_DIGEST if digest is None else StateDigest(slot, digest)
 
-    def stop_reason(self, live: Iterable[Configuration]) -> str:
+    def stop_reason(self, live: Iterable[Configuration], are_results_voted: bool = False) -> str:
         """Return why this node must stop, or an empty string if it may continue.
 
         The node must stop if a group of peers agree on a different state, form a phase-2 quorum of
         every live configuration, and outnumber the voters that have this node's state. The last
         condition is needed because, with small quorums, the faulty nodes could also form a quorum.
+        If results are voted on, a node with other results is suspended instead.
 
         If a peer's data directory was rolled back, slots may have been decided twice. This node
         then stops as soon as any other node differs, because each side may hold values that were
@@ -179,6 +181,8 @@ class DivergenceDetector:
         """
         if self._rolled_back_peers and (text := self._describe_rollback()):
             return text
+        if are_results_voted and self._first_mismatches:
+            return ""
         configurations = list(live)
         for slot in sorted({mismatch.slot for mismatch in self._first_mismatches.values()}):
             majority = find_opposing_majority(

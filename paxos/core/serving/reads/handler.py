@@ -37,6 +37,7 @@ from paxos.core.messages import (
     Read,
 )
 from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest
 from paxos.core.serving.reads.queries import QueryRunner
@@ -54,6 +55,7 @@ class ReadHandler:
         executor: Runs queries and watches.
         snapshots: Provides the digests for heartbeats.
         clients: Holds the pending watches, and the reads that wait for a slot.
+        gate: Holds the responses that wait for confirmation.
         is_executor: Whether this node runs state machines.
         timing: Timeouts and intervals.
         send_heartbeats: Sends the next heartbeat to all members.
@@ -74,6 +76,7 @@ class ReadHandler:
         snapshots: SnapshotCoordinator,
         clients: ClientRouting,
         *,
+        gate: ResponseGate,
         is_executor: bool,
         timing: Timing,
         send_heartbeats: Callable[[Instant, list[Effect]], None],
@@ -94,7 +97,9 @@ class ReadHandler:
         self._redirect = redirect
         self.barrier = ReadBarrier()
         self.staleness = StalenessTracker(elector.number, timing)
-        self.queries = QueryRunner(executor, clients, lambda: self.staleness)
+        self.queries = QueryRunner(
+            executor, clients, lambda: self.staleness, gate, self._find_better_node
+        )
         self._serve_read, self._refuse = self.queries.serve, self.queries.refuse
         self._timeout_s = timing.election_timeout_s
         # The ballot and the slot of the last barrier response.
@@ -128,6 +133,11 @@ class ReadHandler:
             else:
                 self._clients.await_slot(read.at_least, client, read)
         self._redirect(clients_to_redirect, now, out)
+
+    def _find_better_node(self) -> NodeId:
+        """Return the node that a suspended one sends its readers to, or 0."""
+        node, suspended = self._acceptor.promised.node, self._elector.suspended_voters
+        return node if self._me in suspended and node != self._me.node else 0
 
     def _leader(self, now: Instant) -> NodeId:
         return self._leader_ballot(now).node

@@ -40,6 +40,7 @@ from paxos.core.messages import (
     Status,
     TakeSnapshot,
 )
+from paxos.core.serving.confirmation.votes import ResultVotes
 from paxos.core.serving.divergence.detector import DIGEST_NOT_COMPUTED, DivergenceDetector
 from paxos.core.serving.divergence.result_diff import Difference, ResultComparator
 from paxos.core.serving.executor import Executor, Submissions
@@ -57,6 +58,8 @@ DIVERGENCE_ADVICE = (
 )
 """The advice for the operator in a divergence error."""
 
+UNCONFIRMED_TEXT = "no majority has confirmed this node's results; `paxos status` says why"
+
 
 class SnapshotCoordinator:
     """The snapshot handling of one node.
@@ -71,6 +74,8 @@ class SnapshotCoordinator:
 
     Attributes:
         host: Speaks for the node while it captures a requested snapshot.
+        votes: If set, only confirmed states are saved. A peer that installs a snapshot takes over
+            its results, and this node could no longer compute them again with other code.
         must_stop: Whether this node has diverged and is about to stop. It must not respond to
             clients in the meantime.
     """
@@ -93,7 +98,10 @@ class SnapshotCoordinator:
         self._executor = executor
         self._limits = limits
         self.host = CodeHost()
+        self.votes: ResultVotes | None = None
         self.must_stop = False
+        self._captured_at: float | None = None  # when an unconfirmed capture was first noticed
+        self._confirmation_timeout_s = CHUNK_TIMEOUT_FACTOR * timing.election_timeout_s
         # Captured, but not yet passed to the runtime.
         self._captured_snapshot: Snapshot | None = None
         # The requests for a snapshot, each with the slot that the snapshot must reach.
@@ -188,7 +196,9 @@ class SnapshotCoordinator:
         # After an activation, replicas compare their states at once, and peers can catch up without
         # the code that came before it.
         version_changed = self._executor.versions.changed_at == slot
-        if self._compaction.is_due(slot, self._executor.log_bytes, version_changed):
+        if self._compaction.is_due(slot, self._executor.log_bytes, version_changed) and (
+            self.votes is None or self._captured_snapshot is None  # or none might ever be confirmed
+        ):
             self._captured_snapshot = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
@@ -202,11 +212,27 @@ class SnapshotCoordinator:
             self._captured_snapshot = self.host.run_capture(
                 lambda: self._executor.snapshot(configurations)
             )
-        if self._captured_snapshot is not None:
-            self._needs_snapshot = False
+        if self._captured_snapshot is not None and self._is_confirmed(self._captured_snapshot):
+            self._needs_snapshot, self._captured_at = False, None
             self._compaction.on_save_started(self._captured_snapshot.head.through)
             out.append(SaveSnapshot(self._captured_snapshot))
             self._captured_snapshot = None
+
+    def _is_confirmed(self, snapshot: Snapshot) -> bool:
+        votes = self.votes
+        return votes is None or (snapshot.head.through <= votes.through and not votes.outvoted_at)
+
+    def _expire_unconfirmed_requests(self, now: Instant, out: list[Effect]) -> None:
+        """Refuse the requests that wait for a capture whose confirmation is overdue."""
+        if self._captured_at is None:
+            self._captured_at = now.monotonic
+        if now.monotonic >= self._captured_at + self._confirmation_timeout_s:
+            self._refuse_all(UNCONFIRMED_TEXT, out)
+
+    def _refuse_all(self, reason: str, out: list[Effect]) -> None:
+        waiting, self._pending_requests = self._pending_requests, []
+        for client, request, _ in waiting:
+            self._refuse(client, request, reason, out)
 
     def request_snapshot(self) -> None:
         """Take a snapshot at the next event, unless one is being saved or none is possible."""
@@ -227,6 +253,8 @@ class SnapshotCoordinator:
         elif not self._has_membership_feature(through):
             text = "this cluster's feature level has no snapshots: raise it with `paxos upgrade`"
             self._refuse(client, request, text, out)
+        elif self.votes is not None and (self.votes.outvoted_at or self.votes.is_disputed):
+            self._refuse(client, request, UNCONFIRMED_TEXT, out)
         elif latest is not None and latest.through == through:
             out.append(Reply(client, SnapshotOffer(latest, through)))
         elif len(self._pending_requests) >= PENDING_REQUESTS_MAX:
@@ -268,10 +296,7 @@ class SnapshotCoordinator:
         self._compaction.on_save_ended()
         self._executor.release_snapshot()
         self._needs_snapshot = False
-        waiting, self._pending_requests = self._pending_requests, []
-        reason = "its disk is full, or snapshot() failed; `paxos status` says which"
-        for client, request, _ in waiting:
-            self._refuse(client, request, reason, out)
+        self._refuse_all("its disk is full, or snapshot() failed; `paxos status` says which", out)
 
     # --- compaction ---
 
@@ -360,10 +385,20 @@ class SnapshotCoordinator:
 
     # --- fetching ---
 
+    def _last_needless_slot(self) -> Slot:
+        """Return the slot that a snapshot must exceed to be of use to this node.
+
+        An outvoted node rejoins with one that replaces its differing results. If it may have sent
+        those to clients, it keeps its state until an operator decides.
+        """
+        votes = self.votes
+        if votes is None or not votes.outvoted_at or votes.answered_through > votes.through:
+            return self._learner.decided_through
+        return max(min(votes.through, votes.outvoted_at - 1), self._compaction.covered_slot)
+
     def on_offer(self, peer: Voter, m: SnapshotOffer, now: Instant, out: list[Effect]) -> None:
         """Handle a peer's offer of a snapshot."""
-        through = self._learner.decided_through
-        out.extend(self._fetcher.handle_offer(peer, m.name, through, now))
+        out.extend(self._fetcher.handle_offer(peer, m.name, self._last_needless_slot(), now))
 
     def on_chunk(
         self, peer: Voter, m: SnapshotChunk, reachable: list[Voter], now: Instant, out: list[Effect]
@@ -379,8 +414,12 @@ class SnapshotCoordinator:
         If this node lost a snapshot and has now relearned the slots that it had compacted, also
         request a new snapshot.
         """
-        name, through = self._fetcher.name, self._learner.decided_through
-        if name is not None and name.through <= through and not self._fetcher.is_complete:
+        name = self._fetcher.name
+        if (
+            name is not None
+            and name.through <= self._last_needless_slot()
+            and not self._fetcher.is_complete
+        ):
             self._fetcher.drop()
         if (
             self._is_executor
@@ -413,10 +452,14 @@ class SnapshotCoordinator:
         decisions = None
         if through > self._learner.decided_through:
             decisions = self._agreement.install(through, snapshot.head.governing)
+        elif through > self._last_needless_slot():
+            decisions = self._agreement.repeat_decisions(through)
         if not self._is_executor:
             self._durable_head_slot = max(self._durable_head_slot, through)
             return decisions
         if decisions is not None:
+            if self.votes is not None:
+                self._discard_own_results()
             if event.restored is not None:
                 self._executor.install(event.restored)
             else:
@@ -426,6 +469,18 @@ class SnapshotCoordinator:
         self._record_saved_snapshot(name)
         self._compact(now, out)
         return decisions
+
+    def _discard_own_results(self) -> None:
+        if self._captured_snapshot is not None:
+            self._executor.release_snapshot()
+            self._captured_snapshot = self._captured_at = None
+        for peer in self.diverged_peers:
+            self.forget_differences(peer)
+
+    def forget_differences(self, peer: Voter) -> None:
+        """Start the comparison with a peer again, because one of the two states was replaced."""
+        self._divergence.forget(peer)
+        self._result_comparator.forget(peer)
 
     def _record_saved_snapshot(self, name: SnapshotName) -> None:
         executor = self._executor
@@ -463,7 +518,7 @@ class SnapshotCoordinator:
                 self._send_results(peer, out)
                 exchange_peers = self._divergence.peers_to_inform
             live = self._configurations.live(self._learner.decided_through)
-            reason = self._divergence.stop_reason(live)
+            reason = self._divergence.stop_reason(live, self.votes is not None)
             self.must_stop = bool(reason)
             if reason and not self._result_comparator.wait(exchange_peers):
                 raise StatesDiffer(f"{reason}. {DIVERGENCE_ADVICE}")
@@ -494,8 +549,7 @@ class SnapshotCoordinator:
     ) -> None:
         """Forget a disconnected peer, and move any download from it to another peer."""
         self._compaction.unpin(peer)
-        self._divergence.forget(peer)
-        self._result_comparator.forget(peer)
+        self.forget_differences(peer)
         self._peer_snapshot_slots.pop(peer, None)
         out.extend(self._fetcher.handle_disconnected(peer, reachable, now))
 
@@ -503,6 +557,8 @@ class SnapshotCoordinator:
         """Retry an overdue chunk and expire pins. Called at least once per heartbeat."""
         out.extend(self._fetcher.retry(reachable, now))
         self._compaction.lowest_pinned_slot(now)
+        if self._captured_snapshot is not None:
+            self._expire_unconfirmed_requests(now, out)
         if self._discard_through > self._acceptor.compacted_through:
             (self._compact if self._is_executor else self._compact_witness)(now, out)
 

@@ -1,0 +1,208 @@
+"""A stepped cluster whose nodes can run different code, and whose links can break."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import combinations, count
+
+from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.events import PeerConnected, PeerDisconnected, ReadsRequested, WatchRequested
+from paxos.core.ids import NodeId, SessionId
+from paxos.core.limits import Limits, Timing
+from paxos.core.messages import Level, Read, ReadAnswer, Results, Submit, Watch
+from paxos.core.serving.confirmation.activation import AFTER_RESTART_S
+from paxos.core.serving.confirmation.coordinator import ConfirmationSetup, ConfirmationStatus
+from paxos.core.serving.confirmation.votes import VoteRecord
+from paxos.core.state_machine import Stamp
+from paxos.operations.disagreement import Choice, plan_choice
+from paxos.testing.stepped import WITNESS_ROLES, InFlightMessage, SteppedCluster
+
+APP, STORE = "app", "store"
+COMMON, RARE = b".", b"?"
+FIRST_CODE = b"a"
+CLIENT = 1
+HEARTBEAT_S = 0.1
+
+_PARTS = {"v": Part.VOTER, "w": Part.WITNESS, "l": Part.LEARNER}
+
+
+class Journal:
+    """Appends a byte for each command, and returns them all. A rare one appends the code."""
+
+    def __init__(self, code: bytes) -> None:
+        self._code, self._text = code, b""
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """See ``StateMachine``."""
+        self._text += self._code if command == RARE else COMMON
+        return self._text
+
+    def query(self, query: bytes) -> bytes:
+        """See ``StateMachine``."""
+        return self._text
+
+    def watch(self, query: bytes) -> bytes | None:
+        """Wait until the text is longer than ``query``."""
+        return self._text if len(self._text) > len(query) else None
+
+    def snapshot(self) -> list[bytes]:
+        """See ``StateMachine``."""
+        return [b"=" + self._text]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """See ``StateMachine``."""
+        self._text = b"".join(chunks)[1:]
+
+
+def make_configuration(parts: str, write_quorum: int = 0, version: int = 1) -> Configuration:
+    """Return the members for a letter each: voter, witness, learner, or "-" for an unused ID."""
+    members = tuple(Member(n, 100 + n, _PARTS[p]) for n, p in enumerate(parts, 1) if p != "-")
+    voters = frozenset(each.voter for each in members if each.part is not Part.LEARNER)
+    quorums = Quorums.majority(voters)
+    if write_quorum:
+        quorums = Quorums(voters, len(voters) + 1 - write_quorum, write_quorum)
+    return Configuration(version, quorums, members, next_node=len(parts) + 1)
+
+
+class DeployedCluster(SteppedCluster):
+    """Connected nodes with a leader and a session. ``STORE`` stands for the built-in machines.
+
+    Args:
+        configuration: The first members.
+        limits: See ``Limits``.
+        seed: See ``SteppedCluster``.
+        after_restart_s: See ``ConfirmationSetup``.
+        shows_edits: Whether fingerprints tell the programs apart. They miss a changed variable.
+
+    Attributes:
+        codes: The program that each node runs, or will run at its next start.
+        records: Each node's recorded vote.
+        broken_links: Pairs of nodes, the lower one first. Call ``reconnect`` after a change.
+    """
+
+    def __init__(
+        self,
+        configuration: Configuration,
+        limits: Limits | None = None,
+        seed: int = 0,
+        *,
+        after_restart_s: float = AFTER_RESTART_S,
+        shows_edits: bool = True,
+    ) -> None:
+        self.codes = dict.fromkeys(configuration.nodes, FIRST_CODE)
+        self.records: dict[NodeId, VoteRecord] = {}
+        self.broken_links: set[tuple[NodeId, NodeId]] = set()
+        self._links: set[tuple[NodeId, NodeId]] = set()
+        self._after_restart_s, self._shows_edits = after_restart_s, shows_edits
+        self._starting_code = FIRST_CODE
+        self._numbers = count(1)
+        super().__init__(
+            machines=lambda: {APP: Journal(self._starting_code), STORE: Journal(COMMON)},
+            initial_configuration=configuration,
+            alpha=4,
+            limits=limits,
+            timing=Timing(heartbeat_interval_s=HEARTBEAT_S, election_timeout_s=3 * HEARTBEAT_S),
+            seed=seed,
+        )
+        self.reconnect()
+        while not self.leader:
+            self.wait(1)
+        self.session: SessionId = self.open_session(self.leader, CLIENT)
+
+    def _confirmation_setup(self, node: NodeId) -> ConfirmationSetup:
+        def save(record: VoteRecord) -> bool:
+            self.records[node] = record
+            return True
+
+        machines = frozenset(() if self.roles[node] == WITNESS_ROLES else [APP])
+        record = self.records.get(node, VoteRecord())
+        return ConfirmationSetup(machines, record, save, after_restart_s=self._after_restart_s)
+
+    # --- nodes and links ---
+
+    @property
+    def leader(self) -> NodeId:
+        """The leading node with the highest ballot, or 0."""
+        return max(self.leaders(), key=lambda n: self.replicas[n].proposer.ballot, default=0)
+
+    def kill(self, node: NodeId) -> None:
+        """Stop a node if it runs."""
+        if node in self.replicas:
+            self.stop(node)
+            self.reconnect()
+
+    def deploy(self, node: NodeId, code: bytes) -> None:
+        """Start or restart a node with a program."""
+        self.kill(node)
+        self.codes[node] = self._starting_code = code
+        self.start(node)
+        self.reconnect()
+
+    def reconnect(self) -> None:
+        """Close and open connections. The messages of a closed one are lost."""
+        before = self._links
+        links = set(combinations(sorted(self.replicas), 2)) - self.broken_links
+        self._links = links | {(b, a) for a, b in links}
+        self.drop(lambda each: each[:2] not in before)
+        for node, peer in sorted(before - self._links):
+            if node in self.replicas:
+                self.handle(node, PeerDisconnected(self.identity[peer]))
+        for node, peer in sorted(self._links - before):
+            is_same = self.codes[node] == self.codes[peer] or not self._shows_edits
+            self.handle(node, PeerConnected(self.identity[peer], has_same_code=is_same))
+        self.drop(lambda each: not self.is_connected(each))
+
+    def is_connected(self, message: InFlightMessage) -> bool:
+        """Whether a message has a connection."""
+        return message[:2] in self._links
+
+    def wait(self, heartbeats: int = 0) -> None:
+        """Deliver all messages, and let time pass."""
+        self.settle(self.is_connected)
+        for _ in range(heartbeats):
+            self.messages.clear()
+            self.advance(HEARTBEAT_S)
+            self.settle(self.is_connected)
+
+    # --- clients ---
+
+    def write(self, command: bytes, machine: str = APP) -> int:
+        """Send a command to the leader, if there is one. Return the request's number."""
+        number = next(self._numbers)
+        if self.leader:
+            self.submit(self.leader, CLIENT, Submit(self.session, number, 0, machine, (command,)))
+        return number
+
+    def read(self, node: NodeId, level: Level = Level.LINEARIZABLE, machine: str = APP) -> int:
+        """Send a read to a node."""
+        number = next(self._numbers)
+        self.handle(node, ReadsRequested([(CLIENT, Read(number, level, machine, b"", 0))]))
+        return number
+
+    def watch(self, node: NodeId, known: bytes) -> int:
+        """Let a node watch for a text that is longer than ``known``."""
+        number = next(self._numbers)
+        self.handle(node, WatchRequested(CLIENT, Watch(number, APP, known, 0)))
+        return number
+
+    def outcome(self, number: int) -> tuple[int, bytes] | None:
+        """Return the status and the data of a request's latest response, if any."""
+        for _, _, reply in reversed(self.replies):
+            if isinstance(reply, ReadAnswer) and reply.number == number:
+                return reply.status, reply.data
+            for each in reply.results if isinstance(reply, Results) else ():
+                if each.request == number:
+                    return each.status, each.data
+        return None
+
+    # --- the operator ---
+
+    def statuses(self) -> dict[NodeId, ConfirmationStatus]:
+        """Return the status of each running node that takes part in confirmation."""
+        found = {n: each.confirmation.status() for n, each in sorted(self.replicas.items())}
+        return {node: status for node, status in found.items() if status is not None}
+
+    def plan(self, node: NodeId) -> Choice | None:
+        """Plan to keep a node's results, as ``paxos snapshot --keep`` does."""
+        return plan_choice(self.configuration(node), self.statuses(), node)

@@ -1,0 +1,90 @@
+"""``paxos snapshot --keep``: the operator's choice between the results of replicas."""
+
+from __future__ import annotations
+
+import trio
+
+from paxos.cli.admin_common import run_admin_operation
+from paxos.cli.connect import open_client
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.options import Target
+from paxos.cli.output import print_json, print_line
+from paxos.core.config import Configuration, Part
+from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
+from paxos.core.serving.policy import POLICY_MACHINE
+from paxos.operations import membership_plans as plans
+from paxos.operations.disagreement import Choice, plan_choice, read_statuses
+from paxos.operations.live import LiveCluster
+
+POLL_INTERVAL_S = 0.1
+
+
+def keep_results(target: Target, node: int, *, accept_loss: bool) -> None:
+    """Make the results of ``node`` the cluster's, and wait until the others have its state."""
+
+    async def work(cluster: LiveCluster) -> Choice:
+        async with open_client(target) as client:
+            await cluster.barrier()  # a plan must not wait for an election, or it would be stale
+            choice = await _plan(cluster, node, target.timeout_s)
+            if choice.losses and not accept_loss:
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"keeping node {node} may change acknowledged results: "
+                    + "; ".join(choice.losses),
+                    "To lose nothing, start every node with the code that it ran at that slot, and"
+                    " read `paxos status`. To go ahead anyway, add --accept-loss.",
+                )
+            await client.submit(POLICY_MACHINE, choice.command)
+        with trio.move_on_after(target.timeout_s):
+            while not _have_rejoined((await _survey(cluster))[1], choice):
+                await trio.sleep(POLL_INTERVAL_S)
+            return choice
+        raise CommandError(
+            Exit.UNREACHABLE,
+            f"the results of node {node} are kept, but not every node has its snapshot yet",
+            "A large state takes longer. Restart no node until `paxos status --check` passes.",
+        )
+
+    choice = run_admin_operation(target, work)
+    slot = choice.kept.slot
+    if target.json:
+        print_json({"node": node, "kept_through": slot, "losses": choice.losses})
+    else:
+        print_line(f"kept the results of node {node} through slot {slot}; the replicas agree")
+
+
+async def _survey(cluster: LiveCluster) -> tuple[Configuration, dict[int, ConfirmationStatus]]:
+    discovery = await cluster.survey()
+    configuration = discovery.governing.configuration
+    return configuration, read_statuses(filter(None, map(discovery.of, configuration.members)))
+
+
+async def _plan(cluster: LiveCluster, node: int, timeout_s: float) -> Choice:
+    with trio.move_on_after(timeout_s):
+        while True:
+            configuration, statuses = await _survey(cluster)
+            if plans.require_member(configuration, node).part is not Part.VOTER:
+                raise CommandError(Exit.REFUSED, f"node {node} is not a full voter", "Choose one.")
+            if statuses and node not in statuses:
+                raise CommandError(Exit.UNREACHABLE, f"node {node} does not respond", "Start it.")
+            if not (statuses and statuses[node].refusal):
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"node {node} is serving, so there is nothing to choose",
+                    "To let an outvoted node rejoin, run `paxos snapshot` without --keep.",
+                )
+            if (choice := plan_choice(configuration, statuses, node)) is not None:
+                return choice
+            await trio.sleep(POLL_INTERVAL_S)
+    raise CommandError(
+        Exit.REFUSED,
+        "some nodes are still catching up, or cannot reach each other, so they may yet decide",
+        "Check `paxos status`, and run the command again.",
+    )
+
+
+def _have_rejoined(statuses: dict[int, ConfirmationStatus], choice: Choice) -> bool:
+    return all(
+        each.epoch > choice.kept.slot and each.standing == "voting" and not each.refusal
+        for each in statuses.values()
+    )

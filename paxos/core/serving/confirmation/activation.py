@@ -1,0 +1,38 @@
+"""The decision whether responses wait for confirmation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from paxos.core.config import Configuration
+from paxos.core.ids import Voter
+
+AFTER_RESTART_S = 300.0
+"""How long a restart counts. It may have changed a variable that no fingerprint shows."""
+
+
+class Presence(NamedTuple):
+    """What is known of a reachable member, or of this node."""
+
+    has_same_code: bool
+    has_restarted: bool
+    is_in_dispute: bool
+
+
+def reason_to_confirm(
+    configuration: Configuration, me: Voter, present: Mapping[Voter, Presence], is_always: bool
+) -> str:
+    """Return why this node may run other code than a quorum, or "" if nothing suggests it."""
+    if is_always:
+        return "the policy requires it"
+    for voter in (me, *configuration.voters):
+        if (each := present.get(voter)) is None:
+            return f"node {voter.node} is absent"
+        if each.is_in_dispute:
+            return f"node {voter.node} reports a disagreement"
+        if each.has_restarted:
+            return f"node {voter.node} has started recently"
+        if not each.has_same_code and voter in configuration.full_voters:
+            return f"node {voter.node} runs other code"
+    return ""

@@ -1,0 +1,456 @@
+"""The exchange of votes on results, and its consequences for one node.
+
+Every node reports its vote with its heartbeats, so results are confirmed even while no response
+waits for that. A node whose responses do wait says so, and then gets each vote at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.elector import Elector
+from paxos.core.effects import Effect, Send
+from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
+from paxos.core.messages import Computed, StateDigest
+from paxos.core.serving.confirmation.activation import AFTER_RESTART_S, Presence, reason_to_confirm
+from paxos.core.serving.confirmation.gate import CLOSED, OPEN, ResponseGate
+from paxos.core.serving.confirmation.votes import ResultVotes, SaveRecord, VoteRecord, is_majority
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
+from paxos.core.state_machine import request_name
+
+TIE_HEARTBEATS = 5
+"""Users' machines are held once a dispute has lasted this long. Usually the next vote ends it."""
+
+WAITING_HEARTBEATS = 10
+"""A follower asks for prompt votes for this long after it has held a response."""
+
+REPEAT_HEARTBEATS = 10
+"""A report that has not changed is repeated this rarely, in case it was lost."""
+
+
+class ConfirmationSetup(NamedTuple):
+    """What the host provides.
+
+    Attributes:
+        machines: The names of the users' state machines.
+        record: What the previous run has saved.
+        save: Saves the record.
+        name_command: Returns the class of a command for a refusal, or "".
+        after_restart_s: See ``AFTER_RESTART_S``.
+    """
+
+    machines: frozenset[str] = frozenset()
+    record: VoteRecord = VoteRecord()
+    save: SaveRecord = lambda _: True
+    name_command: Callable[[bytes], str] = lambda c: request_name(c).decode(errors="replace")
+    after_restart_s: float = AFTER_RESTART_S
+
+
+NO_USER_MACHINES = ConfirmationSetup()
+
+
+class ConfirmationStatus(NamedTuple):
+    """One node's part in confirmation; see ``ResultVotes`` for the terms.
+
+    Attributes:
+        reason: Why responses wait for confirmation, or "" if they do not.
+        refusal: Why this node refuses the requests of users' machines, or "".
+        standing: "voting", "abstaining" or "outvoted".
+        through: Its results are confirmed through this slot.
+        answered_through: It may have answered commands through this slot without confirmation.
+        epoch: The slot of the operator's latest choice, or 0.
+        confirmed: The latest confirmed digest that it knows.
+        position: Its own digest at the last applied slot.
+        supporters: The reachable nodes whose votes are of its history, perhaps including itself.
+    """
+
+    reason: str
+    refusal: str
+    standing: str
+    through: Slot
+    answered_through: Slot
+    epoch: Slot
+    confirmed: StateDigest
+    position: StateDigest
+    supporters: tuple[NodeId, ...]
+
+
+class Confirmation:
+    """Connects one node's votes to its peers, responses, snapshots and elections.
+
+    Create it after the snapshot is restored, and call ``start`` after the log is replayed.
+
+    Attributes:
+        votes: The votes.
+        is_enabled: Whether this node takes part. That needs users' machines, peers and the level.
+        is_urgent: Whether some node's responses wait for votes, so that ``step`` must be called.
+        reason: Why this node's responses wait, or "".
+        is_leader_waiting: Whether this node should learn decisions early, in order to vote early.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        snapshots: SnapshotCoordinator,
+        gate: ResponseGate,
+        *,
+        setup: ConfirmationSetup,
+        is_executor: bool,
+        has_same_code: Mapping[NodeId, bool],
+        redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
+    ) -> None:
+        self._me = me
+        self._configurations = agreement.configurations
+        self._acceptor = agreement.acceptor
+        self._learner = agreement.learner
+        self._proposer = agreement.proposer
+        self._elector = elector
+        self._executor = executor
+        self._snapshots = snapshots
+        self._gate = gate
+        self._setup = setup
+        self._is_executor = is_executor
+        self._has_same_code = has_same_code
+        self._redirect = redirect
+        self.votes = ResultVotes(me, self._configurations, executor, setup.record, setup.save)
+        self.is_enabled = self.is_urgent = self.is_leader_waiting = False
+        self.reason = ""
+        self._reports: dict[Voter, Computed] = {}  # the latest one on each current connection
+        self._sent: dict[Voter, Computed] = {}
+        self._present: set[Voter] = {me}
+        self._prompt_peers: list[Voter] = []  # those that get each vote at once
+        self._needs_write_quorum = False
+        self._has_restarted = False
+        self._flags = 0  # as last reported
+        self._first_heartbeat_at: float | None = None
+        self._heartbeats = 0
+        self._waiting_until = 0  # a number of heartbeats
+        self._tie = (0, 0)  # the disputed slot, and the heartbeat that first found it
+        self._differing_command = ""
+        self._unchecked_through: Slot = 0  # the last slot that was applied while the gate was open
+        self._has_answered = False  # whether this node has led since then
+        self._stepped_through: Slot = 0
+        self._adopt_snapshot()
+
+    def start(self, has_restarted: bool) -> None:
+        """Close the gate until the peers have reported. The host may yet refuse this code."""
+        self._has_restarted = has_restarted and self._is_executor
+        if self._enable() and self._is_executor:
+            self.votes.compare_applied()
+            self._gate.open_through = CLOSED if self.votes.outvoted_at else self.votes.through
+            self.reason, self.is_urgent = "this node has just started", True
+
+    def _enable(self) -> bool:
+        self.is_enabled = self.is_enabled or (
+            bool(self._setup.machines or self._reports)
+            and self._configurations.latest.feature >= FEATURE_CONFIRMATION
+            and self._configurations.member_nodes(self._learner.decided_through) != (self._me.node,)
+        )
+        if self.is_enabled and self._is_executor:
+            self._snapshots.votes = self.votes
+        return self.is_enabled
+
+    @property
+    def released_through(self) -> Slot:
+        """The last applied slot through which all results may leave this node."""
+        if self._executor.user_slot <= self._gate.open_through:
+            return self._executor.applied_through
+        return max(self._gate.open_through, 0)
+
+    @property
+    def unchecked_through(self) -> Slot:
+        """The last slot that was applied while confirmation was inactive."""
+        is_open = self._gate.open_through == OPEN
+        return self._executor.applied_through if is_open else self._unchecked_through
+
+    def status(self) -> ConfirmationStatus | None:
+        """Return the status, or None if this node takes no part."""
+        if not self.is_enabled:
+            return None
+        votes = self.votes
+        all_votes = {v: m.vote for v, m in self._reports.items() if v in self._present}
+        all_votes[self._me] = votes.vote
+        return ConfirmationStatus(
+            self.reason,
+            self._gate.refusal,
+            "outvoted" if votes.outvoted_at else "abstaining" if votes.is_suspended else "voting",
+            votes.through,
+            votes.answered_through,
+            votes.epoch,
+            votes.confirmed,
+            votes.own_digest(self._executor.applied_through),
+            tuple(sorted(voter.node for voter, vote in all_votes.items() if votes.matches(vote))),
+        )
+
+    # --- events ---
+
+    def step(self, now: Instant, out: list[Effect]) -> None:
+        """Vote for the newly applied slots. Call it after applying, while ``is_urgent``."""
+        if self._gate.held and self._waiting_until < self._heartbeats + WAITING_HEARTBEATS:
+            self._waiting_until = self._heartbeats + WAITING_HEARTBEATS
+            self._review(now, out)
+        if self._executor.user_slot != self._stepped_through:
+            self._stepped_through = self._executor.user_slot
+            self._update_votes()
+            self._advance(now, out)
+        elif self._gate.held and self._executor.applied_through > self.votes.vote.slot:
+            self._update_votes()  # the peers may have voted only for a later slot
+            self._advance(now, out)
+
+    def on_computed(self, sender: Voter, m: Computed, now: Instant, out: list[Effect]) -> None:
+        """Handle a peer's report."""
+        votes, previous = self.votes, self._reports.get(sender)
+        if m.epoch < votes.epoch:
+            return
+        self._reports[sender] = m
+        if not (self.is_enabled or self._enable()):
+            return  # this node has yet to learn of the feature level
+        is_new_epoch = m.epoch > votes.epoch
+        votes.on_confirmed(m.epoch, m.confirmed)
+        votes.on_vote(sender, m.vote)
+        if m.base is not None and self._echoes:
+            votes.echo(m.vote, m.base, m.confirmed)
+        if m.flags & Computed.SUSPENDED:
+            self._help_suspended(sender, m, out)
+        elif previous is not None and previous.flags & Computed.SUSPENDED:
+            self._snapshots.forget_differences(sender)
+        if previous is None or previous.flags != m.flags or is_new_epoch:
+            self._update_votes()
+            self._review(now, out)
+        else:
+            votes.compare_applied()
+            self._advance(now, out)
+
+    def on_connection_changed(self, peer: Voter, now: Instant, out: list[Effect]) -> None:
+        """Treat a peer as absent until its next report. It may have restarted with other code."""
+        self._reports.pop(peer, None)
+        self._sent.pop(peer, None)
+        if self.is_enabled:
+            self._update_votes()
+            self._review(now, out)
+
+    def on_heartbeat_due(self, now: Instant, out: list[Effect]) -> None:
+        """Vote, report, and check what depends on time."""
+        if self._first_heartbeat_at is None:  # the replay may have taken minutes
+            self._first_heartbeat_at = now.monotonic
+        if not self._enable():
+            return
+        votes = self.votes
+        self._heartbeats += 1
+        self._has_restarted &= (
+            now.monotonic < self._first_heartbeat_at + self._setup.after_restart_s
+        )
+        self._update_votes()
+        if votes.vote.slot > votes.confirmed.slot or not self._heartbeats % REPEAT_HEARTBEATS:
+            self._sent = {}
+        self._review(now, out)
+        for peer in self._peers():
+            self._report_to(peer, out)
+        votes.save()
+        if self._lacks_snapshot_of_epoch and votes.through >= votes.epoch and votes.may_vote:
+            self._snapshots.request_snapshot()  # for the nodes that the operator has overruled
+
+    def on_snapshot_installed(self, now: Instant, out: list[Effect]) -> None:
+        """Forget the results that a snapshot has replaced. Call it before the next slot."""
+        self._adopt_snapshot()
+        if self._enable():
+            self._gate.history += 1
+            self._unchecked_through = self._stepped_through = 0
+            self._redirect(self._gate.discard(), now, out)
+            self._review(now, out)
+
+    def close(self) -> None:
+        """Vote for the last results, to bind the next run. No slot may be half applied."""
+        if self.is_enabled:
+            self._note_unchecked_slots()
+            self._update_votes()
+            self.votes.save()
+
+    # --- voting and releasing ---
+
+    def _adopt_snapshot(self) -> None:
+        self._follow_policy()
+        self.votes.on_snapshot_installed(self.votes.own_digest(self._executor.applied_through))
+
+    def _follow_policy(self) -> None:
+        epoch, kept = self._executor.policy.kept_results
+        if epoch > self.votes.epoch:
+            self.votes.on_confirmed(epoch, kept)
+
+    def _update_votes(self) -> None:
+        self._follow_policy()
+        self.votes.compare_applied()
+        self.votes.cast()
+
+    def _advance(self, now: Instant, out: list[Effect]) -> None:
+        """Count, release the confirmed responses, and send this node's vote to those that wait."""
+        votes, gate = self.votes, self._gate
+        if bool(votes.outvoted_at) != (gate.open_through == CLOSED) or (
+            not self.reason and votes.is_disputed
+        ):
+            self._review(now, out)  # it returns here, with the gate in the right position
+            return
+        votes.count()
+        if self._needs_write_quorum and self._proposer.can_confirm_reads:
+            votes.count_write_quorum(self._present)
+        if CLOSED < gate.open_through < votes.through:
+            gate.open_through = votes.through
+        gate.release(out)
+        for peer in self._prompt_peers:
+            sent = self._sent.get(peer)
+            base = self._base_for(peer)
+            if sent is None or sent.vote != votes.vote or base not in (None, sent.base):
+                self._report_to(peer, out)
+
+    # --- the node's situation ---
+
+    def _review(self, now: Instant, out: list[Effect]) -> None:
+        """Derive everything that depends on the peers' presence and flags."""
+        votes, gate, latest = self.votes, self._gate, self._configurations.latest
+        votes.count()
+        reachable = self._elector.reachable(now)
+        flags = {v: m.flags for v, m in self._reports.items() if v in reachable}
+        flags[self._me] = self._own_flags()
+        self._present = set(flags)
+        present = {
+            voter: Presence(
+                self._has_same_code.get(voter.node, True),
+                bool(each & Computed.RESTARTED),
+                bool(each & (Computed.DISPUTED | Computed.SUSPENDED)),
+            )
+            for voter, each in flags.items()
+        }
+        self._needs_write_quorum = not any(each.is_in_dispute for each in present.values()) and (
+            not is_majority(self._configurations.at(votes.through + 1), self._present)
+        )
+        suspended = {voter for voter, each in flags.items() if each & Computed.SUSPENDED}
+        # If every candidate is suspended, one must still lead, for locks and for the operator.
+        has_candidate = not latest.full_voters.isdisjoint(self._present - suspended)
+        self._elector.suspended_voters = suspended if has_candidate else set()
+
+        self._note_unchecked_slots()
+        was_closed, was_held = gate.open_through == CLOSED, bool(gate.refusal)
+        if self._is_executor:
+            is_always = self._executor.policy.always_confirms
+            self.reason = reason_to_confirm(latest, self._me, present, is_always)
+            gate.refusal = self._describe_refusal() if self._is_held(suspended) else ""
+        if votes.outvoted_at:
+            gate.open_through, self._unchecked_through = CLOSED, 0
+        else:
+            gate.open_through = max(votes.through, self._unchecked_through) if self.reason else OPEN
+        gate.release(out)
+        if (gate.refusal and not was_held) or (
+            votes.outvoted_at and (has_candidate or not was_closed)
+        ):
+            # The clients send their requests again, and get the reason or another node's answer.
+            self._redirect(gate.discard(), now, out)
+        self._update_recipients(out)
+        self._advance(now, out)
+
+    def _note_unchecked_slots(self) -> None:
+        is_leading = self._proposer.leading
+        if self._gate.open_through == OPEN:
+            self._unchecked_through = self._executor.applied_through
+            if is_leading or self._has_answered:
+                self.votes.answered_through = self._executor.user_slot
+        self._has_answered = is_leading
+
+    def _is_held(self, suspended: set[Voter]) -> bool:
+        votes = self.votes
+        disputed_slot = votes.disputed_slot if votes.is_disputed else 0
+        if disputed_slot != self._tie[0]:
+            self._tie = disputed_slot, self._heartbeats
+        is_tied = disputed_slot and self._heartbeats >= self._tie[1] + TIE_HEARTBEATS
+        latest = self._configurations.latest
+        lacks_voters = suspended & latest.full_voters and not is_majority(
+            latest, self._present - suspended
+        )
+        if not (disputed_slot or suspended):
+            self._differing_command = ""
+        return bool(votes.outvoted_at or is_tied or lacks_voters)
+
+    def _describe_refusal(self) -> str:
+        for each in self._snapshots.differences.values():
+            name = self._setup.name_command(each.command) or "a command"
+            self._differing_command = f"{name} in slot {each.slot}"
+        command = self._differing_command or f"a command after slot {self.votes.through}"
+        return (
+            f"the replicas disagree on the result of {command}, so the state machines are held:"
+            " `paxos status` shows how to continue"
+        )
+
+    @property
+    def _lacks_snapshot_of_epoch(self) -> bool:
+        return self._snapshots.digest.slot < self.votes.epoch
+
+    @property
+    def _echoes(self) -> bool:
+        """An overruled node echoes too, or the snapshot that it needs could not be confirmed."""
+        is_overruled = bool(self.votes.outvoted_at) and self._lacks_snapshot_of_epoch
+        return is_overruled or not self._is_executor
+
+    # --- reports ---
+
+    def _peers(self) -> list[Voter]:
+        live = self._configurations.live(self._learner.decided_through)
+        return sorted({voter for each in live for voter in each.everyone} - {self._me})
+
+    def _own_flags(self) -> int:
+        has_clients = self._proposer.leading or self._heartbeats < self._waiting_until
+        return (
+            Computed.WAITING * bool(self.reason and has_clients)
+            | Computed.RESTARTED * self._has_restarted
+            | Computed.DISPUTED * self.votes.is_disputed
+            | Computed.SUSPENDED * self.votes.is_suspended
+            | Computed.ECHOES * self._echoes
+        )
+
+    def _update_recipients(self, out: list[Effect]) -> None:
+        flags = self._flags = self._own_flags()
+        waiting = [peer for peer, m in self._reports.items() if m.flags & Computed.WAITING]
+        echoing = [peer for peer, m in self._reports.items() if m.flags & Computed.ECHOES]
+        self.is_urgent = bool(self.reason or waiting)
+        self.is_leader_waiting = any(each.node == self._acceptor.promised.node for each in waiting)
+        is_proposing = self.is_urgent and self._proposer.can_confirm_reads
+        self._prompt_peers = waiting + echoing if is_proposing else waiting
+        for peer in self._peers():
+            if peer not in self._sent or self._sent[peer].flags != flags:
+                self._report_to(peer, out)
+
+    def _base_for(self, peer: Voter) -> StateDigest | None:
+        """Return what a peer that echoes must have voted for. Only the leader asks it to."""
+        votes, report = self.votes, self._reports.get(peer)
+        if report is None or not report.flags & Computed.ECHOES:
+            return None
+        if not (self._proposer.can_confirm_reads and votes.may_vote) or report.vote == votes.vote:
+            return None
+        return report.vote if votes.matches(report.vote) else votes.confirmed
+
+    def _make_report(self, confirmed: StateDigest, base: StateDigest | None) -> Computed:
+        votes = self.votes
+        is_in_doubt = votes.outvoted_at and votes.answered_through > votes.through
+        doubted_slot = votes.answered_through if is_in_doubt else 0
+        return Computed(votes.epoch, votes.vote, confirmed, self._flags, base, doubted_slot)
+
+    def _report_to(self, peer: Voter, out: list[Effect]) -> None:
+        report = self._make_report(self.votes.confirmed, self._base_for(peer))
+        if report != self._sent.get(peer):
+            self._sent[peer] = report
+            out.append(Send(peer.node, report))
+
+    def _help_suspended(self, peer: Voter, m: Computed, out: list[Effect]) -> None:
+        """Tell an outvoted peer whether its answers were right, or offer it a snapshot."""
+        votes = self.votes
+        if votes.outvoted_at:
+            return
+        if not m.doubted_slot:
+            self._snapshots.offer(peer, max(votes.epoch - 1, 0), out)
+        elif m.doubted_slot <= votes.through:
+            out.append(Send(peer.node, self._make_report(votes.own_digest(m.doubted_slot), None)))

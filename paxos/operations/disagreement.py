@@ -1,0 +1,129 @@
+"""Replicas that disagree on results: the advice for the operator, and what a choice could lose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from paxos.core.config import Configuration, Part
+from paxos.core.ids import NodeId
+from paxos.core.messages import StateDigest
+from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
+from paxos.core.serving.confirmation.votes import is_majority
+from paxos.core.serving.policy import KEPT, Rule, policy_command
+
+
+def read_statuses(documents: Iterable[Mapping[str, Any]]) -> dict[NodeId, ConfirmationStatus]:
+    """Return the ``confirmation`` field of each node's status that has one."""
+    statuses = {}
+    for document in documents:
+        if fields := document.get("confirmation"):
+            status = ConfirmationStatus(*(fields[name] for name in ConfirmationStatus._fields))
+            confirmed, position = (
+                StateDigest(fields[name]["slot"], bytes.fromhex(fields[name]["digest"]))
+                for name in ("confirmed", "position")
+            )
+            statuses[document["node"]] = status._replace(confirmed=confirmed, position=position)
+    return statuses
+
+
+def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
+    """Return the state of the vote on results and the next step, or empty texts if all is well."""
+    statuses = read_statuses(each for each in nodes if each["part"] != "witness")
+    outvoted = [n for n, each in statuses.items() if each.standing == "outvoted"]
+    abstaining = [n for n, each in statuses.items() if each.standing == "abstaining"]
+    serving = [n for n, each in statuses.items() if not each.refusal]
+    if len(serving) == len(statuses) and not abstaining:
+        return "", ""
+    facts = [f"{_name(outvoted)} contradicts the confirmed results"] if outvoted else []
+    if abstaining:
+        facts.append(f"{_name(abstaining)} computed other results before its restart")
+    if serving and outvoted:
+        if losses := list(_find_unconfirmed_answers({n: statuses[n] for n in outvoted}, ())):
+            return "; ".join(facts + losses), (
+                "The majority serves. Keep a copy of that node's directory, which has the only"
+                " record of those results, and replace the node; see docs/deployments.md."
+            )
+        return "; ".join(facts), (
+            f"The majority serves, and nothing is lost. Restart {_name(outvoted)} with the code of"
+            f" node {serving[0]}, or run `paxos snapshot` to let it rejoin with its own code."
+        )
+    facts.append("no majority has the same results, so your state machines are held")
+    steps = []
+    if absent := [each["node"] for each in nodes if not each["reachable"]]:
+        steps.append(f"start {_name(absent)}, with its previous code if it refuses the new one")
+    if outvoted:
+        steps.append(f"restart {_name(outvoted)} with the code that computed the confirmed results")
+    if abstaining:
+        steps.append(f"restart {_name(abstaining)} with its previous code")
+    steps.append("choose one node's results with `paxos snapshot --keep N`")
+    return "; ".join(facts), f"To continue, {'. Otherwise, '.join(steps)}; see docs/deployments.md."
+
+
+def _name(nodes: Sequence[NodeId]) -> str:
+    return "node " + ", ".join(map(str, nodes))
+
+
+class Choice(NamedTuple):
+    """A plan to keep one node's results.
+
+    Attributes:
+        kept: The digest that will count as confirmed.
+        losses: Each way in which a client may have received results that will be discarded.
+    """
+
+    kept: StateDigest
+    losses: list[str]
+
+    @property
+    def command(self) -> bytes:
+        """The command for ``POLICY_MACHINE`` that carries out the plan."""
+        return policy_command(add=[Rule(KEPT, f"{self.kept.slot} {self.kept.digest.hex()}")])
+
+
+def plan_choice(
+    configuration: Configuration, statuses: Mapping[NodeId, ConfirmationStatus], node: NodeId
+) -> Choice | None:
+    """Plan to keep the results of ``node``. Return None while the votes may still change.
+
+    They may as long as some node serves, so only a cluster that is held needs and gets a plan.
+
+    Args:
+        configuration: The current members.
+        statuses: Those of the members that respond, including ``node``.
+        node: The chosen full voter. It must be able to lead, so that the others can echo its votes.
+    """
+    chosen = statuses[node]
+    stateful = [each.node for each in configuration.members if each.part is not Part.WITNESS]
+    responding = {each: statuses[each] for each in stateful if each in statuses}
+    losses = list(_find_unconfirmed_answers(responding, chosen.supporters))
+    if any(each.epoch != chosen.epoch for each in statuses.values()):
+        return None
+    if chosen.standing == "outvoted":
+        lost = f"a majority has confirmed other results after slot {chosen.through}"
+        return Choice(chosen.position, [lost, *losses])
+    if not all(each.refusal and each.confirmed == chosen.confirmed for each in responding.values()):
+        return None
+    if chosen.through < max(each.confirmed.slot for each in statuses.values()):
+        return None
+    # No responding node has confirmed another history. An absent one may have.
+    absent = [each for each in stateful if each not in statuses]
+    rivals = {each for each in configuration.voters if each.node not in chosen.supporters}
+    if absent and (is_majority(configuration, rivals) or configuration.quorums.is_phase2(rivals)):
+        losses.append(
+            f"{_name(absent)} does not respond, and may have confirmed and returned other results"
+            f" after slot {chosen.through}"
+        )
+    return Choice(chosen.position, losses)
+
+
+def _find_unconfirmed_answers(
+    statuses: Mapping[NodeId, ConfirmationStatus], supporters: Sequence[NodeId]
+) -> Iterator[str]:
+    for node, each in statuses.items():
+        agrees = each.standing == "voting" and node in supporters
+        if each.answered_through > each.through and not agrees:
+            yield (
+                f"node {node} may have returned its own results for slots {each.through + 1} to"
+                f" {each.answered_through}, while confirmation was inactive"
+            )

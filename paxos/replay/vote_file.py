@@ -1,0 +1,107 @@
+"""The file with a node's vote on results; see ``paxos.core.serving.confirmation.votes``.
+
+It is one record within one disk sector, which is overwritten in place. A write reaches the
+operating system before the vote leaves, so it outlasts SIGKILL. It is fsynced only at shutdown,
+because a second fsync would double the latency of a command.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import zlib
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from paxos.core.messages import NO_DIGEST, StateDigest
+from paxos.core.serving.confirmation.votes import VoteRecord
+from paxos.storage.base import Identity
+from paxos.storage.disk import fsync_directory, full_fsync
+
+if TYPE_CHECKING:
+    from paxos.logging.setup import NodeLog
+
+VOTE_FILE_NAME = "results.vote.log"  # it matches ``RESULTS_GLOB``
+
+MAGIC = b"paxos vote format 1\n"
+
+# The magic, a hash of the node's identity, and the fields of ``VoteRecord``. A CRC-32 follows.
+_LAYOUT = struct.Struct(f">{len(MAGIC)}s8sQQ8sQ8sQQ")
+_CHECKSUM_BYTES = 4
+
+
+class VoteFile:
+    """Reads and writes one node's record.
+
+    Args:
+        directory: The node's data directory.
+        identity: A record of another identity is ignored. For example, a cluster that was
+            recovered from a minority may have other commands in the same slots.
+        log: The node's logger.
+    """
+
+    def __init__(self, directory: Path, identity: Identity, log: NodeLog) -> None:
+        self._path = directory / VOTE_FILE_NAME
+        name = f"{identity.cluster} {identity.node} {identity.incarnation}"
+        self._owner = blake2b(name.encode(), digest_size=8).digest()
+        self._log = log
+        self._descriptor: int | None = None
+        self._has_failed = False
+
+    def read(self) -> VoteRecord:
+        """Return the record. A power failure may have lost it, so a corrupt one is only logged."""
+        try:
+            data = self._path.read_bytes()
+        except FileNotFoundError:
+            return VoteRecord()
+        body = data[: _LAYOUT.size]
+        if len(body) < _LAYOUT.size or not body.startswith(MAGIC) or data != _add_checksum(body):
+            self._log.warning(
+                "vote corrupt: earlier results do not bind this node", path=str(self._path)
+            )
+            return VoteRecord()
+        _, owner, epoch, *digests, disputed_slot, answered_through = _LAYOUT.unpack(body)
+        if owner != self._owner:
+            return VoteRecord()
+        vote, confirmed = (
+            StateDigest(*d) if d[0] else NO_DIGEST for d in (digests[:2], digests[2:])
+        )
+        return VoteRecord(epoch, vote, confirmed, disputed_slot, answered_through)
+
+    def write(self, record: VoteRecord) -> bool:
+        """Replace the record. If that fails, for example on a full disk, the node must not vote."""
+        epoch, vote, confirmed, *slots = record
+        data = _add_checksum(_LAYOUT.pack(MAGIC, self._owner, epoch, *vote, *confirmed, *slots))
+        try:
+            if self._descriptor is None:
+                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+                os.ftruncate(self._descriptor, len(data))
+            if os.pwrite(self._descriptor, data, 0) < len(data):
+                raise OSError("the write was incomplete")
+        except OSError as error:
+            self._report(error)
+            return False
+        self._has_failed = False
+        return True
+
+    def close(self) -> None:
+        """Make the record durable."""
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            try:
+                full_fsync(descriptor)
+                fsync_directory(self._path.parent)
+            except OSError as error:
+                self._report(error)
+            finally:
+                os.close(descriptor)
+
+    def _report(self, error: OSError) -> None:
+        if not self._has_failed:
+            self._has_failed = True
+            self._log.error("vote not recorded", path=str(self._path), why=str(error))
+
+
+def _add_checksum(body: bytes) -> bytes:
+    return body + zlib.crc32(body).to_bytes(_CHECKSUM_BYTES)

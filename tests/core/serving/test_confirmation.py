@@ -1,0 +1,489 @@
+"""Results wait for a majority around deployments, and a disagreement holds only users' machines."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from jepsen_like.deploy_sim.cluster import (
+    APP,
+    CLIENT,
+    COMMON,
+    RARE,
+    STORE,
+    DeployedCluster,
+    make_configuration,
+)
+from paxos.codec import encode_submission, read_submission
+from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.core.events import ClientGone, Received, Submitted
+from paxos.core.limits import Limits
+from paxos.core.messages import (
+    NO_DIGEST,
+    Computed,
+    Level,
+    Overloaded,
+    Reconfigure,
+    Redirect,
+    StateDigest,
+    Status,
+    Submit,
+    TakeSnapshot,
+)
+from paxos.core.serving.confirmation.coordinator import TIE_HEARTBEATS
+from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
+    KEPT,
+    POLICY_MACHINE,
+    Policy,
+    Rule,
+    decode_policy,
+    policy_command,
+)
+from paxos.core.state_machine import CommandFailed
+
+
+class Cluster(DeployedCluster):
+    def __init__(self, parts="vvv", write_quorum=0, feature=FEATURE_CONFIRMATION, **options):
+        super().__init__(
+            replace(make_configuration(parts, write_quorum), feature=feature), **options
+        )
+        self.wait(3)
+        self.first = self.leader
+        self.second, self.third, *self.rest = [*(n for n in self.codes if n != self.first), 0, 0]
+
+    def ask(self, command=COMMON, machine=APP):
+        number = self.write(command, machine)
+        self.wait(2)
+        return self.outcome(number)
+
+    def ask_without_votes(self, command=COMMON, machine=APP):
+        number = self.write(command, machine)
+        self.settle(is_no_vote)
+        return number
+
+    def standings(self):
+        return [self.statuses()[n].standing for n in (self.first, self.second, self.third)]
+
+    def redirects(self):
+        return [node for node, _, reply in self.replies if isinstance(reply, Redirect)]
+
+    def keep(self, node):
+        choice = self.plan(node)
+        self.write(choice.command, POLICY_MACHINE)
+        self.wait(20)
+        return choice.losses
+
+
+def is_no_vote(in_flight):
+    return type(in_flight.message) is not Computed
+
+
+def done(text):
+    return Status.DONE, text
+
+
+def make_active(parts="vvv", **options):
+    cluster = Cluster(parts, **options)
+    cluster.ask(policy_command(add=[ALWAYS_CONFIRM]), POLICY_MACHINE)
+    return cluster
+
+
+def make_tie(parts="vvv", **options):
+    """The leader runs "a", the second node "b", and the third is down."""
+    cluster = Cluster(parts, **options)
+    assert cluster.ask() == done(b".")
+    cluster.deploy(cluster.second, b"b")
+    cluster.wait(2)
+    cluster.kill(cluster.third)
+    assert cluster.ask(RARE) is None
+    cluster.wait(TIE_HEARTBEATS + 10)
+    return cluster
+
+
+# --- when responses wait ---
+
+
+def test_settled_cluster_answers_without_votes_and_confirms_afterward():
+    cluster = Cluster()
+    assert cluster.outcome(cluster.ask_without_votes()) == done(b".")
+    cluster.wait(3)
+    assert {(s.reason, s.position == s.confirmed) for s in cluster.statuses().values()} == {
+        ("", True)
+    }
+
+
+def test_confirmation_is_active_through_each_step_of_a_deployment():
+    cluster = Cluster(after_restart_s=1.0)
+    node, confirmation = cluster.second, cluster.replicas[cluster.first].confirmation
+    cluster.kill(node)
+    assert confirmation.reason == f"node {node} is absent"
+    for code, reason in ((b"b", f"node {node} runs other code"), (b"a", "")):
+        cluster.deploy(node, code)
+        cluster.wait(5)
+        assert confirmation.reason == f"node {node} has started recently"
+        cluster.wait(10)
+        assert confirmation.reason == reason
+
+
+def test_silent_voter_counts_as_absent():
+    cluster = Cluster()
+    cluster.run(0.6, lambda each: cluster.third not in each[:2])
+    assert cluster.statuses()[cluster.first].reason == f"node {cluster.third} is absent"
+
+
+@pytest.mark.parametrize("options", [{"parts": "v"}, {"feature": FEATURE_CONFIRMATION - 1}])
+def test_single_node_and_older_level_take_no_part(options):
+    cluster = Cluster(**options)
+    report = Computed(0, NO_DIGEST, NO_DIGEST, 0, None, 0)
+    cluster.handle(cluster.first, Received(cluster.identity[cluster.first], report))
+    assert cluster.outcome(cluster.ask_without_votes()) == done(b".")
+    replica = cluster.replicas[cluster.first]
+    replica.confirmation.close()
+    assert replica.confirmation.released_through == replica.executor.applied_through
+    assert (cluster.statuses(), cluster.records) == ({}, {})
+    assert str(report) == "Computed(0 confirmed=0 flags=0)"
+
+
+def test_results_reads_and_watches_wait_but_local_reads_and_built_in_machines_do_not():
+    cluster = make_active()
+    waiting = [
+        cluster.watch(cluster.second, b""),
+        cluster.ask_without_votes(),
+        cluster.read(cluster.first),
+    ]
+    prompt = [
+        cluster.read(cluster.first, Level.LOCAL),
+        cluster.ask_without_votes(machine=STORE),
+        cluster.read(cluster.first, Level.SESSION, STORE),
+    ]
+    replica = cluster.replicas[cluster.first]
+    assert [cluster.outcome(each) for each in waiting + prompt] == [None] * 3 + [done(b".")] * 3
+    assert replica.queries.query_directly(APP, b"", "") is None
+    assert replica.queries.query_directly(STORE, b"", "") == done(b".")
+    assert replica.waiting_clients() == {CLIENT}
+    assert replica.confirmation.released_through < replica.executor.user_slot
+    assert replica.confirmation.unchecked_through < replica.executor.user_slot
+    cluster.wait()
+    assert [cluster.outcome(each) for each in waiting] == [done(b".")] * 3
+
+
+def test_built_in_result_leaves_a_slot_that_it_shares_with_a_users_command():
+    cluster = make_active()
+    other = cluster.open_session(cluster.first, 2)
+    submits = [(cluster.session, 50, APP), (cluster.session, 51, STORE), (other, 52, STORE)]
+    frames = [encode_submission(Submit(s, n, 0, machine, (COMMON,))) for s, n, machine in submits]
+    cluster.handle(cluster.first, Submitted([read_submission(CLIENT, each) for each in frames]))
+    cluster.settle(is_no_vote)
+    assert [cluster.outcome(n) for n in (50, 51, 52)] == [None, done(b"."), done(b"..")]
+
+
+def test_leaders_write_among_three_voters_takes_two_delays():
+    cluster = make_active()
+    number = cluster.write(COMMON)
+    cluster.deliver()
+    cluster.deliver()
+    assert cluster.outcome(number) == done(b".")
+
+
+def test_every_slot_counts_for_a_machine_with_timers(monkeypatch):
+    monkeypatch.setattr("jepsen_like.deploy_sim.cluster.Journal.due", lambda _: None, raising=False)
+    monkeypatch.setattr("jepsen_like.deploy_sim.cluster.Journal.pass_time", print, raising=False)
+    cluster = make_active()
+    assert cluster.outcome(cluster.ask_without_votes(machine=STORE)) == done(b".")
+    assert cluster.outcome(cluster.read(cluster.first, Level.SESSION)) is None
+
+
+def test_held_responses_are_bounded_and_leave_with_their_client():
+    cluster = make_active()
+    gate = cluster.replicas[cluster.first].gate
+    gate._bytes_max = 1000
+    for _ in range(6):
+        cluster.ask_without_votes()
+    assert len(gate.held) == 4
+    assert isinstance(cluster.replies[-1][2], Overloaded)
+    assert cluster.outcome(cluster.read(cluster.first, Level.SESSION))[0] == Status.REFUSED
+    cluster.handle(cluster.first, ClientGone(CLIENT))
+    assert (gate.held, gate.is_full) == ([], False)
+
+
+def test_snapshot_is_saved_only_once_it_is_confirmed():
+    cluster = make_active()
+    cluster.ask_without_votes()
+    cluster.send_admin(cluster.first, TakeSnapshot(1))
+    cluster.run(4.0, is_no_vote)
+    assert cluster.snapshots == {}
+    assert "no majority has confirmed" in str(cluster.admin_responses())
+    cluster.wait(3)
+    assert list(cluster.snapshots) == [cluster.first]
+
+
+# --- votes bind ---
+
+
+def test_confirmer_that_restarts_with_other_code_abstains_until_it_is_rolled_back():
+    cluster = make_active()
+    cluster.kill(cluster.third)
+    number = cluster.write(RARE)
+    cluster.deliver()
+    cluster.deliver()
+    assert cluster.outcome(number) == done(b"a")
+    cluster.kill(cluster.first)
+    for node in (cluster.second, cluster.third):
+        cluster.deploy(node, b"b")
+    cluster.wait(25)
+    assert cluster.statuses()[cluster.second].standing == "abstaining"
+    assert cluster.ask()[0] == Status.REFUSED
+    assert "does not respond" in cluster.plan(cluster.third).losses[0]
+    for node in cluster.codes:
+        cluster.deploy(node, b"a")
+    cluster.wait(15)
+    assert cluster.ask() == done(b"a.")
+
+
+def test_vote_that_cannot_be_recorded_is_not_sent():
+    cluster = make_active()
+    for node in (cluster.second, cluster.third):
+        cluster.replicas[node].confirmation.votes._save = lambda _: False
+    assert cluster.ask() is None
+
+
+def test_shutdown_records_a_vote_for_the_last_answers():
+    cluster = Cluster()
+    cluster.ask_without_votes()
+    replica = cluster.replicas[cluster.first]
+    replica.confirmation.close()
+    record = cluster.records[cluster.first]
+    assert record.vote.slot == record.answered_through == replica.executor.applied_through
+
+
+# --- a disagreement ---
+
+
+def test_tie_holds_users_machines_and_nothing_else():
+    cluster = make_tie()
+    assert cluster.redirects() == [cluster.first]
+    status, reason = cluster.ask()
+    assert status == Status.REFUSED
+    assert b"disagree on the result of a command in slot 3" in reason
+    assert cluster.outcome(cluster.read(cluster.first, Level.SESSION)) == (status, reason)
+    assert cluster.ask(machine=STORE) == done(b".")
+    watch = cluster.watch(cluster.first, b".")
+    cluster.send_admin(cluster.first, TakeSnapshot(1))
+    assert cluster.admin_responses()[0].status == Status.REFUSED
+    assert cluster.outcome(watch) is None
+    cluster.deploy(cluster.third, b"a")
+    cluster.wait(5)
+    assert cluster.outcome(watch) == done(b".a")
+
+
+def test_command_that_is_in_flight_when_the_machines_are_held_is_sent_again():
+    cluster = make_active()
+    number = cluster.write(COMMON)
+    cluster.replicas[cluster.first].gate.refusal = "held"
+    cluster.settle(is_no_vote)
+    assert (cluster.outcome(number), cluster.redirects()) == (None, [cluster.first])
+
+
+def test_outvoted_leader_steps_down_keeps_voting_and_rejoins_with_the_majoritys_code():
+    cluster = make_tie()
+    cluster.deploy(cluster.third, b"b")
+    cluster.wait(15)
+    assert cluster.standings() == ["outvoted", "voting", "voting"]
+    assert cluster.ask() == done(b".b.")
+    cluster.replies.clear()
+    assert cluster.outcome(cluster.read(cluster.first, Level.SESSION)) is None
+    assert cluster.redirects() == [cluster.first]
+    assert cluster.outcome(cluster.read(cluster.first, Level.LOCAL))[0] == Status.REFUSED
+    cluster.kill(cluster.third)
+    cluster.wait(15)
+    assert cluster.ask(machine=STORE) == done(b".")
+    assert cluster.ask()[0] == Status.REFUSED
+    cluster.deploy(cluster.first, b"b")
+    cluster.wait(15)
+    assert cluster.ask() == done(b".b..")
+
+
+@pytest.mark.parametrize("has_whole_log", [True, False])
+def test_outvoted_node_rejoins_with_a_snapshot_and_applies_the_later_slots_again(has_whole_log):
+    cluster = make_tie(limits=Limits(snapshot_entries=3))
+    loser = cluster.replicas[cluster.second]
+    cluster.ask(machine=STORE)
+    if not has_whole_log:
+        loser.acceptor.entry_at(4).decided = False
+    cluster.deploy(cluster.third, b"a")
+    cluster.wait(25)
+    assert cluster.standings()[1] == ("voting" if has_whole_log else "outvoted")
+    assert (loser.digest() == cluster.replicas[cluster.first].digest()) == has_whole_log
+    assert any(each.snapshots.diverged_peers for each in cluster.replicas.values()) != has_whole_log
+
+
+def test_outvoted_node_withdraws_its_vote_for_later_slots():
+    cluster = make_tie()
+    winner, loser = (
+        cluster.replicas[n].confirmation.votes for n in (cluster.first, cluster.second)
+    )
+    confirmed = winner.vote
+    cluster.ask(machine=STORE)
+    assert loser.vote.slot > confirmed.slot
+    loser.on_confirmed(0, confirmed)
+    loser.compare_applied()
+    assert loser.vote == confirmed
+
+
+def test_leader_that_has_sent_wrong_answers_keeps_its_state():
+    cluster = Cluster(after_restart_s=0.1, shows_edits=False)
+    for node in (cluster.second, cluster.third):
+        cluster.deploy(node, b"b")
+        cluster.wait(10)
+    assert cluster.ask(RARE) == done(b"a")
+    cluster.wait(15)
+    cluster.send_admin(cluster.leader, TakeSnapshot(1))
+    cluster.wait(25)
+    status = cluster.statuses()[cluster.first]
+    assert (status.standing, status.answered_through > status.through) == ("outvoted", True)
+    assert cluster.plan(cluster.second) is None
+
+
+def test_former_leader_learns_that_its_unconfirmed_answers_were_right():
+    cluster = Cluster()
+    cluster.ask_without_votes()
+    cluster.replicas[cluster.first].confirmation.close()
+    cluster.kill(cluster.first)
+    cluster.wait(15)
+    assert cluster.ask(RARE) == done(b".a")
+    cluster.deploy(cluster.first, b"b")
+    cluster.wait(5)
+    status = cluster.statuses()[cluster.first]
+    assert (status.standing, status.answered_through) == ("outvoted", status.through)
+
+
+def test_question_about_an_unconfirmed_slot_gets_no_answer():
+    cluster = Cluster()
+    report = Computed(0, NO_DIGEST, NO_DIGEST, Computed.SUSPENDED, None, 99)
+    cluster.handle(cluster.first, Received(cluster.identity[cluster.second], report))
+    assert all(each.message.confirmed.slot == 1 for each in cluster.messages)
+
+
+@pytest.mark.parametrize("index", range(3))
+def test_operator_chooses_among_three_results_without_a_loss(index):
+    cluster = make_tie()
+    cluster.deploy(cluster.third, b"c")
+    node = (cluster.first, cluster.second, cluster.third)[index]
+    assert cluster.plan(node) is None
+    cluster.wait(15)
+    assert cluster.keep(node) == []
+    assert cluster.ask() == done(b"." + cluster.codes[node] + b".")
+    assert cluster.standings() == ["voting"] * 3
+
+
+def test_absent_node_follows_a_choice_that_was_made_without_it():
+    cluster = make_tie()
+    (loss,) = cluster.keep(cluster.second)
+    assert f"node {cluster.third} does not respond" in loss
+    assert cluster.ask() == done(b".b.")
+    cluster.deploy(cluster.third, b"a")
+    cluster.wait(25)
+    assert len({each.digest() for each in cluster.replicas.values()}) == 1
+
+
+def test_operator_can_overrule_confirmed_results_but_hears_of_the_loss():
+    cluster = make_active()
+    assert cluster.ask(RARE) == done(b"a")
+    for node in cluster.codes:
+        cluster.deploy(node, b"b")
+    cluster.wait(20)
+    assert cluster.standings() == ["outvoted"] * 3
+    assert cluster.ask(machine=STORE) == done(b".")
+    assert "a majority has confirmed other results" in cluster.keep(cluster.first)[0]
+    assert cluster.ask() == done(b"b.")
+
+
+def test_earlier_epoch_confirms_nothing():
+    cluster = make_tie()
+    cluster.keep(cluster.first)
+    votes = cluster.replicas[cluster.first].confirmation.votes
+    confirmed = votes.confirmed
+    votes.on_confirmed(0, StateDigest(99, b"12345678"))
+    votes.on_snapshot_installed(StateDigest(votes.epoch - 1, b"12345678"))
+    assert votes.confirmed == confirmed
+
+
+def test_new_member_breaks_no_tie():
+    cluster = make_tie("vvvl")
+    parts = "".join("-" if n == cluster.third else "v" for n in cluster.codes)
+    cluster.send_admin(cluster.first, Reconfigure(1, make_configuration(parts, version=2)))
+    cluster.wait(15)
+    assert cluster.configuration(cluster.first).version == 2
+    assert cluster.ask()[0] == Status.REFUSED
+
+
+# --- availability ---
+
+
+@pytest.mark.parametrize(
+    ("parts", "write_quorum", "failures"),
+    [("vvw", 0, 1), ("vvv", 1, 2), ("vvvvv", 2, 3), ("vvvww", 0, 2)],
+)
+def test_equal_code_serves_with_any_write_quorum(parts, write_quorum, failures):
+    cluster = make_active(parts, write_quorum=write_quorum)
+    for node in (cluster.second, cluster.third, *cluster.rest)[:failures]:
+        cluster.kill(node)
+    assert [cluster.ask(), cluster.ask()] == [done(b"."), done(b"..")]
+
+
+def test_write_quorum_confirms_nothing_while_a_vote_is_yet_to_be_compared():
+    cluster = make_active(write_quorum=1)
+    votes = cluster.replicas[cluster.first].confirmation.votes
+    votes.on_vote(cluster.identity[cluster.second], StateDigest(99, b"12345678"))
+    for node in (cluster.second, cluster.third):
+        cluster.kill(node)
+    assert cluster.ask() is None
+
+
+def test_witness_keeps_a_result_that_one_node_has_computed():
+    cluster = make_active("vvw")
+    cluster.kill(cluster.second)
+    assert cluster.ask(RARE) == done(b"a")
+    cluster.kill(cluster.first)
+    cluster.deploy(cluster.third, b"a")
+    for code, status in ((b"b", Status.REFUSED), (b"a", Status.DONE)):
+        cluster.deploy(cluster.second, code)
+        cluster.wait(20)
+        assert cluster.ask()[0] == status
+
+
+@pytest.mark.parametrize("parts", ["vv", "vvv"])
+def test_slots_of_a_removed_voter_are_confirmed_without_it(parts):
+    cluster = make_active(parts)
+    rest = "".join("-" if n == cluster.second else "v" for n in cluster.codes)
+    cluster.send_admin(cluster.first, Reconfigure(1, make_configuration(rest, version=2)))
+    cluster.run(0.5, is_no_vote)
+    cluster.kill(cluster.second)
+    assert cluster.ask() == done(b".")
+
+
+# --- the policy ---
+
+
+def test_policy_keeps_only_the_latest_choice_and_a_restored_cluster_none():
+    policy = Policy().after(policy_command(add=[ALWAYS_CONFIRM]), 1)
+    for slot in (5, 9):
+        policy = policy.after(policy_command(add=[Rule(KEPT, f"{slot - 1} {'ab' * 8}")]), slot)
+    assert decode_policy(policy.encoded).kept_results == (9, (8, b"\xab" * 8))
+    assert policy.inherited(is_successor=True).rules == {ALWAYS_CONFIRM}
+
+
+@pytest.mark.parametrize(
+    ("command", "feature"),
+    [
+        (policy_command(add=[ALWAYS_CONFIRM]), FEATURE_CONFIRMATION - 1),
+        (policy_command(propose=[Rule(KEPT, "1 " + "ab" * 8)]), FEATURE_CONFIRMATION),
+        (policy_command(add=[Rule(KEPT, "7 " + "ab" * 8)]), FEATURE_CONFIRMATION),
+        (policy_command(add=[Rule(KEPT, "1 ab")]), FEATURE_CONFIRMATION),
+    ],
+)
+def test_invalid_rule_is_refused_with_the_text_of_earlier_releases(command, feature):
+    with pytest.raises(CommandFailed, match=r"^malformed: not a change of the policy$"):
+        Policy().after(command, 7, feature)
