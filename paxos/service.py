@@ -300,7 +300,7 @@ async def run_from_file(
         wall_clock_us=options.wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
-        directory=directory if directory.is_dir() and cluster.storage != "memory" else None,
+        directory=directory if options.storage is None and cluster.storage != "memory" else None,
         prepare=after_replay,
         on_loaded=before_replay,
         handle_probe=handle_probe,

@@ -69,7 +69,7 @@ class Backlog:
         return self._queue[0][0].slot - 1 if self._queue else self._captured_through
 
     def capture(self, replica: Replica, now: float) -> None:
-        """Add the slots whose results are newly released. Call it after each event loop iteration."""
+        """Add the slots whose results may now leave. Call it after each event loop iteration."""
         executor = replica.executor
         acceptor = replica.acceptor
         through = replica.confirmation.released_through

@@ -10,12 +10,18 @@ from __future__ import annotations
 import os
 import struct
 import zlib
+from collections.abc import Mapping
 from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos.core.messages import NO_DIGEST, StateDigest
+from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
+from paxos.core.state_machine import StateMachine
+from paxos.forks import close_descriptor, open_descriptor
+from paxos.replay.descriptions import command_name
+from paxos.replay.record import is_built_in
 from paxos.storage.base import Identity
 from paxos.storage.disk import fsync_directory, full_fsync
 
@@ -75,7 +81,7 @@ class VoteFile:
         data = _add_checksum(_LAYOUT.pack(MAGIC, self._owner, epoch, *vote, *confirmed, *slots))
         try:
             if self._descriptor is None:
-                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+                self._descriptor = open_descriptor(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
                 os.ftruncate(self._descriptor, len(data))
             if os.pwrite(self._descriptor, data, 0) < len(data):
                 raise OSError("the write was incomplete")
@@ -95,12 +101,22 @@ class VoteFile:
             except OSError as error:
                 self._report(error)
             finally:
-                os.close(descriptor)
+                close_descriptor(descriptor)
 
     def _report(self, error: OSError) -> None:
         if not self._has_failed:
             self._has_failed = True
             self._log.error("vote not recorded", path=str(self._path), why=str(error))
+
+
+def make_confirmation_setup(
+    machines: Mapping[str, StateMachine], file: VoteFile | None
+) -> ConfirmationSetup:
+    """Return a replica's setup. Without a file, its vote ends with the process."""
+    names = frozenset(name for name, each in machines.items() if not is_built_in(each))
+    if file is None:
+        return ConfirmationSetup(names, name_command=command_name)
+    return ConfirmationSetup(names, file.read(), file.write, command_name)
 
 
 def _add_checksum(body: bytes) -> bytes:

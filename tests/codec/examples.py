@@ -35,6 +35,7 @@ from paxos.core.messages import (
     CancelWatch,
     CatchUp,
     Compacted,
+    Computed,
     Decided,
     FindRequest,
     FreshAnswer,
@@ -223,6 +224,12 @@ RECORDS_10: tuple[Record, ...] = (
     DecidedRecord(42, Value(None, b"", Change(LEVEL_10))),
 )
 """Records of format 5, with a change to feature level 10."""
+
+MESSAGES_11 = (
+    Computed(7, StateDigest(42, b"votevote"), StateDigest(41, b"majority"), 3, NO_DIGEST, 40),
+    Computed(0, NO_DIGEST, NO_DIGEST, 0, None, 0),
+)
+"""The messages of feature level 11."""
 
 LEVEL_11 = Configuration(6, Quorums.majority([Voter(1, 101)]), feature=11)
 RECORDS_11 = (

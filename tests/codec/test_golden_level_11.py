@@ -6,7 +6,7 @@ from paxos import codec
 from paxos.codec import snapshot
 from paxos.core.config import Governing
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from tests.codec.examples import LEVEL_10, LEVEL_11, RECORDS_11
+from tests.codec.examples import LEVEL_10, LEVEL_11, MESSAGES_11, RECORDS_11
 
 
 def test_change_to_level_11_is_in_a_record_format_that_release_0_9_refuses():
@@ -20,3 +20,12 @@ def test_snapshot_with_a_change_to_level_11_is_in_a_format_that_release_0_9_refu
     data = b"".join(snapshot.encode(Snapshot(head, tuple)))
     assert data.startswith(b"paxsnap\x04")
     assert snapshot.verify([data]) == head
+
+
+def test_vote_on_results_keeps_its_bytes():
+    frames = [codec.encode(message) for message in MESSAGES_11]
+    assert [frame.hex() for frame in frames] == [
+        "3a9607922ac408766f7465766f74659229c4086d616a6f72697479039200c40028",
+        "3a96009200c4009200c40000c000",
+    ]
+    assert tuple(map(codec.decode_peer, frames)) == MESSAGES_11

@@ -42,6 +42,7 @@ from tests.codec.examples import (
     MESSAGES_8,
     MESSAGES_9,
     MESSAGES_10,
+    MESSAGES_11,
     MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
@@ -135,6 +136,7 @@ def test_dispatch_tables_cover_every_type_once() -> None:
             *MESSAGES_8,
             *MESSAGES_9,
             *MESSAGES_10,
+            *MESSAGES_11,
         )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)

@@ -36,9 +36,11 @@ def keep_results(target: Target, node: int, *, accept_loss: bool) -> None:
                 )
             await client.submit(POLICY_MACHINE, choice.command)
         with trio.move_on_after(target.timeout_s):
-            while not _have_rejoined((await _survey(cluster))[1], choice):
+            while True:
+                _, statuses = await _survey(cluster)
+                if _have_rejoined(statuses, choice):
+                    return choice
                 await trio.sleep(POLL_INTERVAL_S)
-            return choice
         raise CommandError(
             Exit.UNREACHABLE,
             f"the results of node {node} are kept, but not every node has its snapshot yet",
