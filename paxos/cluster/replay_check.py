@@ -42,7 +42,7 @@ from paxos.storage.read_only import open_snapshot, read_directory
 
 SCHEMAS_FILE_NAME = "machines.json"
 
-_FINDINGS_KEY = f"\0findings 1, Python {sys.version_info.major}.{sys.version_info.minor}"
+_FINDINGS_KEY = f"\0findings 2, Python {sys.version_info.major}.{sys.version_info.minor}"
 """No machine has this name. Raise its number when the scan reports more, or in other terms.
 
 Another Python has other bytecode and other names, such as ``_io.open`` for ``io.open``.
