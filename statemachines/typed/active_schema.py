@@ -296,6 +296,9 @@ def _common_schema(
     if active is not None and exact_match is not None and may_widen:
         for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
+    if active is not None and any(each["last"] > version for each in members):
+        # Level 11 could refuse running code, so it waits for the switch; see ``early_reads``.
+        feature = min(feature, FEATURE_TYPED_RULES)
     level = max(min(feature, FEATURE_HOST_ISOLATION), level_of(base))
     for each in (each for each in members if each.get("needs_level", 0) > level):
         logging.getLogger("paxos").warning(
