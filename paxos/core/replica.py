@@ -265,6 +265,7 @@ class Replica:
             self.snapshots,
             self.gate,
             setup=confirmation,
+            clients=self._clients,
             is_executor=self._is_executor,
             has_same_code=self.has_same_code,
             redirect=self._redirect,

@@ -45,7 +45,7 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
                 " record of those results, and replace the node; see docs/deployments.md."
             )
         return "; ".join(facts), (
-            f"The majority serves, and nothing is lost. Restart {_name(outvoted)} with the code of"
+            f"The majority serves; no write is lost. Restart {_name(outvoted)} with the code of"
             f" node {serving[0]}, or run `paxos snapshot` to let it rejoin with its own code."
         )
     facts.append("no majority has the same results, so your state machines are held")

@@ -149,6 +149,8 @@ class Policy:
             kept_slot, digest, *_ = min(choices).value.split()
             if not 0 < int(kept_slot) < slot:
                 raise CommandFailed("malformed: not a change of the policy")
+            if int(kept_slot) < self.kept_results[0]:
+                raise CommandFailed("other results were chosen meanwhile: see `paxos status`")
             added = added - choices | {Rule(KEPT, f"{kept_slot} {digest} {slot}")}
             removed |= {rule for rule in self.rules if rule.kind == KEPT}
         overridden = self.overridden | {r for r in removed if r.kind in (ARCHIVE, RETENTION)}

@@ -17,11 +17,12 @@ from jepsen_like.deploy_sim.cluster import (
 )
 from paxos.codec import encode_submission, read_submission
 from paxos.core.config import FEATURE_CONFIRMATION
-from paxos.core.events import ClientGone, Received, Submitted
+from paxos.core.events import ClientGone, Received, ResultsSubscribed, Submitted
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     NO_DIGEST,
     Computed,
+    Decided,
     Level,
     Overloaded,
     Reconfigure,
@@ -32,6 +33,7 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.core.serving.confirmation.coordinator import TIE_HEARTBEATS
+from paxos.core.serving.confirmation.votes import EARLY_DIGESTS_MAX
 from paxos.core.serving.policy import (
     ALWAYS_CONFIRM,
     KEPT,
@@ -400,6 +402,21 @@ def test_operator_can_overrule_confirmed_results_but_hears_of_the_loss():
     assert cluster.ask() == done(b"b.")
 
 
+def test_choice_that_was_planned_before_another_one_fails():
+    cluster = make_tie()
+    stale = cluster.plan(cluster.second)
+    cluster.keep(cluster.first)
+    assert cluster.ask(stale.command, POLICY_MACHINE)[0] == Status.FAILED
+    assert cluster.ask() == done(b".a.")
+
+
+def test_follower_with_subscribers_remembers_that_it_may_have_answered():
+    cluster = Cluster()
+    cluster.handle(cluster.second, ResultsSubscribed(CLIENT, cluster.session))
+    cluster.ask()
+    assert [cluster.records[n].answered_through for n in (cluster.second, cluster.third)] == [2, 0]
+
+
 def test_earlier_epoch_confirms_nothing():
     cluster = make_tie()
     cluster.keep(cluster.first)
@@ -440,6 +457,41 @@ def test_write_quorum_confirms_nothing_while_a_vote_is_yet_to_be_compared():
     for node in (cluster.second, cluster.third):
         cluster.kill(node)
     assert cluster.ask() is None
+
+
+def test_results_do_not_wait_for_a_needed_voter_to_catch_up():
+    cluster = Cluster()
+    cluster.kill(cluster.third)
+    cluster.ask()
+    cluster.kill(cluster.second)
+    cluster.deploy(cluster.third, b"a")
+    for text, seconds in ((b"..", 1.0), (b"...", 0.01)):
+        number = cluster.write(COMMON)
+        cluster.run(seconds, lambda each: type(each.message) is not Decided)
+        assert cluster.outcome(number) == done(text)
+    assert cluster.replicas[cluster.third].executor.applied_through == 1
+    cluster.wait(15)
+    assert not cluster.replicas[cluster.third].confirmation._echoes
+    assert cluster.ask() == done(b"....")
+
+
+def test_lagging_node_keeps_the_digest_that_it_will_reach_next():
+    cluster = Cluster()
+    votes = cluster.replicas[cluster.first].confirmation.votes
+    for slot in range(2, 2 * EARLY_DIGESTS_MAX):
+        votes.on_vote(cluster.identity[cluster.second], StateDigest(slot, b"12345678"))
+    cluster.ask_without_votes()
+    votes.compare_applied()
+    assert votes.disputed_slot == 2
+
+
+def test_last_survivor_saves_its_acknowledged_results_for_a_backup():
+    cluster = Cluster()
+    assert cluster.outcome(cluster.ask_without_votes()) == done(b".")
+    for node in (cluster.second, cluster.third):
+        cluster.kill(node)
+    cluster.send_admin(cluster.first, TakeSnapshot(1))
+    assert cluster.snapshots[cluster.first][0].through == 2
 
 
 def test_witness_keeps_a_result_that_one_node_has_computed():

@@ -6,6 +6,7 @@ waits for that. A node whose responses do wait says so, and then gets each vote 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Send
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.messages import Computed, StateDigest
+from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.confirmation.activation import AFTER_RESTART_S, Presence, reason_to_confirm
 from paxos.core.serving.confirmation.gate import CLOSED, OPEN, ResponseGate
 from paxos.core.serving.confirmation.votes import ResultVotes, SaveRecord, VoteRecord, is_majority
@@ -24,6 +26,9 @@ from paxos.core.state_machine import request_name
 
 TIE_HEARTBEATS = 5
 """Users' machines are held once a dispute has lasted this long. Usually the next vote ends it."""
+
+LAG_HEARTBEATS = 5
+"""A node echoes if it is this far behind a vote that no majority has confirmed without it."""
 
 WAITING_HEARTBEATS = 10
 """A follower asks for prompt votes for this long after it has held a response."""
@@ -102,6 +107,7 @@ class Confirmation:
         gate: ResponseGate,
         *,
         setup: ConfirmationSetup,
+        clients: ClientRouting,
         is_executor: bool,
         has_same_code: Mapping[NodeId, bool],
         redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
@@ -116,6 +122,7 @@ class Confirmation:
         self._snapshots = snapshots
         self._gate = gate
         self._setup = setup
+        self._clients = clients
         self._is_executor = is_executor
         self._has_same_code = has_same_code
         self._redirect = redirect
@@ -135,8 +142,10 @@ class Confirmation:
         self._tie = (0, 0)  # the disputed slot, and the heartbeat that first found it
         self._differing_command = ""
         self._unchecked_through: Slot = 0  # the last slot that was applied while the gate was open
-        self._has_answered = False  # whether this node has led since then
+        self._has_answered = False  # whether this node was sending results at that time
         self._stepped_through: Slot = 0
+        self._is_far_behind = False
+        self._highest_votes = deque([0], maxlen=LAG_HEARTBEATS + 1)  # the peers', at each heartbeat
         self._adopt_snapshot()
 
     def start(self, has_restarted: bool) -> None:
@@ -248,6 +257,7 @@ class Confirmation:
             now.monotonic < self._first_heartbeat_at + self._setup.after_restart_s
         )
         self._update_votes()
+        self._check_lag()
         if votes.vote.slot > votes.confirmed.slot or not self._heartbeats % REPEAT_HEARTBEATS:
             self._sent = {}
         self._review(now, out)
@@ -293,7 +303,7 @@ class Confirmation:
         """Count, release the confirmed responses, and send this node's vote to those that wait."""
         votes, gate = self.votes, self._gate
         if bool(votes.outvoted_at) != (gate.open_through == CLOSED) or (
-            not self.reason and votes.is_disputed
+            not self.reason and votes.is_disputed and self._is_executor
         ):
             self._review(now, out)  # it returns here, with the gate in the right position
             return
@@ -351,16 +361,28 @@ class Confirmation:
         ):
             # The clients send their requests again, and get the reason or another node's answer.
             self._redirect(gate.discard(), now, out)
+        self._snapshots.rescuable_through = self.released_through if self._needs_write_quorum else 0
         self._update_recipients(out)
         self._advance(now, out)
 
+    def _check_lag(self) -> None:
+        """A node that is catching up accepts new commands, so results must not wait for it."""
+        reports = self._reports.values()
+        self._highest_votes.append(max((m.vote.slot for m in reports), default=0))
+        slot = self._highest_votes[0]
+        self._is_far_behind = (
+            slot > self._executor.applied_through
+            and (self._is_far_behind or slot > self.votes.confirmed.slot)
+            and not any(m.flags & (Computed.DISPUTED | Computed.SUSPENDED) for m in reports)
+        )
+
     def _note_unchecked_slots(self) -> None:
-        is_leading = self._proposer.leading
+        is_answering = self._proposer.leading or bool(self._clients.subscriptions)
         if self._gate.open_through == OPEN:
             self._unchecked_through = self._executor.applied_through
-            if is_leading or self._has_answered:
+            if is_answering or self._has_answered:
                 self.votes.answered_through = self._executor.user_slot
-        self._has_answered = is_leading
+        self._has_answered = is_answering
 
     def _is_held(self, suspended: set[Voter]) -> bool:
         votes = self.votes
@@ -394,7 +416,7 @@ class Confirmation:
     def _echoes(self) -> bool:
         """An overruled node echoes too, or the snapshot that it needs could not be confirmed."""
         is_overruled = bool(self.votes.outvoted_at) and self._lacks_snapshot_of_epoch
-        return is_overruled or not self._is_executor
+        return is_overruled or self._is_far_behind or not self._is_executor
 
     # --- reports ---
 

@@ -146,10 +146,12 @@ class ResultVotes:
     def _compare_later(self, voter: Voter | None, digest: StateDigest) -> None:
         queue = self._uncompared.get(voter)
         if queue is None:
-            queue = self._uncompared[voter] = deque(maxlen=EARLY_DIGESTS_MAX)
+            queue = self._uncompared[voter] = deque()
         if digest.slot <= self._executor.applied_through:
             self._compare(voter, digest)
         elif not queue or digest.slot > queue[-1].slot:
+            if len(queue) >= EARLY_DIGESTS_MAX:
+                queue.pop()  # not the oldest, or a node that keeps lagging would never reach one
             queue.append(digest)
 
     def compare_applied(self) -> None:

@@ -58,7 +58,10 @@ DIVERGENCE_ADVICE = (
 )
 """The advice for the operator in a divergence error."""
 
-UNCONFIRMED_TEXT = "no majority has confirmed this node's results; `paxos status` says why"
+UNCONFIRMED_TEXT = (
+    "no majority has confirmed this node's results; `paxos status` says why. If the other nodes are"
+    " lost, stop this one, copy its directory, and use `paxos recover`"
+)
 
 
 class SnapshotCoordinator:
@@ -76,6 +79,8 @@ class SnapshotCoordinator:
         host: Speaks for the node while it captures a requested snapshot.
         votes: If set, only confirmed states are saved. A peer that installs a snapshot takes over
             its results, and this node could no longer compute them again with other code.
+        rescuable_through: Without a majority, an operator can still get a snapshot through this
+            slot, for a backup. Clients may have all of its results.
         must_stop: Whether this node has diverged and is about to stop. It must not respond to
             clients in the meantime.
     """
@@ -99,6 +104,7 @@ class SnapshotCoordinator:
         self._limits = limits
         self.host = CodeHost()
         self.votes: ResultVotes | None = None
+        self.rescuable_through: Slot = 0
         self.must_stop = False
         self._captured_at: float | None = None  # when an unconfirmed capture was first noticed
         self._confirmation_timeout_s = CHUNK_TIMEOUT_FACTOR * timing.election_timeout_s
@@ -219,8 +225,10 @@ class SnapshotCoordinator:
             self._captured_snapshot = None
 
     def _is_confirmed(self, snapshot: Snapshot) -> bool:
-        votes = self.votes
-        return votes is None or (snapshot.head.through <= votes.through and not votes.outvoted_at)
+        if (votes := self.votes) is None:
+            return True
+        through = max(votes.through, self.rescuable_through if self._pending_requests else 0)
+        return snapshot.head.through <= through and not votes.outvoted_at
 
     def _expire_unconfirmed_requests(self, now: Instant, out: list[Effect]) -> None:
         """Refuse the requests that wait for a capture whose confirmation is overdue."""
