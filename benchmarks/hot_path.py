@@ -196,7 +196,9 @@ class SteppedNode(Node):
             node_status=node_status,
         )
         super().__init__(setup, recover(storage, setup.identity), _NullPoller())
-        self._connections.events += [PeerUp(each, FEATURE) for each in VOTERS if each != self._me]
+        self._connections.events += [
+            PeerUp(each, FEATURE, has_same_code=True) for each in VOTERS if each != self._me
+        ]
         storage.reserve()
         self._reserved_at = 0
         self._known_clients: set[ClientId] = set()
@@ -278,16 +280,23 @@ def _no_transport(url: str) -> NoReturn:
 
 
 def elect(nodes: Sequence[SteppedNode]) -> None:
-    """Elect the first node. Only its clock advances, and messages arrive instantly."""
-    leader = nodes[0]
-    while not leader.replica.proposer.leading:
-        leader.wake(Instant(leader.replica.next_deadline(), leader.now.wall))
-        in_flight = deque(_frames(leader))
-        while in_flight:
-            source, target, frame = in_flight.popleft()
-            node = nodes[target - 1]
-            node.take(peers=[(VOTERS[source - 1], frame)])
-            in_flight.extend(_frames(node))
+    """Elect the first node, and let all see that results need no confirmation."""
+    while not nodes[0].replica.proposer.leading:
+        _run_to_deadline(nodes[0], nodes)
+    for node in nodes:
+        while node.replica.confirmation.reason:
+            _run_to_deadline(node, nodes)
+
+
+def _run_to_deadline(woken: SteppedNode, nodes: Sequence[SteppedNode]) -> None:
+    """Advance only one node's clock. Messages arrive instantly."""
+    woken.wake(Instant(woken.replica.next_deadline(), woken.now.wall))
+    in_flight = deque(_frames(woken))
+    while in_flight:
+        source, target, frame = in_flight.popleft()
+        node = nodes[target - 1]
+        node.take(peers=[(VOTERS[source - 1], frame)])
+        in_flight.extend(_frames(node))
 
 
 def _frames(node: SteppedNode) -> list[tuple[NodeId, NodeId, bytes]]:

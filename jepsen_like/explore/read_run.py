@@ -29,6 +29,7 @@ from paxos.core.messages import (
     Status,
 )
 from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.reads.handler import ReadHandler
 
 # The clock is frozen, so no barrier request is retransmitted and no read times out.
@@ -93,6 +94,7 @@ class _ReadNode:
             self._executor,
             snapshots,
             self._clients,
+            gate=ResponseGate(DEFAULT_LIMITS.pending_bytes_max),
             is_executor=True,
             timing=DEFAULT_TIMING,
             send_heartbeats=self._send_heartbeats,

@@ -209,7 +209,7 @@ COMMAND_GROUPS = {
         ),
         "policy": (
             "paxos.cli.cluster.policy:policy",
-            "Show or weaken the protection that the cluster remembers.",
+            "Show or change the protection that the cluster remembers.",
         ),
         "snapshot": (
             "paxos.cli.cluster.snapshot:snapshot",

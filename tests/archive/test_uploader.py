@@ -375,7 +375,11 @@ async def test_gap_behind_pending_slots_still_counts_as_lag(tmp_path, monkeypatc
         archiver, node.archiver = node.archiver, None
         slot = await add(node, "ann", 1)
         installed = SimpleNamespace(compacted_through=slot)  # as by a snapshot from a peer
-        replica = SimpleNamespace(executor=node.replica.executor, acceptor=installed)
+        replica = SimpleNamespace(
+            executor=node.replica.executor,
+            acceptor=installed,
+            confirmation=node.replica.confirmation,
+        )
         archiver.writer.backlog.capture(replica, trio.current_time() - 100)
         archiver.writer.checks.request_check()
         steps.run(archiver.writer.attempt("snapshots"))

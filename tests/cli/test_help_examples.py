@@ -22,8 +22,13 @@ def matching(pattern: str) -> list[str]:
     return [line for line in EXAMPLES if re.search(pattern, line)]
 
 
-PARSED_ONLY = matching(r"^export |ws://a:|https://a:|--via tcp://10\.|conflicts --follow")
-"""A variable, servers that need other machines, and a command that prints nothing when ready."""
+PARSED_ONLY = matching(
+    r"^export |ws://a:|https://a:|--via tcp://10\.|conflicts --follow|snapshot --keep"
+)
+"""A variable, servers that need other machines, and a command that prints nothing when ready.
+
+``snapshot --keep`` needs replicas that disagree, so ``test_disagreement_commands.py`` runs it.
+"""
 
 SERVERS = [
     line

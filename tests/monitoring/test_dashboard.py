@@ -9,6 +9,7 @@ import httpx
 import pytest
 import trio
 
+from paxos import OutcomeUnknown
 from paxos.errors import RequestForbidden
 from paxos.monitoring import dashboard
 from statemachines.edge_config.client import EdgeConfigClient
@@ -101,7 +102,7 @@ async def test_dashboard_reports_data_hidden_by_the_acl(
 async def test_dashboard_lists_divergence_first(free_ports: list[int]) -> None:
     machines = lambda node: {"ledger": DivergentLedger(node)}  # noqa: E731
     async with cluster(free_ports[0], machines) as nodes:
-        for _ in range(3):
+        with pytest.raises(OutcomeUnknown, match="disagree"):
             await nodes[0].client.submit("ledger", b"x")
         told = await document(free_ports[0], lambda told: "DIFFER" in str(told["findings"]))
     assert told["findings"][0]["text"].startswith("STATES DIFFER: nodes ")

@@ -59,10 +59,9 @@ def test_every_invariant_has_a_mutant() -> None:
         *("no plaintext after TLS", "no lost time", "no foreign data", "one writer"),
         "staging stops nothing",
     }
-    assert (
-        found
-        == {f"I{number}" for number in INVARIANT_NAMES} | edge_properties | formation_properties
-    )
+    assert found == {
+        f"I{number}" for number in INVARIANT_NAMES
+    } | edge_properties | formation_properties | {"unchanged results"}
 
 
 @pytest.mark.nightly

@@ -86,7 +86,10 @@ async def test_diverged_nodes_report_the_first_differing_slot_in_status_and_log(
             opened = paxos.open_node(cluster, node, machines=machines)
             nodes.append(await stack.enter_async_context(opened))
         client = await stack.enter_async_context(paxos.open_client(cluster))
-        slots = [(await client.submit("ledger", b"%d" % number)).slot for number in range(5)]
+        slots = [(await client.submit("ledger", b"%d" % number)).slot for number in range(2)]
+        with pytest.raises(paxos.OutcomeUnknown, match="disagree"):
+            await client.submit("ledger", b"2")
+        slots.append(slots[1] + 1)
         for node in nodes:
             number = node.status()["node"]
             await node.wait_status(lambda status: set(status.differs.values()) == {slots[2]})

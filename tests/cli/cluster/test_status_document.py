@@ -45,6 +45,7 @@ def test_status_has_the_documented_fields() -> None:
         "damage": [],
         "differs": {},
         "differences": None,
+        "confirmation": None,
         "certificate": None,
         "waiting": None,
         "syncs": 40,

@@ -17,12 +17,6 @@ def test_same_seed_gives_the_same_trace():
         assert first == second
 
 
-@pytest.mark.slow
-@pytest.mark.gate
-def test_first_seeds_violate_no_property():
-    assert [each for each in map(simulate, range(100)) if each.name] == []
-
-
 @pytest.mark.nightly
 def test_seed_sweep_reaches_full_coverage_without_a_violation(first_seed):
     seeds = f"{first_seed}:{first_seed + 2000}"

@@ -47,6 +47,7 @@ SEEDS = {
     "load": Seeds(gate=8, batch=12, batches=1),
     "edges": Seeds(gate=60, batch=60, batches=5),
     "formation": Seeds(gate=150, batch=100, batches=3),
+    "deployments": Seeds(gate=100, batch=50, batches=6),
 }
 
 RARE_POINT_SEEDS_MAX = 10_000
