@@ -344,6 +344,10 @@ class RecordWriter:
         """Buffer the state digests after a slot."""
         self.buffer += self._encode_frame((STATE_FRAME, slot, digests))
 
+    def add_trusted(self, trusted: tuple[Slot, Slot]) -> None:
+        """Buffer the slots through which this run's results and states are trusted."""
+        self.buffer += self._encode_frame((TRUSTED_FRAME, *trusted))
+
     def write_buffer(self) -> bool:
         """Append the buffer with one system call. Return False if that takes a ``flush``."""
         if self._file is None:
@@ -374,6 +378,7 @@ class RecordWriter:
         Raises:
             OSError: The buffered frames are lost. A later call may succeed.
         """
+        self.add_trusted(trusted)
         frames, self.buffer = self.buffer, bytearray()
         self._last_slot = max(self._last_slot, through)
         self.close()
@@ -385,7 +390,7 @@ class RecordWriter:
             self._size, self._rotation_slot = 0, compacted_through
             self._last_rotated_slot = self._last_slot
             self.path.replace(self.path.with_name(ROTATED_FILE_NAME))
-        self._append(frames + self._encode_frame((TRUSTED_FRAME, *trusted)))
+        self._append(frames)
 
     @contextmanager
     def purging(self, through: Slot) -> Iterator[Callable[[], None]]:

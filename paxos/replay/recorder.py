@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
+from paxos.core.serving.confirmation.gate import OPEN
 from paxos.core.serving.hooks import read_snapshot, summarize_error
 from paxos.replay.record import (
     ALL_SLOTS,
@@ -116,6 +117,7 @@ class ResultsRecorder:
         self._confirmed_slot: Slot = 0
         self._trusted_slots = (0, 0)  # as last written
         self._flushed_through: Slot | None = None
+        self._open_through = OPEN  # the gate's, as of the last write
         self._has_shared_code = False
         self.has_unwritten_results = False
         self._last_digest_slot = base
@@ -141,8 +143,14 @@ class ResultsRecorder:
 
     def write_results(self, replica: Replica, now: float) -> None:
         """Hand the results to the operating system, so that they outlast even SIGKILL."""
-        self.has_unwritten_results = False
-        if not self._last_flush_failed and not self._writer.write_buffer():
+        open_through = replica.gate.open_through
+        # A result that waits for confirmation is marked as trusted when it is about to leave.
+        self.has_unwritten_results = replica.executor.user_slot > open_through
+        if open_through != self._open_through:
+            self._open_through = open_through
+            self._trusted_slots = self._compute_trusted_slots(replica, now)
+            self._writer.add_trusted(self._trusted_slots)
+        if self._writer.buffer and not self._last_flush_failed and not self._writer.write_buffer():
             self._flush(replica, now)
 
     def _compare_with_recorded(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
@@ -248,6 +256,7 @@ class ResultsRecorder:
             self._last_flush_failed = True
         else:
             self._trusted_slots, self._flushed_through = trusted, through
+            self._open_through = replica.gate.open_through
             self._last_flush_failed = False
 
     def _find_released_slots(self, replica: Replica, is_established: bool) -> tuple[Slot, Slot]:
@@ -270,7 +279,8 @@ class ResultsRecorder:
             return 0, 0
         is_past_probation = self._started_at is not None and now >= self._started_at + PROBATION_S
         if replica.confirmation.is_enabled:
-            return self._find_released_slots(replica, self._is_first_run or is_past_probation)
+            is_founder = self._is_first_run and not self._last_catch_up_slot
+            return self._find_released_slots(replica, is_founder or is_past_probation)
         self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
         is_run_trusted = (
             is_past_probation and self._confirmed_slot >= self._last_catch_up_slot

@@ -85,9 +85,12 @@ class Deployment:
         self.last_slot = outcomes[-1].slot
 
     async def settled_contents(self, number):
-        """Wait until a node has applied everything, or has stopped. Return what it holds."""
+        """Wait until a node may reveal every result, or has stopped. Return what it holds."""
         await until(
-            lambda: number in self.errors or self.nodes[number].applied_through >= self.last_slot
+            lambda: (
+                number in self.errors
+                or self.nodes[number].replica.confirmation.released_through >= self.last_slot
+            )
         )
         return contents(self.machines[number])
 
@@ -123,7 +126,7 @@ async def write_history(deployment, client, rng, catalog):
 async def deploy_after_killing_all(deployment):
     """Kill every node at the moment of the last acknowledgment, and start the new code."""
     numbers = list(deployment.file.urls)
-    leader = max(numbers, key=lambda number: deployment.nodes[number].applied_through)
+    leader = max(numbers, key=lambda n: deployment.nodes[n].replica.confirmation.released_through)
     before = contents(deployment.machines[leader])
     await deployment.stop(numbers, kill=True)
     for number in (leader, *(each for each in numbers if each != leader)):
@@ -156,18 +159,21 @@ async def deploy_node_by_node(deployment, client, rng, *, kill):
 
 
 async def diverges_under_load(deployment, client, rng, number):
-    """Load a cluster in which one node has the new code. If it differs, it must stop."""
+    """Load a cluster in which one node has the new code. If it differs, it must be outvoted."""
     start = len(deployment.requests)
     await deployment.submit(client, random_requests(rng, 30))
     found = first_difference(deployment.edit, deployment.requests, start)
     if found is None:
         return False
     assert deployment.edit.kind not in HARMLESS_KINDS
-    await until(lambda: deployment.errors, "the node with the new code stops")
-    assert list(deployment.errors) == [number]
-    # Requests count from 1, and one of them has filled the catalog.
-    assert f".{found + 2} gave" in deployment.errors[number]
-    assert deployment.requests[found][0] in deployment.errors[number]
+    node = deployment.nodes[number]
+    await node.wait_status(lambda s: s.confirmation.standing == "outvoted" and s.differences)
+    assert [n for n, each in deployment.nodes.items() if each.replica.gate.refusal] == [number]
+    assert not deployment.errors
+    for difference in node.status()["differences"].values():
+        # Requests count from 1, and one of them has filled the catalog.
+        assert difference["request"].endswith(f".{found + 2}")
+        assert deployment.requests[found][0] in difference["command"]
     return True
 
 

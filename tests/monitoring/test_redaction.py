@@ -130,7 +130,8 @@ async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> Non
             opening = service.open_node(file, node, machines={"ledger": DivergentLedger(node)})
             await stack.enter_async_context(opening)
         async with paxos.open_client(file) as client:
-            await client.submit("ledger", SECRET.encode())
+            with pytest.raises(paxos.OutcomeUnknown, match="disagree"):
+                await client.submit("ledger", SECRET.encode())
         told = await document(port, lambda told: bool(told["nodes"][0]["differences"]))
         assert SECRET not in await all_pages(port)
     (difference,) = told["nodes"][0]["differences"].values()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 
 import paxos
 from paxos import typed
+from paxos.core.config import FEATURE_CONFIRMATION
 from paxos.core.errors import MachineIncompatible, StatesDiffer
 from paxos.core.serving.divergence.detector import DivergenceDetector
 from paxos.logging.flight_recorder import read_events
@@ -152,17 +154,31 @@ def test_restarted_node_trusts_its_state_digests_after_the_probation_period(
         assert text in refusal(made, partial(machine, "state"), node)
 
 
+EACH_RULE = pytest.mark.parametrize("feature", [FEATURE_CONFIRMATION - 1, FEATURE_CONFIRMATION])
+
+
+def stops_below_confirmation(made):
+    return pytest.raises(StatesDiffer) if made.feature < FEATURE_CONFIRMATION else nullcontext()
+
+
+def is_outvoted(status):
+    return status.confirmation is not None and status.confirmation.standing == "outvoted"
+
+
 @pytest.mark.slow
+@EACH_RULE
 @pytest.mark.parametrize("has_run", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("edit", "diverges"), [("result", 1), ("result", 0), ("state", 0)])
-def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, diverges, has_run):
-    made = shop.create_cluster(tmp_path, replicas=3)
+def test_correct_code_starts_after_faulty_code_has_caught_up(
+    tmp_path, edit, diverges, has_run, feature
+):
+    made = shop.create_cluster(tmp_path, replicas=3, feature=feature)
 
     async def run_faulty_code(slot):
         async with shop.running(made, partial(machine, edit), [3]) as (node,):
             await node.wait_applied(slot)
             if diverges:
-                await trio.sleep_forever()
+                await node.wait_status(is_outvoted)
 
     async def run():
         async with shop.running(made, nodes=[1, 2]) as nodes:
@@ -172,7 +188,7 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, div
             await shop.submit(nodes)
             slot = nodes[0].applied_through
             if diverges:
-                with pytest.raises(StatesDiffer):
+                with stops_below_confirmation(made):
                     await run_faulty_code(slot)
             else:
                 # This case is a clean shutdown, which the node's own stop must not overtake.
@@ -192,14 +208,15 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, div
 
 
 @pytest.mark.slow
-def test_correct_code_starts_after_an_initial_member_diverged(tmp_path):
-    made = shop.create_cluster(tmp_path, replicas=3)
+@EACH_RULE
+def test_correct_code_starts_after_an_initial_member_diverged(tmp_path, feature):
+    made = shop.create_cluster(tmp_path, replicas=3, feature=feature)
 
     async def run_faulty_code(task_status):
-        with pytest.raises(StatesDiffer):
-            async with shop.running(made, shop.edited, [3]):
+        with stops_below_confirmation(made):
+            async with shop.running(made, shop.edited, [3]) as (node,):
                 task_status.started()
-                await trio.sleep_forever()
+                await node.wait_status(is_outvoted)
 
     async def run():
         with trio.fail_after(shop.WAIT_S):
