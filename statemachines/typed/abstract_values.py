@@ -18,6 +18,7 @@ MANY = 2
 ANY_KEY = "[]"
 """The slot of the items whose key is not a constant."""
 
+_VALUES_MAX = 256  # each branch can double the values of a variable
 _ALL_ITEMS = "[*]"
 _SIZE = "[size]"
 
@@ -59,8 +60,8 @@ UNKNOWN: Values = (Value(("unknown",)),)
 
 
 def union(groups: Iterable[Values]) -> Values:
-    """Return each value of the groups once."""
-    return tuple(dict.fromkeys(value for group in groups for value in group))
+    """Return each value of the groups once, up to a limit."""
+    return tuple(dict.fromkeys(value for group in groups for value in group))[:_VALUES_MAX]
 
 
 class _ByIdentity:

@@ -13,6 +13,7 @@ import linecache
 import operator
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import MISSING, replace
 from functools import cached_property, lru_cache, partial
 from types import FunctionType, ModuleType
@@ -141,7 +142,9 @@ class _Tracer:
 
     def trace(self, function: Any, request: list[Values], state: type) -> list[Use]:
         arguments = [*request, instances(state, (STATE,)), instances(Stamp, ("at",))]
-        self._call(function, Arguments(arguments, {}))
+        # The trace ends at code that nests too deeply, such as an ``if`` with 200 ``elif``s.
+        with suppress(RecursionError):
+            self._call(function, Arguments(arguments, {}))
         return self._uses
 
     # --- statements; each method returns whether the next statement can be reached ---
@@ -175,7 +178,9 @@ class _Tracer:
             case ast.Match():
                 return self._branch(self._matching_cases(node))
             case ast.For() | ast.While():
-                self._loop(node)
+                return self._loop(node)
+            case ast.Assert(test):
+                return any(self._choose(test, True, False))
             case ast.Try(body, handlers, otherwise, final):
                 self._forget_constants(node)
                 goes_on = self._branch([body + otherwise, *(each.body for each in handlers)])
@@ -183,7 +188,7 @@ class _Tracer:
             case ast.With(items, body):
                 for item in items:
                     self._assign(item.optional_vars, self._use(item.context_expr) + UNKNOWN)
-                self._run(body)  # the context manager may suppress an exception
+                return self._run(body) or any("suppress" in ast.unparse(each) for each in items)
             case ast.Return(value):
                 scope.returns.append((self._use(value), Memory(self._memory)))
             case ast.Break() | ast.Continue():
@@ -229,7 +234,7 @@ class _Tracer:
         return [if_true, if_false] if outcome is MISSING else [if_true if outcome else if_false]
 
     def _matching_cases(self, node: ast.Match) -> list[list[ast.stmt]]:
-        subject = scalar_of(self._use(node.subject))
+        subject = scalar_of(subjects := self._use(node.subject))
         bodies: list[list[ast.stmt]] = []
         for case in node.cases:
             patterns = (
@@ -242,8 +247,12 @@ class _Tracer:
             for each in ast.walk(case.pattern):
                 for name in getattr(each, "kwd_attrs", ()):
                     self._record(node.subject, self._attribute(UNKNOWN, name))
-            bodies += self._choose(case.guard, case.body, []) if case.guard else [case.body]
-            if is_decided and not case.guard:
+            if isinstance(case.pattern, ast.MatchAs) and case.pattern.pattern is None:
+                is_decided = True  # ``case _`` and ``case name`` match anything
+                self._memory[self._scopes[-1], case.pattern.name] = subjects
+            outcomes = self._choose(case.guard, True, False) if case.guard else [True]
+            bodies += [case.body] if any(outcomes) else []
+            if is_decided and all(outcomes):
                 return bodies
         return [*bodies, []]
 
@@ -253,7 +262,7 @@ class _Tracer:
             if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store):
                 self._memory.add(self._scopes[-1], each.id, known(MISSING))
 
-    def _loop(self, node: ast.For | ast.While) -> None:
+    def _loop(self, node: ast.For | ast.While) -> bool:
         self._forget_constants(node)
         if isinstance(node, ast.For):
             items = self._use(node.iter)
@@ -262,7 +271,10 @@ class _Tracer:
         is_entered = isinstance(node, ast.For) or any(self._choose(node.test, True, False))
         ends = [self._memory] if is_entered and self._run(node.body) else []
         self._merge(self._loops.pop() + ends)
-        self._branch([node.orelse, []])
+        if any(isinstance(each, ast.Break) for each in ast.walk(node)):
+            return self._branch([node.orelse, []])
+        is_endless = isinstance(node, ast.While) and getattr(node.test, "value", None) is True
+        return not is_endless and self._run(node.orelse)
 
     def _assign(self, target: ast.expr | None, values: Values) -> None:
         match target:
@@ -381,9 +393,8 @@ class _Tracer:
     def _compare(self, node: ast.Compare) -> Values:
         operands = [scalar_of(self._use(each)) for each in (node.left, *node.comparators)]
         match node.ops, node.comparators:
-            case [ast.In() | ast.NotIn() as test], [ast.Tuple(xs) | ast.List(xs) | ast.Set(xs)]:
-                options = [each.value if type(each) is ast.Constant else MISSING for each in xs]
-                if MISSING not in (operands[0], *options):
+            case [ast.In() | ast.NotIn() as test], [collection] if operands[0] is not MISSING:
+                if MISSING not in (options := self._scalars_in(collection)):
                     return known((operands[0] in options) == isinstance(test, ast.In))
             case [ast.Is() | ast.IsNot() as identity], _ if operands == [None, None]:
                 return known(isinstance(identity, ast.Is))
@@ -391,6 +402,15 @@ class _Tracer:
         if len(tests) < len(node.ops) or not all(isinstance(each, int) for each in operands):
             return UNKNOWN
         return known(all(compare(*operands[n : n + 2]) for n, compare in enumerate(tests)))
+
+    def _scalars_in(self, node: ast.expr) -> list[Any]:
+        """Return the items of a display or an immutable global, with ``MISSING`` if unknown."""
+        if isinstance(node, ast.Tuple | ast.List | ast.Set):
+            return [scalar_of(self._evaluate(each)) for each in node.elts]
+        values = self._evaluate(node) if isinstance(node, ast.Name | ast.Attribute) else ()
+        if len(values) == 1 and type(values[0].constant) in (tuple, frozenset):
+            return [scalar_of(known(each)) for each in values[0].constant]
+        return [MISSING]
 
     def _variable(self, name: str) -> Values:
         scope: _Scope | None = self._scopes[-1]
@@ -460,6 +480,8 @@ class _Tracer:
         values = [self._evaluate(each) for each in nodes]
         count = len(node.args)
         keywords = dict(zip((each.arg for each in node.keywords), values[count:], strict=True))
+        if type(forwarded := (keywords.get(None) or UNKNOWN)[0].constant) is Arguments:
+            keywords |= forwarded.keywords  # a decorator's ``**kwargs``
         is_starred = any(isinstance(each, ast.Starred) for each in node.args)
         arguments = Arguments(values[:count], keywords)
         if is_starred and (passed_on := self._passed_on(node)) is not None:
@@ -565,6 +587,9 @@ class _Tracer:
         if node.args.vararg:
             rest = Arguments(given.positional[len(names) :], {})
             self._memory[scope, node.args.vararg.arg] = known(rest)
+        if node.args.kwarg:
+            extra = {name: each for name, each in given.keywords.items() if name not in names}
+            self._memory[scope, node.args.kwarg.arg] = known(Arguments([], extra))
         if self._run([ast.Return(node.body)] if isinstance(node, ast.Lambda) else node.body):
             scope.returns.append((UNKNOWN, self._memory))
         self._scopes.pop()

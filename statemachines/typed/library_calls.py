@@ -88,11 +88,13 @@ def combine(
 
 
 def _copy_with(memory: Memory, records: Values, changes: dict[str, Values]) -> Values:
-    copies = tuple(Value(_new_path(), each.cls) for each in records)
-    for record, copy in zip(records, copies, strict=True):
-        for name in fields_of(record.cls):
-            memory[copy, name] = changes.get(name) or memory.attribute(record, name)
-    return copies
+    # One copy per class, or each ``if x: user = replace(user, x=x)`` would double the values.
+    copies = {each.cls: Value(_new_path(), each.cls) for each in records}
+    for cls, copy in copies.items():
+        for name in fields_of(cls):
+            originals = (memory.attribute(each, name) for each in records if each.cls is cls)
+            memory[copy, name] = changes.get(name) or union(originals)
+    return tuple(copies.values())
 
 
 def _pairs(memory: Memory, *parts: Values) -> Values:

@@ -104,6 +104,7 @@ def is_new(at):
     return at.version >= SECOND
 
 SECOND = 2
+LATER = (2, 3)
 HANDLERS = dict(a=count)
 
 @dataclass(frozen=True)
@@ -203,6 +204,8 @@ def deploy(load, level=FEATURE, migrate=lambda state, at: None, **bodies):
         "taken = s.taken; return len(taken)",
         "s.fees += 1; return s.fees",
         "del s.taken['a']",
+        "while True:\n  if s.users: break\nreturn s.fees",
+        "with suppress(KeyError): return s.users[1]\nreturn s.fees",
         "return s.has('a')",
         "return count(s)",
         "from new_users import count as size\nreturn size(s)",
@@ -236,6 +239,13 @@ def test_hook_that_reads_a_new_field_before_the_switch_is_refused(load, hook):
         "if at.version >= 2: return count(s)",
         "if at.version < 2: return ''\nreturn s.fees",
         "if at.version in (2, 3): return s.fees",
+        "if at.version in (SECOND, 3) or at.version in LATER: return s.fees",
+        "if self.domain:\n  assert at.version > 1\n  return s.fees",
+        "with s.guard():\n  if at.version < 2: return ''\nreturn s.fees",
+        "match at.version:\n  case v if v >= 2: return s.fees",
+        "if at.version < 2:\n  match self.domain:\n    case _: return ''\nreturn s.fees",
+        "if at.version < 2:\n  while True:\n    if s.users: return ''\nreturn s.fees",
+        "def call(**options): return s.has('a', **options)\nreturn call(is_new=at.version > 1)",
         "if is_new(at) and s.fees: return s.users[1].host",
         "if 'a' in s.taken and at.version > 1: return s.fees",
         "old = not at.version > 1; taken = s.taken; return 0 if old else len(taken)",
@@ -256,6 +266,19 @@ def test_check_ends_although_call_paths_are_exponential(load):
     helpers = [f"def f{n}(s): return {f'f{n + 1}(s), ' * 8}" for n in range(12)]
     with pytest.raises(MachineIncompatible, match=r"reads App\.taken"):
         deploy(load, apply="\n".join([*helpers, "f0(s)", "return count(s)"]))
+
+
+@pytest.mark.parametrize(
+    ("start", "step"),
+    [("s.users[1]", "replace(x, email='a')"), ("set()", "x | {'a'}")],
+)
+def test_check_ends_although_each_branch_doubles_the_objects(load, start, step):
+    with pytest.raises(MachineIncompatible, match=r"reads App\.fees"):
+        deploy(load, apply=f"x = {start}\n" + f"if self.domain: x = {step}\n" * 40 + "s.fees")
+
+
+def test_long_chain_of_branches_does_not_crash_the_check(load):
+    deploy(load, apply="if self.domain: pass\n" + "elif s.users: pass\n" * 300)
 
 
 def test_new_field_without_a_migration_may_be_read(load):
