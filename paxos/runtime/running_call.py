@@ -17,7 +17,8 @@ from paxos.core.serving.rehearsal import RehearsalCoordinator
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
 from paxos.replay.descriptions import command_name, format_command
-from paxos.runtime.thread_inspection import is_user_frame
+from paxos.runtime.thread_inspection import is_user_frame, name_running_code, read_stack
+from statemachines.typed.machine import Machine
 
 _KINDS = {
     Executor._apply_submit.__code__: "command",
@@ -76,3 +77,16 @@ def identify_call(stack: Iterable[tuple[FrameType, int]]) -> RunningCall:
         call.name = command_name(command) or call.function
         call.command = format_command(command)
     return call
+
+
+def name_slow_call(thread_id: int) -> tuple[str, bool]:
+    """Like ``name_running_code``, but also name a typed command while its records are encoded."""
+    name, is_user_name = name_running_code(thread_id)
+    if not (is_user_name and name.endswith(".apply")):
+        command = b""
+        for frame, _ in read_stack(thread_id):
+            if frame.f_code is Executor._apply_submit.__code__:
+                command = frame.f_locals.get("command", b"")
+            elif frame.f_code is Machine.apply.__code__ and (wire_name := command_name(command)):
+                return f"{wire_name}.apply", True
+    return name, is_user_name
