@@ -82,8 +82,8 @@ def translate_request_errors() -> Iterator[None]:
             Exit.UNREACHABLE,
             f"no replica could be reached: {error.reason}",
             "Are they running? Check with `paxos status`, and start a node with `paxos "
-            "serve`. If all listed nodes have been replaced, use a current member's URL or "
-            "cluster.toml.",
+            "serve` or the program that embeds it. If all listed nodes have been replaced, use a "
+            "current member's URL or cluster.toml.",
         ) from error
     except RequestForbidden as error:
         message, _, advice = error.reason.partition("; an administrator can ")

@@ -232,8 +232,9 @@ def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             yield Diagnostic(
                 f"state machine {name} stays at version {version}, because its migration fails on"
                 f" a copy of the state: {machine.migration_error}",
-                "roll back, or correct the migration and deploy it; the nodes' logs have the"
-                " traceback. If you correct the data instead, retry with `paxos upgrade --release`",
+                "roll back, or correct the migration and deploy it. If it raised an exception, the"
+                " nodes' logs have the traceback. If you correct the data instead, retry with"
+                " `paxos upgrade --release`",
                 is_urgent=True,
             )
         elif is_behind and configuration.get("holds_versions"):

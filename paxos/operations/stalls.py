@@ -14,7 +14,8 @@ STALL_PROBLEM_S = 1.0
 _TEXTS_AND_REMEDIES = {
     "command": (
         "in a command or migration",
-        "every write waits for it, and 5 s can cost a lock: split the work into several commands",
+        "every write waits for it, and 5 s can cost a lock. Split a slow command into several."
+        " A migration runs only once: deploy a slow one at a quiet time",
     ),
     "query": (
         "in a query or watch",

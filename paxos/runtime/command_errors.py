@@ -61,7 +61,9 @@ class CommandErrorLogger:
             return
         self._logged_errors.add(kind)
         self._log.error(
-            "state machine raised: a command that did so failed, on every replica",
+            "state machine raised: a query or watch ran out of memory, on this replica only"
+            if isinstance(error, MemoryError)  # in a command, it stops the node instead
+            else "state machine raised: a command that did so failed, on every replica",
             machine=machine,
             slot=slot,
             exception=_format_traceback(error),

@@ -100,7 +100,10 @@ def status(target: Target, check: bool) -> None:
             cause, remedy, _ = split_remedy(reason.partition(WAITING_PREFIX)[2])
             warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
-        hint = f"Are they running? Start each with `paxos serve`. {STUCK_NODE_HINT}."
+        hint = (
+            "Are they running? Start each with `paxos serve`, or start the program that embeds it."
+            f" {STUCK_NODE_HINT}."
+        )
         if waiting:
             hint = (
                 "A node that is waiting gives the reason and the fix above. Start any that is down."
