@@ -50,7 +50,7 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
         )
     facts.append("no majority has the same results, so your state machines are held")
     steps = []
-    if absent := [each["node"] for each in nodes if not each["reachable"]]:
+    if absent := [each["node"] for each in nodes if each["node"] and not each["reachable"]]:
         steps.append(f"start {_name(absent)}, with its previous code if it refuses the new one")
     if outvoted:
         steps.append(f"restart {_name(outvoted)} with the code that computed the confirmed results")
