@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Mapping
 from typing import Any
 
 from msgpack import OutOfData, Unpacker, UnpackException
 
+from paxos.core.ids import NodeId
 from paxos.core.state_machine import SECRET_MARKER
 
 OUTPUT_CHARS_MAX = 160
@@ -44,6 +46,18 @@ def format_differing_bytes(left: bytes, right: bytes) -> tuple[str, str]:
     first = next((index for index, (a, b) in pairs if a != b), min(len(left), len(right)))
     start = max(first - _CONTEXT_BYTES, 0)
     return _format_excerpt(left, start), _format_excerpt(right, start)
+
+
+def difference_text(fields: Mapping[str, Any], local: NodeId, remote: NodeId) -> str:
+    """Describe the ``difference_fields`` that node ``local`` reported about node ``remote``."""
+    subject = (
+        "a command, timer or migration"
+        if fields["request"] is None
+        else f"request {fields['request']}"
+    )
+    command = f"; the command was {fields['command']}" if fields["command"] else ""
+    results_text = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
+    return f"{subject} gave {results_text}{command}"
 
 
 def _before_secrets(data: bytes) -> bytes:

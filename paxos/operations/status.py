@@ -14,9 +14,9 @@ from paxos.client.admin.discovery import StatusResult, latest_configuration
 from paxos.core.config import Member
 from paxos.core.ids import NodeId, Slot
 from paxos.input.quantities import duration_text
+from paxos.logging.format_bytes import difference_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT
 from paxos.net.urls import normalize_url
-from paxos.runtime.command_errors import difference_text
 
 NODE_STATUS_FIELDS = (
     "role",

@@ -14,13 +14,14 @@ from types import MappingProxyType, TracebackType
 from typing import Any
 
 from paxos.core.acl import NotAllowed
-from paxos.core.ids import NodeId, Slot, Voter
+from paxos.core.ids import Slot, Voter
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.hooks import raise_if_fatal, summarize_error
 from paxos.core.serving.results import split_effect
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
+from paxos.replay.descriptions import format_command
 
 DISTINCT_ERRORS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""
@@ -115,7 +116,7 @@ def difference_fields(difference: Difference) -> dict[str, Any]:
     return {
         "slot": difference.slot,
         "request": None if difference.request is None else str(difference.request),
-        "command": None if difference.request is None else format_bytes(difference.command),
+        "command": None if difference.request is None else format_command(difference.command),
         "here": local,
         "there": remote,
     }
@@ -134,18 +135,6 @@ def _format_pieces(local: bytes, remote: bytes) -> tuple[str, str]:
 def _format_effect(result: bytes, effect: bytes) -> str:
     changes = f"changes and tasks of checksum {effect[1:].hex()}" if effect else "no changes"
     return f"{format_bytes(result)} with {changes}"
-
-
-def difference_text(fields: Mapping[str, Any], local: NodeId, remote: NodeId) -> str:
-    """Describe the ``difference_fields`` that node ``local`` reported about node ``remote``."""
-    subject = (
-        "a command, timer or migration"
-        if fields["request"] is None
-        else f"request {fields['request']}"
-    )
-    command = f"; the command was {fields['command']}" if fields["command"] else ""
-    results_text = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
-    return f"{subject} gave {results_text}{command}"
 
 
 def _format_traceback(error: BaseException) -> str:

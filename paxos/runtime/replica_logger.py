@@ -5,8 +5,9 @@ from __future__ import annotations
 from paxos.core.ids import Instant, NodeId
 from paxos.core.replica import Replica
 from paxos.core.serving.roster import ROSTER_NAME
+from paxos.logging.format_bytes import difference_text
 from paxos.logging.setup import NodeLog
-from paxos.runtime.command_errors import CommandErrorLogger, difference_fields, difference_text
+from paxos.runtime.command_errors import CommandErrorLogger, difference_fields
 from paxos.runtime.request_stats import RequestTotals
 
 
