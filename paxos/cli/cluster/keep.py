@@ -9,7 +9,7 @@ from paxos.cli.connect import open_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
-from paxos.core.config import Configuration, Part
+from paxos.core.config import FEATURE_CONFIRMATION, Configuration, Part
 from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
 from paxos.core.serving.policy import POLICY_MACHINE
 from paxos.operations import membership_plans as plans
@@ -65,10 +65,24 @@ async def _plan(cluster: LiveCluster, node: int, timeout_s: float) -> Choice:
     with trio.move_on_after(timeout_s):
         while True:
             configuration, statuses = await _survey(cluster)
+            if (level := configuration.feature) < FEATURE_CONFIRMATION:
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"--keep needs feature level {FEATURE_CONFIRMATION}, not {level}",
+                    'At this level, follow "Diverged replicas" in docs/operations.md.',
+                )
             if plans.require_member(configuration, node).part is not Part.VOTER:
-                raise CommandError(Exit.REFUSED, f"node {node} is not a full voter", "Choose one.")
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"node {node} is not a full voter",
+                    "Choose a node that `paxos status` lists as a voter.",
+                )
             if statuses and node not in statuses:
-                raise CommandError(Exit.UNREACHABLE, f"node {node} does not respond", "Start it.")
+                raise CommandError(
+                    Exit.UNREACHABLE,
+                    f"node {node} does not respond",
+                    "Start it, or choose another node.",
+                )
             if not (statuses and statuses[node].refusal):
                 raise CommandError(
                     Exit.REFUSED,

@@ -123,7 +123,7 @@ def policy(
         _report_stale_settings(statuses, changed, serials)
         return changed
 
-    _print_policy(target, run(work))
+    _print_policy(target, run(work), shows_confirm=bool(confirm))
 
 
 def _parse_archive(archive: str | None, retention: str | None) -> tuple[str | None, int | None]:
@@ -224,7 +224,8 @@ def _report_stale_settings(
         )
 
 
-def _print_policy(target: Target, current: Policy) -> None:
+def _print_policy(target: Target, current: Policy, *, shows_confirm: bool) -> None:
+    confirm = "always" if current.always_confirms else "deployments"
     revoked = [each.split("\t") for each in current.values(REVOKED)]
     if target.json:
         print_json(
@@ -232,13 +233,13 @@ def _print_policy(target: Target, current: Policy) -> None:
                 "archive": current.archive or None,
                 "retention_s": current.retention_us // 1_000_000 if current.archive else None,
                 "revoked": [{"serial": serial, "issuer": issuer} for serial, *issuer in revoked],
-                "confirm": "always" if current.always_confirms else "deployments",
+                "confirm": confirm,
             }
         )
         return
     retention = f", retention {duration_text(current.retention_us)}" * bool(current.archive)
     print_line(f"archive: {current.archive or 'none'}{retention}")
-    if current.always_confirms:
-        print_line("confirm: always")
+    if current.always_confirms or shows_confirm:
+        print_line(f"confirm: {confirm}")
     for serial, *issuer in revoked:
         print_line(f"revoked: {serial}" + f" (issuer: {', '.join(issuer)})" * bool(issuer))

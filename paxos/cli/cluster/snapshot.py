@@ -20,6 +20,7 @@ from paxos.core.messages import SnapshotName
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups
 from paxos.operations import membership_plans as plans
+from paxos.operations.disagreement import read_statuses
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [
@@ -29,6 +30,10 @@ EXAMPLES = [
     ("end a disagreement with the results of node 2", "paxos snapshot --keep 2"),
 ]
 
+OUTVOTED = (
+    "it is outvoted, so it needs the majority's snapshot; `paxos status --check` passes once it has"
+    " rejoined"
+)
 NEVER_PURGED = (
     "backup files, edges, removed nodes and the archives of earlier clusters never forget by"
     " themselves"
@@ -86,13 +91,15 @@ def snapshot(
         members = [each for each in configuration.members if each.part is not Part.WITNESS]
         if node is not None:
             members = [plans.require_member(configuration, node)]
+        statuses = read_statuses(filter(None, map(discovery.of, members)))
+        outvoted = {each for each, status in statuses.items() if status.standing == "outvoted"}
         results: list[tuple[Member, SnapshotName | str]] = []
         # One node at a time, so that the other nodes' disks stay free for writes.
         for member in members:
             try:
                 results.append((member, await cluster.take_snapshot(discovery.url_of(member))))
             except AdminRefused as error:
-                results.append((member, error.reason))
+                results.append((member, OUTVOTED if member.node in outvoted else error.reason))
             except NoReplicaReachable as error:
                 if node is not None:
                     raise
