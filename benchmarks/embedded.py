@@ -9,7 +9,8 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -54,8 +55,9 @@ async def find_leader(processes: ReplicaProcesses) -> int:
             await trio.sleep(0.1)
 
 
-async def measure(system: str, directory: Path, seconds: float) -> Results:
-    """Start three processes, and return their writes per second for each number in flight."""
+@asynccontextmanager
+async def open_workers(system: str, directory: Path) -> AsyncIterator[ReplicaProcesses]:
+    """Run a new cluster of three processes."""
     port = free_base_port(len(NODES))
     if system == OURS:
         machines = {"inventory": "benchmarks.inventory:machine"}
@@ -65,14 +67,25 @@ async def measure(system: str, directory: Path, seconds: float) -> Results:
         worker = [sys.executable, "-m", "benchmarks.embedded_worker"]
         return [*worker, system, str(directory), str(port), str(node)]
 
-    rates = {}
     async with replica_processes(command, directory, accepts_requests=True) as processes:
         await processes.start_all(NODES)
-        for count in EMBEDDED_LEVELS:
-            load = partial(ask, processes, await find_leader(processes), in_flight=count)
-            await load(seconds=min(WARM_UP_S, seconds))
-            rates[embedded_rate(count)] = (await load(seconds=seconds))["writes_per_s"]
-    return rates
+        yield processes
+
+
+async def measure_rate(processes: ReplicaProcesses, in_flight: int, seconds: float) -> float:
+    """Return the leader's writes per second, after a warm-up."""
+    load = partial(ask, processes, await find_leader(processes), in_flight=in_flight)
+    await load(seconds=min(WARM_UP_S, seconds))
+    return (await load(seconds=seconds))["writes_per_s"]
+
+
+async def measure(system: str, directory: Path, seconds: float) -> Results:
+    """Start three processes, and return their writes per second for each number in flight."""
+    async with open_workers(system, directory) as processes:
+        return {
+            embedded_rate(count): await measure_rate(processes, count, seconds)
+            for count in EMBEDDED_LEVELS
+        }
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
