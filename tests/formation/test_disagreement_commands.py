@@ -1,0 +1,152 @@
+"""``paxos snapshot --keep``, ``policy --confirm`` and ``upgrade``, with replicas that disagree."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import suppress
+
+import pytest
+
+import paxos
+from paxos.cli.exits import Exit
+from paxos.core.config import FEATURE
+from paxos.tasks import task
+from tests.formation.shop import PlaceOrder
+from tests.formation.shop_cluster import EMPTY_ORDER, MACHINE, ORIGINAL, REJECTING, SKIPPING
+
+pytestmark = pytest.mark.slow
+
+
+def archived_through(location):
+    with suppress(paxos.HistoryUnavailable):
+        return max((each.last for each in paxos.open_history(location).ranges), default=0)
+    return 0
+
+
+def test_keep_chooses_among_three_results_and_no_losing_task_runs(shops, hosts):
+    receipts = set()
+
+    @task(kind="receipt")
+    def record_receipt(customer: str, number: int) -> None:
+        receipts.add((customer, number))
+
+    shops.form(ORIGINAL, REJECTING, SKIPPING)
+    shops.make_leader("a")
+    kept, order = shops.node_id("c"), PlaceOrder("empty", 0, wants_receipt=True)
+    assert "nothing to choose" in shops.run("snapshot", "--keep", kept, status=Exit.REFUSED)
+    with shops.connect() as client, client.tasks.worker(record_receipt):
+        assert shops.place(PlaceOrder("before", 1, wants_receipt=True)) == 1
+        hosts.until(lambda: receipts)
+        shops.place_disputed(order, key="empty")
+        shops.wait_until_held("abc")
+        assert "no node took a snapshot" in shops.run("snapshot", status=Exit.REFUSED)
+        assert receipts == {("before", 1)}
+
+        assert f"kept the results of node {kept}" in shops.run("snapshot", "--keep", kept)
+        assert shops.place(order, key="empty") == 101
+        assert shops.place(PlaceOrder("after", 1, wants_receipt=True)) == 102
+        hosts.until(lambda: len(receipts) >= 3)
+    assert receipts == {("before", 1), ("empty", 101), ("after", 102)}
+    shops.verify()
+    hosts.kill("abc")
+    shops.form()
+    shops.verify()
+
+
+def test_keep_needs_accept_loss_if_the_third_node_is_gone(shops, hosts):
+    shops.form(ORIGINAL, REJECTING, ORIGINAL)
+    kept, gone = shops.node_id("b"), shops.node_id("c")
+    with shops.under_load():
+        hosts.wipe("c")
+        shops.place_disputed(EMPTY_ORDER)
+        shops.wait_until_held("ab")
+        assert "PlaceOrder in slot" in str(shops.place(PlaceOrder("refused", 1)))
+        assert "node 9" in shops.run("snapshot", "--keep", 9, status=Exit.REFUSED)
+        assert "does not respond" in shops.run("snapshot", "--keep", gone, status=Exit.UNREACHABLE)
+        refusal = shops.run("snapshot", "--keep", kept, status=Exit.REFUSED)
+        assert f"node {gone} does not respond" in refusal
+        assert "--accept-loss" in refusal
+
+        report = json.loads(shops.run("snapshot", "--keep", kept, "--accept-loss", "--json"))
+        assert (report["node"], len(report["losses"])) == (kept, 1)
+        shops.ledger[EMPTY_ORDER.customer] = None
+        shops.wait_for_orders()
+        shops.start("c", REJECTING)
+        hosts.healthy("abc")
+        shops.deploy("ab", REJECTING)
+
+
+def test_archive_waits_for_the_choice_and_restores_the_kept_state(shops, hosts):
+    hosts.variables["PAXOS_ARCHIVE"] = archive = str(hosts.root / "archive")
+    shops.form(ORIGINAL, REJECTING, SKIPPING)
+    shops.make_leader("a")
+
+    def wait_for_archive():
+        slot = max(shops.status(name)["applied_through"] for name in "abc")
+        hosts.until(lambda: archived_through(archive) >= slot)
+
+    assert shops.place(PlaceOrder("before", 1)) == 1
+    wait_for_archive()
+    shops.place_disputed(EMPTY_ORDER, key="empty")
+    shops.wait_until_held("abc")
+    disputed_slot = min(shops.status("a")["differs"].values())
+    shops.stop("a")  # a node that stops uploads all that it may
+    shops.start("a", ORIGINAL)
+    shops.wait_until_held("abc")
+    assert 0 < archived_through(archive) < disputed_slot
+
+    shops.run("snapshot", "--keep", shops.node_id("c"))
+    assert shops.place(EMPTY_ORDER, key="empty") == 101
+    shops.verify()
+    wait_for_archive()
+    hosts.wipe("abc")
+    hosts.variables["PAXOS_RESTORE"] = "latest"
+    shops.form()  # with code that cannot compute the kept result
+    shops.verify()
+
+
+def test_policy_turns_confirmation_on_and_off(shops, hosts):
+    def wait_for_reason(reason):
+        hosts.until(lambda: all(shops.confirmation(name, "reason") == reason for name in "abc"))
+
+    shops.form()
+    assert json.loads(shops.run("policy", "--json"))["confirm"] == "deployments"
+    with shops.under_load():
+        assert "confirm: always" in shops.run("policy", "--confirm", "always")
+        wait_for_reason("the policy requires it")
+        shops.wait_for_orders()
+        assert "confirm: deployments" in shops.run("policy", "--confirm", "deployments")
+        wait_for_reason("")
+    assert not shops.failures
+
+
+def test_upgrade_refuses_level_11_while_digests_differ(shops, hosts):
+    shared = hosts.root / "shared"
+    machines = {"shop": MACHINE}
+    paxos.cluster.bootstrap_cluster(shared, replicas=3, machines=machines, base_port=hosts.port)
+    settings = (shared / "cluster.toml").read_text().replace(f"feature = {FEATURE}", "feature = 10")
+    for node, name in enumerate("abc", 1):
+        shutil.copytree(shared / f"node-{node}", hosts.root / name / f"node-{node}")
+        (hosts.root / name / "cluster.toml").write_text(settings)
+    shops.form(ORIGINAL, REJECTING, SKIPPING)
+    assert "paxos upgrade" in shops.run("policy", "--confirm", "always", status=Exit.REFUSED)
+    shops.place(EMPTY_ORDER)
+    hosts.until(lambda: shops.status("a")["differs"])
+    assert "needs replicas that agree" in shops.run("upgrade", status=Exit.REFUSED)
+    assert "needs feature level 11" in shops.run("snapshot", "--keep", 1, status=Exit.REFUSED)
+    assert shops.status("a")["configuration"]["feature"] == 10
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("snapshot --accept-loss", "--accept-loss belongs to --keep"),
+        ("snapshot --keep 1 --purge", "without --node and --purge"),
+        ("snapshot --keep 1 --node 1", "without --node and --purge"),
+        ("snapshot --keep 0", "--keep"),
+        ("policy --confirm never", "'always', 'deployments'"),
+    ],
+)
+def test_usage_errors(shops, command, message):
+    assert message in shops.run(*command.split(), status=Exit.USAGE)
