@@ -51,6 +51,7 @@ def test_command_around_the_first_restart_outvotes_that_node_until_a_rollback(sh
         shops.wait_until_outvoted(first)
         shops.wait_for_orders()
         shops.deploy(first, ORIGINAL)
+    assert not shops.failures
 
 
 def test_only_edited_node_leads_and_is_outvoted_and_rejoins_by_a_snapshot(shops):
@@ -64,6 +65,7 @@ def test_only_edited_node_leads_and_is_outvoted_and_rejoins_by_a_snapshot(shops)
         assert "it is outvoted" in shops.run("snapshot")
         shops.wait_for_check()
         shops.deploy(second + third, REJECTING)
+    assert not shops.failures
 
 
 @pytest.mark.parametrize("leader", [pytest.param("original", marks=pytest.mark.gate), "edited"])
@@ -99,6 +101,7 @@ def test_command_after_the_second_restart_outvotes_the_unedited_leader(shops):
         shops.wait_until_outvoted(third)
         shops.wait_for_orders()
         shops.deploy(third, REJECTING)
+    assert not shops.failures
 
 
 @pytest.mark.parametrize("deployments", [2, pytest.param(20, marks=pytest.mark.nightly)])

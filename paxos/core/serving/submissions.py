@@ -101,7 +101,10 @@ class SubmissionHandler:
         work, session, first = submission.work, submission.session, submission.first
         if work is None or work.kind[0] not in self._executor.user_machines:
             return False
-        if reason := self._gate.refusal.encode():
+        if self._gate.has_successor:
+            text = "the leader is outvoted, and is about to step down"
+            out.append(Reply(submission.client, Overloaded(session, first, 100, text)))
+        elif reason := self._gate.refusal.encode():
             numbers = range(first, min(first + work.commands, CLOSE_REQUEST))
             results = tuple(Result(each, Status.REFUSED, 0, reason) for each in numbers)
             out.append(Reply(submission.client, Results(session, results)))

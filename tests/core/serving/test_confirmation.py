@@ -288,6 +288,19 @@ def test_command_that_is_in_flight_when_the_machines_are_held_is_sent_again():
     assert (cluster.outcome(number), cluster.redirects()) == (None, [cluster.first])
 
 
+def test_outvoted_leader_refuses_no_request_that_its_successor_can_serve():
+    cluster = Cluster()
+    for node in (cluster.second, cluster.third):
+        cluster.deploy(node, b"b")
+        cluster.wait(3)
+    assert cluster.ask(RARE) is None
+    assert (cluster.leader, cluster.standings()[0]) == (cluster.first, "outvoted")
+    cluster.replies.clear()
+    cluster.write(COMMON)
+    cluster.read(cluster.first, Level.SESSION)
+    assert [type(reply) for _, _, reply in cluster.replies] == [Overloaded, Redirect]
+
+
 def test_outvoted_leader_steps_down_keeps_voting_and_rejoins_with_the_majoritys_code():
     cluster = make_tie()
     cluster.deploy(cluster.third, b"b")

@@ -344,6 +344,7 @@ class Confirmation:
         # If every candidate is suspended, one must still lead, for locks and for the operator.
         has_candidate = not latest.full_voters.isdisjoint(self._present - suspended)
         self._elector.suspended_voters = suspended if has_candidate else set()
+        gate.has_successor = has_candidate and bool(votes.outvoted_at)
 
         self._note_unchecked_slots()
         was_closed, was_held = gate.open_through == CLOSED, bool(gate.refusal)

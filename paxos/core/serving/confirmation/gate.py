@@ -34,6 +34,7 @@ class ResponseGate:
         open_through: What depends on no later slot may leave. It is ``OPEN`` while confirmation is
             inactive, and ``CLOSED`` on an outvoted node.
         refusal: Why users' machines are held, or "". No confirmation is to be expected then.
+        has_successor: Whether this node is outvoted and another can lead, so clients should retry.
         is_full: Whether the held responses have reached their limit.
         held: The responses. Treat it as read-only.
         history: Changes when a snapshot replaces this node's results. The confirmation of a slot
@@ -43,6 +44,7 @@ class ResponseGate:
     def __init__(self, bytes_max: int) -> None:
         self.open_through = OPEN
         self.refusal = ""
+        self.has_successor = False
         self.held: list[_HeldResponse] = []
         self.history = 0
         self._bytes_max = bytes_max

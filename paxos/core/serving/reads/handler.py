@@ -135,9 +135,9 @@ class ReadHandler:
         self._redirect(clients_to_redirect, now, out)
 
     def _find_better_node(self) -> NodeId:
-        """Return the node that a suspended one sends its readers to, or 0."""
-        node, suspended = self._acceptor.promised.node, self._elector.suspended_voters
-        return node if self._me in suspended and node != self._me.node else 0
+        """Return the node that an outvoted one sends its readers to, or 0 before the election."""
+        node = self._acceptor.promised.node
+        return node if node != self._me.node else 0
 
     def _leader(self, now: Instant) -> NodeId:
         return self._leader_ballot(now).node
