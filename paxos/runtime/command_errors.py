@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from types import MappingProxyType, TracebackType
 from typing import Any
 
+import msgpack
+
 from paxos.core.acl import NotAllowed
 from paxos.core.ids import Slot, Voter
 from paxos.core.serving.divergence.result_diff import Difference
@@ -21,7 +23,7 @@ from paxos.core.serving.results import split_effect
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
-from paxos.replay.descriptions import format_command
+from paxos.replay.descriptions import command_name, format_command
 
 DISTINCT_ERRORS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""
@@ -113,6 +115,9 @@ class CommandErrorLogger:
 def difference_fields(difference: Difference) -> dict[str, Any]:
     """Return a command and its results on this node and the other, as readable log fields."""
     local, remote = _format_pieces(difference.here, difference.there)
+    if command_name(difference.command):
+        local = _prefix_number(difference.here, local)
+        remote = _prefix_number(difference.there, remote)
     return {
         "slot": difference.slot,
         "request": None if difference.request is None else str(difference.request),
@@ -120,6 +125,15 @@ def difference_fields(difference: Difference) -> dict[str, Any]:
         "here": local,
         "there": remote,
     }
+
+
+def _prefix_number(piece: bytes, text: str) -> str:
+    """Decode a typed command's result if it is a number. As bytes, 49 reads as ``'1'``."""
+    try:
+        value = msgpack.unpackb(split_effect(piece)[1])
+    except (msgpack.UnpackException, ValueError):
+        return text
+    return f"{value}, encoded as {text}" if isinstance(value, int | float) else text
 
 
 def _format_pieces(local: bytes, remote: bytes) -> tuple[str, str]:
