@@ -48,7 +48,7 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
             f"The majority serves; no write is lost. Restart {_name(outvoted)} with the code of"
             f" node {serving[0]}, or run `paxos snapshot` to let it rejoin with its own code."
         )
-    facts.append("no majority has the same results, so your state machines are held")
+    facts.append("no majority can confirm new results, so your state machines are held")
     steps = []
     if absent := [each["node"] for each in nodes if each["node"] and not each["reachable"]]:
         steps.append(f"start {_name(absent)}, with its previous code if it refuses the new one")
@@ -57,6 +57,8 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
     if abstaining:
         steps.append(f"restart {_name(abstaining)} with its previous code")
     steps.append("choose one node's results with `paxos snapshot --keep N`")
+    if outvoted or abstaining:
+        steps[-1] += ", which is also the step after a fix of nondeterministic code"
     return "; ".join(facts), f"To continue, {'. Otherwise, '.join(steps)}; see docs/deployments.md."
 
 
@@ -114,7 +116,28 @@ def plan_choice(
             f"{_name(absent)} does not respond, and may have confirmed and returned other results"
             f" after slot {chosen.through}"
         )
+    elif contenders := _find_contenders(configuration, responding, chosen):
+        losses.append(
+            f"{_name(contenders)} lacks the votes of some nodes, which may confirm other results"
+            f" after slot {chosen.through} before the choice takes effect"
+        )
     return Choice(chosen.position, losses)
+
+
+def _find_contenders(
+    configuration: Configuration,
+    statuses: Mapping[NodeId, ConfirmationStatus],
+    chosen: ConfirmationStatus,
+) -> list[NodeId]:
+    """Return the nodes whose other results could get a majority, as when a partition ends."""
+    voters = configuration.voters
+    return [
+        node
+        for node, each in statuses.items()
+        if each.standing != "outvoted"
+        and each.position != chosen.position
+        and is_majority(configuration, {v for v in voters if v.node not in each.opponents})
+    ]
 
 
 def _find_unconfirmed_answers(

@@ -238,4 +238,5 @@ def _confirmation_fields(status: ConfirmationStatus) -> dict[str, Any]:
         **status._asdict(),
         **{name: {"slot": slot, "digest": d.hex()} for name, (slot, d) in digests.items()},
         "supporters": list(status.supporters),
+        "opponents": list(status.opponents),
     }

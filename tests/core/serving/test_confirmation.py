@@ -371,7 +371,7 @@ def test_former_leader_learns_that_its_unconfirmed_answers_were_right():
     cluster.deploy(cluster.first, b"b")
     cluster.wait(5)
     status = cluster.statuses()[cluster.first]
-    assert (status.standing, status.answered_through) == ("outvoted", status.through)
+    assert (status.standing, status.through, status.answered_through) == ("outvoted", 2, 0)
 
 
 def test_question_about_an_unconfirmed_slot_gets_no_answer():
@@ -413,6 +413,34 @@ def test_operator_can_overrule_confirmed_results_but_hears_of_the_loss():
     assert cluster.ask(machine=STORE) == done(b".")
     assert "a majority has confirmed other results" in cluster.keep(cluster.first)[0]
     assert cluster.ask() == done(b"b.")
+
+
+def test_choice_announces_a_loss_if_the_end_of_a_partition_could_overtake_it():
+    cluster = make_tie("vvw")
+    cluster.broken_links = {(1, 3), (2, 3)}
+    cluster.deploy(cluster.third, b"a")
+    cluster.wait(5)
+    (loss,) = cluster.plan(cluster.second).losses
+    assert f"node {cluster.first} lacks the votes of some nodes" in loss
+
+
+def test_restart_counts_until_the_node_has_checked_its_recorded_vote():
+    cluster = Cluster(after_restart_s=0.1)
+    cluster.kill(cluster.third)
+    record = cluster.records[cluster.third]
+    cluster.records[cluster.third] = record._replace(vote=StateDigest(9, b"12345678"))
+    cluster.deploy(cluster.third, b"a")
+    cluster.wait(10)
+    assert cluster.statuses()[cluster.first].reason == f"node {cluster.third} has started recently"
+
+
+def test_node_stops_doubting_its_answers_once_they_are_confirmed():
+    cluster = Cluster()
+    cluster.ask()
+    assert cluster.records[cluster.first].answered_through == 2
+    cluster.deploy(cluster.first, b"a")
+    cluster.wait(15)
+    assert cluster.records[cluster.first].answered_through == 0
 
 
 def test_choice_that_was_planned_before_another_one_fails():

@@ -71,6 +71,7 @@ class ConfirmationStatus(NamedTuple):
         confirmed: The latest confirmed digest that it knows.
         position: Its own digest at the last applied slot.
         supporters: The reachable nodes whose votes are of its history, perhaps including itself.
+        opponents: Those whose votes contradict its history, so that they cannot confirm it.
     """
 
     reason: str
@@ -82,6 +83,7 @@ class ConfirmationStatus(NamedTuple):
     confirmed: StateDigest
     position: StateDigest
     supporters: tuple[NodeId, ...]
+    opponents: tuple[NodeId, ...]
 
 
 class Confirmation:
@@ -186,6 +188,7 @@ class Confirmation:
         votes = self.votes
         all_votes = {v: m.vote for v, m in self._reports.items() if v in self._present}
         all_votes[self._me] = votes.vote
+        verdicts = {voter.node: votes.matches(all_votes[voter]) for voter in sorted(all_votes)}
         return ConfirmationStatus(
             self.reason,
             self._gate.refusal,
@@ -195,7 +198,8 @@ class Confirmation:
             votes.epoch,
             votes.confirmed,
             votes.own_digest(self._executor.applied_through),
-            tuple(sorted(voter.node for voter, vote in all_votes.items() if votes.matches(vote))),
+            tuple(node for node, matches in verdicts.items() if matches),
+            tuple(node for node, matches in verdicts.items() if matches is False),
         )
 
     # --- events ---
@@ -255,6 +259,7 @@ class Confirmation:
         self._heartbeats += 1
         self._has_restarted &= (
             now.monotonic < self._first_heartbeat_at + self._setup.after_restart_s
+            or self._executor.applied_through < self._setup.record.vote.slot  # it may yet abstain
         )
         self._update_votes()
         self._check_lag()
@@ -383,6 +388,8 @@ class Confirmation:
             self._unchecked_through = self._executor.applied_through
             if is_answering or self._has_answered:
                 self.votes.answered_through = self._executor.user_slot
+        elif self.votes.answered_through <= self.votes.through:
+            self.votes.answered_through = 0  # a later run may be unable to confirm them again
         self._has_answered = is_answering
 
     def _is_held(self, suspended: set[Voter]) -> bool:
