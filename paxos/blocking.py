@@ -125,6 +125,8 @@ def open_node(
     machines: Mapping[str, MachineFactory | StateMachine] | None = None,
     builtins: bool = False,
     exit_on_failure: bool = False,
+    settings: Mapping[str, object] | None = None,
+    dev: bool | None = None,
     **tls: Unpack[TlsOptions],
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
@@ -146,6 +148,8 @@ def open_node(
         http=http,
         archive=archive,
         restore=restore,
+        settings=settings,
+        dev=dev,
         **tls,
     )
     options = StartOptions(machines=machines, builtins=builtins, exit_on_failure=exit_on_failure)

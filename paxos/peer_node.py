@@ -223,7 +223,8 @@ class _MemberSupervisor:
     @property
     def file(self) -> ClusterFile:
         """The directory's cluster file, overridden by the arguments."""
-        file, settings = self._directory.file, self._settings
+        settings = self._settings
+        file = settings.tuning.apply(self._directory.file)
         serving_options = replace(file.serving, http=settings.http or file.serving.http)
         return replace(file, tls=settings.tls or file.tls, serving=serving_options)
 

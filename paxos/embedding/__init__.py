@@ -29,6 +29,7 @@ from paxos.archive.settings import ArchiveSettings
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import MachineFactory
+from paxos.cluster.tuning import read_tuning
 from paxos.connect import in_trio
 from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
@@ -67,6 +68,8 @@ async def open_node(
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
     exit_on_failure: bool = False,
+    settings: Mapping[str, object] | None = None,
+    dev: bool | None = None,
     **tls: Unpack[TlsOptions],
 ) -> AsyncIterator[interface.Node]:
     """Run a node in this process for the duration of the context.
@@ -114,6 +117,10 @@ async def open_node(
             at once with status 1, so that a supervisor restarts it. No ``finally`` block or exit
             handler runs. Use it in a web server, which keeps serving after an error in a lifespan.
             The error also goes to standard error, however logging is configured.
+        settings: Tuning keys, such as ``{"election_timeout_s": 2}``. Each overrides its variable,
+            here ``PAXOS_ELECTION_TIMEOUT_S``, which overrides ``cluster.toml``.
+        dev: Development mode, for a cluster of one whose code changes with every save. None reads
+            ``PAXOS_DEV``.
         tls: The certificate of a node with a peer list; see ``TlsOptions``.
 
     Raises:
@@ -134,6 +141,8 @@ async def open_node(
         http=http,
         archive=archive,
         restore=restore,
+        settings=settings,
+        dev=dev,
         **tls,
     )
     options = StartOptions(
@@ -197,6 +206,8 @@ def resolve_node_source(
     http: str | None,
     archive: str | os.PathLike[str] | None,
     restore: str | None,
+    settings: Mapping[str, object] | None,
+    dev: bool | None,
     **tls: Unpack[TlsOptions],
 ) -> _NodeSource:
     """Validate the arguments of either way to start a node."""
@@ -212,9 +223,11 @@ def resolve_node_source(
             http=http,
             archive=archive,
             restore=restore,
+            settings=settings,
+            dev=dev,
             **tls,
         )
-    peer_options = (data, peers, listen, http, restore, *tls.values())
+    peer_options = (data, peers, listen, http, restore, dev or None, *tls.values())
     if cluster is None or any(value is not None for value in peer_options):
         raise ConfigurationInvalid(
             "pass either data, url and peers, or a cluster file and a node ID. With a peer list,"
@@ -223,8 +236,8 @@ def resolve_node_source(
     file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
     if archive is None and file.storage == "memory":
         archive = ""  # a test must not write to the archive that its environment names
-    settings = read_file_node_archive(archive, file.data_directory(node))
-    return _ClusterFileNode(file, node, url, settings)
+    archive_settings = read_file_node_archive(archive, file.data_directory(node))
+    return _ClusterFileNode(read_tuning(settings).apply(file), node, url, archive_settings)
 
 
 def _check_usable_from_thread(source: _NodeSource) -> None:

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.cluster import FILE_NAME, FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
+from paxos.cluster.tuning import Tuning, read_tuning
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.placement import Placement
 from paxos.formation.variables import SETTINGS, find_misspelled, is_empty, variable_of
@@ -37,6 +38,8 @@ class NodeSettings:
         archive: The archive that the node proposes for the cluster's policy, if any.
         misspelled: The correct name for each variable that seems misspelled.
         restore: What empty nodes restore from the archive, if anything. It is not validated yet.
+        tuning: The keys of ``cluster.toml`` that are overridden.
+        dev: Whether the node runs in development mode.
     """
 
     data: Path
@@ -48,6 +51,8 @@ class NodeSettings:
     archive: ArchiveSettings | None = None
     misspelled: Mapping[str, str] = field(default_factory=dict)
     restore: str = ""
+    tuning: Tuning = field(default_factory=Tuning)
+    dev: bool = False
 
 
 def read_settings(
@@ -60,6 +65,8 @@ def read_settings(
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
     restore: str | None = None,
+    settings: Mapping[str, object] | None = None,
+    dev: bool | None = None,
     **tls: Unpack[TlsOptions],
 ) -> NodeSettings:
     """Validate the arguments. Each defaults to its variable, such as ``PAXOS_DATA`` for ``data``.
@@ -111,6 +118,8 @@ def read_settings(
         archive=read_archive_setting(archive, resolve_data_path(directory)),
         misspelled=misspelled,
         restore=_value_or_env("restore", restore),
+        tuning=read_tuning(settings),
+        dev=_value_or_env("dev", None) == "1" if dev is None else dev,
     )
 
 

@@ -159,6 +159,13 @@ def log_options(command: F) -> F:
 @click.option(
     "--tls-revoked", metavar="FILE", help="The revocation list. Default: $PAXOS_TLS_REVOKED."
 )
+@click.option(
+    "--dev",
+    is_flag=True,
+    default=None,
+    help="Development mode: keep the data of a cluster of one across edits of its code, with no "
+    "new version. Default: $PAXOS_DEV.",
+)
 @machines_option("Add a state machine to the built-in ones. Repeatable.")
 @config_option(required=False)
 @click.option(
@@ -169,6 +176,7 @@ def serve(
     *,
     url: str | None,
     archive: str | None,
+    dev: bool | None,
     machines: dict[str, str],
     config_file: Path | None,
     node: int | None,
@@ -200,9 +208,12 @@ def serve(
     with status 5. With any other corruption, it starts and repairs its log from its peers.
     """
     if node is None:
-        run = _runner_from_peers(config_file, url, machines, {**peer_options, "archive": archive})
+        options = {**peer_options, "archive": archive}
+        run = _runner_from_peers(config_file, url, machines, options, dev=dev)
         corruption_hint = data_loss_hint = ""
     else:
+        if dev:
+            raise click.UsageError("give --node or --dev, not both")
         if machines or any(peer_options.values()):
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
@@ -231,13 +242,15 @@ def _runner_from_peers(
     config_file: Path | None,
     url: str | None,
     machines: dict[str, str],
-    options: dict[str, str | None],
+    options: dict[str, Any],
+    *,
+    dev: bool | None,
 ) -> NodeRunner:
     has_data_directory = options["data"] or os.environ.get("PAXOS_DATA")
     if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data_directory):
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
     try:
-        settings = read_settings(url=url, **options)
+        settings = read_settings(url=url, dev=dev, **options)
         if is_new_node(settings.data):
             reject_empty({f"--{name.replace('_', '-')}": value for name, value in options.items()})
     except ConfigurationInvalid as error:
