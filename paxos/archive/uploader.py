@@ -89,6 +89,7 @@ async def _run_in_threads(steps: Steps[None]) -> None:
 
 
 def _header_settings(cluster: ClusterFile) -> str:
+    cluster = cluster.without_overrides()  # a restored cluster writes these settings to its file
     # The URL of a proxy may contain a password.
     text = dump(replace(cluster, serving=replace(cluster.serving, connect_proxy="")))
     text = "".join(line for line in text.splitlines(True) if line[0] not in "#\n")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
+import re
+import textwrap
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal, NamedTuple
 
 import transports
 from paxos.cluster.lineage import Lineage, Origin
@@ -39,14 +42,22 @@ StorageKind = Literal["segments", "sqlite"]
 
 PartName = Literal["voter", "witness", "learner"]
 
-_FIELDS_BY_TABLE = {
+TUNING_TABLES = {
     "limits": fields(Limits),
     "timing": fields(Timing),
     "serving": fields(NodeOptions),
 }
+"""The declarations of the optional keys, by table."""
 
-SETTING_FIELDS = {each.name: each for table in _FIELDS_BY_TABLE.values() for each in table}
+SETTING_FIELDS = {each.name: each for table in TUNING_TABLES.values() for each in table}
 """The declaration of each optional key; see ``paxos.core.settings``."""
+
+
+def _comment_of(declaration: Field[Any]) -> str:
+    """Return the manual's description of a key as plain text, in lines that fit the file."""
+    text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", declaration.metadata["comment"]).replace("`", "")
+    return "\n# ".join(textwrap.wrap(f"{text}. Default: {json.dumps(declaration.default)}", 98))
+
 
 KEYS: Mapping[str, Mapping[str, str]] = {
     "": {
@@ -72,8 +83,8 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "http": "host:port of this node's monitoring endpoints; default: serving.http",
     },
     **{
-        table: {each.name: each.metadata["comment"] for each in settings}
-        for table, settings in _FIELDS_BY_TABLE.items()
+        table: {each.name: _comment_of(each) for each in settings}
+        for table, settings in TUNING_TABLES.items()
     },
     "machines": {},
     "origin": {
@@ -107,6 +118,13 @@ SECRET_KEYS = frozenset(key for key, each in SETTING_FIELDS.items() if each.meta
 
 class ClusterFileInvalid(ConfigurationInvalid):
     """The cluster file is invalid. The message names the file, the key and the fix."""
+
+
+class Override(NamedTuple):
+    """Where the value of a key comes from, and the value in the file that it hides."""
+
+    source: str
+    stored: Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +162,8 @@ class ClusterFile:
             contact.
         tls: The certificate locations, or None if the cluster does not use TLS.
         origin: What the cluster was restored from, or None if it started empty.
+        overrides: The keys whose values come from this process's arguments and variables.
+        ignored_variables: Why each of this process's invalid variables has no effect.
     """
 
     path: Path
@@ -159,6 +179,17 @@ class ClusterFile:
     joined: tuple[NodeEntry, ...] = ()
     tls: TlsSettings | None = None
     origin: Origin | None = None
+    overrides: Mapping[str, Override] = field(default_factory=dict, repr=False)
+    ignored_variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    def without_overrides(self) -> ClusterFile:
+        """Return the settings as the file has them. Only these may be stored or passed on."""
+        tables = {}
+        for name, declarations in TUNING_TABLES.items():
+            keys = [each.name for each in declarations if each.name in self.overrides]
+            stored = {key: self.overrides[key].stored for key in keys}
+            tables[name] = replace(getattr(self, name), **stored)
+        return replace(self, **tables, overrides={}, ignored_variables={})
 
     @property
     def lineage(self) -> Lineage:
@@ -240,6 +271,8 @@ class ClusterFile:
 
     def http(self, node: NodeId) -> str:
         """Return ``host:port`` of the monitoring endpoints of ``node``, or ``""`` for none."""
+        if "http" in self.overrides:
+            return self.serving.http
         return self.node(node).http or self.serving.http
 
     def data_directory(self, node: NodeId) -> Path:

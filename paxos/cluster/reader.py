@@ -6,7 +6,6 @@ import difflib
 import os
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import fields
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, get_args
@@ -21,6 +20,7 @@ from paxos.cluster.model import (
     HOST_AND_PORT,
     KEYS,
     SECRET_KEYS,
+    SETTING_FIELDS,
     ClusterFile,
     ClusterFileInvalid,
     NodeEntry,
@@ -82,7 +82,10 @@ def parse(text: str, path: Path) -> ClusterFile:
     nodes = _parse_nodes(root)
     joined = _parse_joined_nodes(root, nodes)
     limits = root.read_dataclass("limits", Limits)
-    _check_size_limits(path, limits)
+    try:
+        check_size_limits(limits)
+    except ValueError as error:
+        raise root.table("limits").make_error(str(error)) from error
     cluster = ClusterFile(
         path=path,
         cluster=root.read("cluster", check_cluster_id),
@@ -192,22 +195,19 @@ class _Table:
     def read_dataclass(self, key: str, kind: Callable[..., T]) -> T:
         """Build a settings dataclass from the table ``key``. Omitted keys get defaults."""
         table = self.table(key)
-        kinds = {each.name: each.metadata["kind"] for each in fields(kind)}  # type: ignore[arg-type]
-        table.reject_unknown_keys(kinds)
-        settings = {
-            name: table.read(name, _validator_for(kinds[name]))
-            for name in kinds
-            if name in table.values
-        }
+        table.reject_unknown_keys(KEYS[key])
+        settings = {name: table.read(name, partial(check_setting, name)) for name in table.values}
         try:
             return kind(**settings)
         except ConfigurationInvalid as error:
             raise table.make_error(str(error)) from error
 
 
-def _validator_for(kind: SettingKind | tuple[str, ...]) -> Callable[[Any], Any]:
+def check_setting(key: str, value: object) -> Any:
+    """Return the valid value of a tuning key, or raise ``ValueError``."""
+    kind = SETTING_FIELDS[key].metadata["kind"]
     if isinstance(kind, tuple):
-        return partial(_parse_choice, kind)
+        return _parse_choice(kind, value)
     validators: dict[SettingKind, Callable[[Any], Any]] = {
         "count": partial(_parse_integer, at_least=1),
         "bytes": _parse_byte_size,
@@ -217,7 +217,7 @@ def _validator_for(kind: SettingKind | tuple[str, ...]) -> Callable[[Any], Any]:
         "origins": _parse_origins,
         "proxy": _parse_connect_proxy,
     }
-    return validators[kind]
+    return validators[kind](value)
 
 
 def _parse_integer(value: object, at_least: int) -> int:
@@ -441,31 +441,29 @@ def _parse_machines(root: _Table) -> dict[str, str]:
     return {name: table.read(name, _parse_machine_class) for name in table.values}
 
 
-def _check_size_limits(path: Path, limits: Limits) -> None:
-    def make_error(text: str) -> ClusterFileInvalid:
-        return ClusterFileInvalid(f"{path}: [limits]: {text}")
-
+def check_size_limits(limits: Limits) -> None:
+    """Raise ``ValueError`` if the sizes do not fit each other, or a frame."""
     # A batch exceeds batch_bytes_max only if it holds a single larger submission.
     largest_batch_bytes = max(limits.batch_bytes_max, limits.submission_bytes_max)
     if limits.promise_bytes_max + largest_batch_bytes + FRAME_SLACK > FRAME_BYTES_MAX:
-        raise make_error(
+        raise ValueError(
             "promise_bytes_max and the larger of batch_bytes_max and submission_bytes_max add up"
             f" to {limits.promise_bytes_max + largest_batch_bytes} bytes, which does not fit"
             " a frame of"
             f" {FRAME_BYTES_MAX} bytes; lower one of them"
         )
     if limits.submission_bytes_max < limits.command_bytes_max + FRAME_SLACK:
-        raise make_error(
+        raise ValueError(
             f"submission_bytes_max must be at least {FRAME_SLACK} bytes above command_bytes_max,"
             " so that the largest command fits in a submission; raise it"
         )
     if limits.pending_bytes_max < limits.submission_bytes_max:
-        raise make_error(
+        raise ValueError(
             "pending_bytes_max is below submission_bytes_max, so the largest submission would"
             " always be rejected; raise it"
         )
     if limits.snapshot_chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX:
-        raise make_error(
+        raise ValueError(
             f"snapshot_chunk_bytes is above {SNAPSHOT_CHUNK_BYTES_MAX}, the largest chunk that"
             " fits in a frame; lower it"
         )

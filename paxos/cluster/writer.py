@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from paxos.cluster.model import KEYS, LATER_KEYS, SETTING_FIELDS, ClusterFile
+from paxos.cluster.model import KEYS, LATER_KEYS, SETTING_FIELDS, TUNING_TABLES, ClusterFile
 from paxos.security.settings import KEY_DESCRIPTIONS as TLS_KEYS
 from paxos.security.settings import TlsSettings, to_table
 from paxos.storage.disk import flush_and_fsync, rename_durably
@@ -19,7 +19,8 @@ def dump(cluster: ClusterFile) -> str:
     """Return the text of a cluster file, with a comment that documents every key."""
     lines = [
         "# A paxos cluster. Every node and every client reads this file.",
-        "# Every key in the limits, timing and serving tables is optional. Sizes are in bytes.",
+        "# Every key in the limits, timing and serving tables is optional. Sizes are in bytes,",
+        "# and durations in seconds. Variables such as PAXOS_ELECTION_TIMEOUT_S override them.",
         "",
         *_format_entries("", {name: getattr(cluster, name) for name in KEYS[""]}),
     ]
@@ -48,7 +49,7 @@ def dump(cluster: ClusterFile) -> str:
     if cluster.tls is not None:
         lines += ["", _TLS_TABLE_COMMENT, "[tls]"]
         lines += _format_tls_entries(cluster.tls)
-    for table in ("limits", "timing", "serving"):
+    for table in TUNING_TABLES:
         lines += ["", f"[{table}]", *_format_entries(table, _field_values(getattr(cluster, table)))]
     return "\n".join(lines) + "\n"
 

@@ -13,82 +13,69 @@ from paxos.core.settings import setting
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Size and count limits. Sizes are in bytes.
-
-    Attributes:
-        command_bytes_max: The maximum size of one command. Larger ones are refused on arrival.
-        submission_bytes_max: The maximum size of one client frame of commands. It leaves space for
-            the fields of an Accept.
-        batch_bytes_max: A batch is closed when the next submission would exceed this size.
-        pending_bytes_max: The maximum size of the leader's queue of submissions without a slot.
-            Beyond it, clients get Overloaded (backpressure).
-        promise_bytes_max: The maximum size of the values in one Promise part or Decided message.
-        sessions_max: The capacity of the replicated session table. The least recently used session
-            is evicted first. Must be the same on every node.
-        session_requests_max: The maximum number of unacknowledged requests per session. Must be the
-            same on every node.
-        reads_max: The maximum number of reads that wait for a barrier or a slot, per connection.
-        watches_max: The maximum number of pending watches per connection.
-        routes_max: The maximum number of sessions whose results are routed to one connection.
-        snapshot_log_bytes: A snapshot is due each time the log grows by this size. Must be the same
-            on every node, so that replicas take snapshots at the same slots.
-        snapshot_entries: Like ``snapshot_log_bytes``, in slots. Must be the same on every node.
-        kept_entries: The maximum number of slots kept in the log below the latest snapshot, for
-            slightly lagging peers.
-        kept_bytes: Like ``kept_entries``, in bytes.
-        snapshot_chunk_bytes: The size of the chunks in which a snapshot is sent to a peer.
-    """
+    """Size and count limits. Sizes are in bytes. ``docs/configuration.md`` describes each."""
 
     command_bytes_max: int = setting(
         2 * 1024 * 1024,
         "bytes",
-        "maximum size of a command, default 2 MiB; larger ones are rejected",
+        "maximum size of a command. The command and its batch must fit in an 8 MiB frame",
     )
     submission_bytes_max: int = setting(
-        4 * 1024 * 1024, "bytes", "maximum size of a client's frame of commands, default 4 MiB"
+        4 * 1024 * 1024, "bytes", "maximum total size of the commands in one client frame"
     )
     batch_bytes_max: int = setting(
-        1024 * 1024, "bytes", "maximum batch size per slot, default 1 MiB; limits write size"
+        1024 * 1024,
+        "bytes",
+        "size at which a slot's batch is closed. It limits the size of a disk write and how long"
+        " a follower waits",
     )
     pending_bytes_max: int = setting(
-        64 * 1024 * 1024, "bytes", "leader's queue limit before it reports overload, default 64 MiB"
+        64 * 1024 * 1024,
+        "bytes",
+        "maximum size of the leader's command queue. Above it, the leader applies backpressure by"
+        ' responding "overloaded"',
     )
     promise_bytes_max: int = setting(
-        1024 * 1024, "bytes", "maximum values per election or catch-up frame, default 1 MiB"
+        1024 * 1024,
+        "bytes",
+        "maximum size of the values in one frame during an election or catch-up",
     )
     sessions_max: int = setting(
-        10_000, "count", "session limit (LRU), default 10,000; must match on all nodes"
+        10_000,
+        "count",
+        "client sessions whose results are kept for deduplication. The least recently used"
+        " session is evicted first. It must be equal on all nodes",
     )
     session_requests_max: int = setting(
-        10_000, "count", "open requests limit, default 10,000; must match on all nodes"
+        10_000, "count", "maximum requests in flight per client. It must be equal on all nodes"
     )
-    reads_max: int = setting(
-        10_000, "count", "maximum pending reads per client connection, default 10,000"
-    )
-    watches_max: int = setting(
-        20_000, "count", "maximum pending watches per client connection, default 20,000"
-    )
+    reads_max: int = setting(10_000, "count", "maximum pending reads per client connection")
+    watches_max: int = setting(20_000, "count", "maximum pending watches per client connection")
     routes_max: int = setting(
-        8, "count", "maximum sessions awaiting results per client connection, default 8"
+        8, "count", "maximum sessions for which one client connection can await results"
     )
     snapshot_log_bytes: int = setting(
         8 * 1024 * 1024,
         "bytes",
-        "log size between snapshots, default 8 MiB; keep equal on all nodes",
+        "minimum log growth between [snapshots](storage.md#snapshots). It should be equal on all"
+        " nodes",
     )
     snapshot_entries: int = setting(
-        100_000, "count", "slots between snapshots, default 100,000; keep equal on all nodes"
+        100_000, "count", "like `snapshot_log_bytes`, but in slots. It should be equal on all nodes"
     )
     kept_entries: int = setting(
-        10_000, "count", "slots retained below a snapshot for lagging nodes, default 10,000"
+        10_000,
+        "count",
+        "log entries that are kept although a snapshot covers them, so that a node that was"
+        " briefly offline can catch up from the log",
     )
     kept_bytes: int = setting(
         8 * 1024 * 1024,
         "bytes",
-        "like kept_entries, in bytes, default 8 MiB; the lower limit applies",
+        "like `kept_entries`, but in bytes. The smaller of the two limits applies",
     )
     snapshot_chunk_bytes: int = setting(
-        1024 * 1024, "bytes", "chunk size for snapshot transfers, default 1 MiB"
+        1024 * 1024, "bytes", "maximum size of a snapshot chunk sent to a peer; at most 4194304"
     )
 
     def __post_init__(self) -> None:
@@ -100,30 +87,28 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Timeouts and intervals, in seconds.
-
-    Attributes:
-        heartbeat_interval_s: The time between a node's heartbeats.
-        election_timeout_s: A node may campaign after this long without a connected leader, plus
-            random jitter of up to the same duration. Set it well above the slowest fsync and round
-            trip.
-        resend_interval_s: An unanswered Prepare or Accept is resent after this long.
-        notice_interval_s: How long a busy leader waits for an Accept to carry a decision to the
-            followers, before it sends a heartbeat instead. Also the longest time that it defers an
-            Accept for a voter outside its quorum.
-    """
+    """Timeouts and intervals, in seconds. ``docs/configuration.md`` describes each."""
 
     heartbeat_interval_s: float = setting(
-        0.1, "seconds", "seconds, default 0.1; several must fit in an election timeout"
+        0.1,
+        "seconds",
+        "time between heartbeats. Several should fit in an election timeout, so that one lost"
+        " heartbeat is harmless",
     )
     election_timeout_s: float = setting(
-        0.5, "seconds", "seconds, default 0.5; well above the slowest fsync and round trip"
+        0.5,
+        "seconds",
+        "time without contact from the leader before a node starts an election. It must be at"
+        " least two heartbeat intervals, and should be well above the slowest fsync and round trip",
     )
     resend_interval_s: float = setting(
-        0.2, "seconds", "seconds before an unacknowledged message is resent, default 0.2"
+        0.2, "seconds", "time before an unanswered message is retransmitted"
     )
     notice_interval_s: float = setting(
-        0.02, "seconds", "seconds before an idle leader announces a decision, default 0.02"
+        0.02,
+        "seconds",
+        "longest time that a busy leader waits for an `Accept` to tell followers of a decision,"
+        " and the longest time that a leader defers slots for a follower outside its quorum",
     )
 
     def __post_init__(self) -> None:

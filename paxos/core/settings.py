@@ -1,4 +1,8 @@
-"""The declaration of a setting, from which ``paxos.cluster`` derives how to read and write it."""
+"""The declaration of a tuning key.
+
+Its entry in ``cluster.toml``, its argument, flag and variable, its validation and its row in the
+manual are all derived from that declaration.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +27,15 @@ def setting(
     Args:
         default: The value if the key is absent.
         kind: The kind of value, or the strings that are allowed.
-        comment: The text above the key in the file.
+        comment: The description in Markdown, for the manual and for the comment in the file.
         omit_default: Whether the default is written as a comment. Every new setting needs this, so
             that earlier releases can still read the file.
-        secret: Whether the value is kept out of ``repr`` and of error messages.
+        secret: Whether the value is kept out of ``repr``, error messages and the status.
     """
     metadata = {"kind": kind, "comment": comment, "omit_default": omit_default, "secret": secret}
     return field(default=default, repr=not secret, metadata=metadata)
+
+
+def variable_of(name: str) -> str:
+    """Return the environment variable of a setting."""
+    return f"PAXOS_{name.upper()}"

@@ -26,6 +26,8 @@ from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile
+from paxos.cluster.model import KEYS
+from paxos.cluster.tuning import read_tuning
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
@@ -64,6 +66,9 @@ _INTERNAL_URL = "memory://edge"
 
 _EDGE_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
+
+_VARIABLE_KEYS = [key for key in KEYS["serving"] if key not in ("http", "connect_proxy")]
+"""The tuning keys whose variables an edge reads. Its timing and its log limits are its own."""
 
 _FIRST_COPY_POLL_S = 0.5
 _SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
@@ -230,6 +235,7 @@ class _Edge:
     """The parts of one running edge."""
 
     def __init__(self, settings: _Settings, cluster: ClusterFile, site: str) -> None:
+        cluster = read_tuning(None, _VARIABLE_KEYS).apply(cluster)
         server_settings = replace(cluster.serving, http=settings.http or cluster.serving.http)
         if settings.routes.is_secure and server_settings.http_values == "auto":
             server_settings = replace(server_settings, http_values="hide")

@@ -11,8 +11,12 @@ from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import BootstrapRecord, SettingValue
 from paxos.net.urls import address
+from paxos.runtime.options import NodeOptions
 
 _TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
+_LOCAL_KEYS = ("http", "connect_proxy", "origins", "forwarded_by")
+"""The keys of ``[serving]`` that describe one host's network, so that no node inherits them."""
+
 _ROLE_NAMES: Mapping[Part, PartName] = {
     Part.LEARNER: "learner",
     Part.VOTER: "voter",
@@ -21,9 +25,19 @@ _ROLE_NAMES: Mapping[Part, PartName] = {
 
 
 def inherited_settings(file: ClusterFile) -> dict[str, SettingValue]:
-    """Return the settings that a new node inherits from its peers."""
+    """Return the settings that a new node inherits from its peers. Overrides are not among them."""
+    file = file.without_overrides()
     top_level_settings = {key: getattr(file, key) for key in _TOP_LEVEL_KEYS}
-    return top_level_settings | asdict(file.limits) | asdict(file.timing)
+    serving, defaults = _inheritable(file.serving), asdict(NodeOptions())
+    serving = {key: value for key, value in serving.items() if value != defaults[key]}
+    return top_level_settings | asdict(file.limits) | asdict(file.timing) | serving
+
+
+def _inheritable(options: NodeOptions) -> dict[str, Any]:
+    values = {key: value for key, value in asdict(options).items() if key not in _LOCAL_KEYS}
+    if options.http_values == "show":  # only the operator knows whether the new node's port is safe
+        del values["http_values"]
+    return values
 
 
 def record_from_file(file: ClusterFile) -> BootstrapRecord:
@@ -40,7 +54,8 @@ def file_from_record(
 
     Args:
         record: Supplies the cluster ID, its origin, the founders and the shared settings.
-        local: Supplies the path, the state machines, ``[tls]`` and ``[serving]``.
+        local: Supplies the path, the state machines and ``[tls]``. If it is a stored file, it also
+            supplies ``[serving]``, which the operator may have tuned for this node.
         members: The current members, which the node contacts at startup.
 
     Raises:
@@ -51,6 +66,7 @@ def file_from_record(
         settings = record.settings
         return {k: settings[k] for k, v in defaults.items() if type(settings.get(k)) is type(v)}
 
+    serving = {} if local.nodes else inherit_settings(_inheritable(local.serving))
     initial_member_count = len(record.founders)
     merged = replace(
         local,
@@ -62,6 +78,7 @@ def file_from_record(
         ),
         limits=Limits(**inherit_settings(asdict(local.limits))),
         timing=Timing(**inherit_settings(asdict(local.timing))),
+        serving=replace(local.serving, **serving),
         **inherit_settings({key: getattr(local, key) for key in _TOP_LEVEL_KEYS}),
     )
     return parse(dump(merged), merged.path)

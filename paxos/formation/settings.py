@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Unpack
+from typing import TypeVar, Unpack
 from urllib.parse import urlsplit
 
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
-from paxos.cluster import FILE_NAME, FOUNDERS_MAX
+from paxos.cluster import FILE_NAME, FOUNDERS_MAX, ClusterFile
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
-from paxos.cluster.tuning import Tuning, read_tuning
+from paxos.cluster.tuning import ARGUMENT, VARIABLE_KEYS, Tuning, read_tuning
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.settings import variable_of
 from paxos.formation.placement import Placement
-from paxos.formation.variables import SETTINGS, find_misspelled, is_empty, variable_of
+from paxos.formation.variables import SETTINGS, find_misspelled, is_empty, parse_switch
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
+
+T = TypeVar("T")
 
 _WILDCARD_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
@@ -82,16 +85,27 @@ def read_settings(
             f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
             f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
         )
+    tuning = read_tuning(settings)
     arguments: dict[str, object] = {
         **dict.fromkeys(SETTINGS),
         **{"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster},
-        **{"http": http, "archive": archive, "restore": restore, **tls},
+        **{"http": http, "archive": archive, "restore": restore, "dev": dev, **tls},
+        **{key: "" for key, source in tuning.sources.items() if source == ARGUMENT},
     }
     misspelled = find_misspelled(arguments, own_url)
+    try:
+        is_dev = _validate_setting("dev", _value_or_env("dev", _switch_text(dev)), parse_switch)
+    except ConfigurationInvalid as error:
+        if dev is not None:
+            raise
+        is_dev = False  # as for a tuning key, a member keeps starting
+        tuning = replace(tuning, ignored={**tuning.ignored, variable_of("dev"): str(error)})
     if is_new_node(resolve_data_path(directory)):
         _reject_misspelled(misspelled, own_url)
         variables = [variable_of(name) for name, value in arguments.items() if value is None]
         reject_empty({variable: os.environ.get(variable) for variable in variables})
+        tuning.require_valid(ClusterFile(Path(FILE_NAME), "", (), {}))
+    tuning = _with_http(tuning, http)
     if peers is None or isinstance(peers, str):
         peers = _value_or_env("peers", peers).replace(",", " ").split()
     own_url = _parse_node_url("url", own_url)
@@ -113,14 +127,31 @@ def read_settings(
             is_forwarded=address(listen) != address(own_url),
         ),
         listen,
-        _validate_setting("http", _value_or_env("http", http), check_http_address),
+        tuning.values.get("http", ""),
         tls=read_options(tls),
         archive=read_archive_setting(archive, resolve_data_path(directory)),
         misspelled=misspelled,
         restore=_value_or_env("restore", restore),
-        tuning=read_tuning(settings),
-        dev=_value_or_env("dev", None) == "1" if dev is None else dev,
+        tuning=tuning,
+        dev=is_dev,
     )
+
+
+def _switch_text(value: object) -> str | None:
+    return None if value is None else str(value)
+
+
+def _with_http(tuning: Tuning, http: str | None) -> Tuning:
+    """Add the only tuning key that has an argument and a flag of its own."""
+    if "http" in tuning.values:
+        if http:
+            raise ConfigurationInvalid("http is given twice: remove it from the tuning keys")
+        return tuning
+    if not (value := _validate_setting("http", _value_or_env("http", http), check_http_address)):
+        return tuning
+    values = dict(sorted({**tuning.values, "http": value}.items()))
+    source = variable_of("http") if http is None else ARGUMENT
+    return replace(tuning, values=values, sources={**tuning.sources, "http": source})
 
 
 def is_new_node(data: Path) -> bool:
@@ -134,7 +165,7 @@ def is_new_node(data: Path) -> bool:
 def read_file_node_archive(
     archive: str | os.PathLike[str] | None, log: Path
 ) -> ArchiveSettings | None:
-    """Validate the only setting of a node with a cluster file, whose log is in ``log``.
+    """Validate the archive setting of a node with a cluster file, whose log is in ``log``.
 
     Raises:
         ConfigurationInvalid: It is invalid, or the node is new and the variable is empty.
@@ -142,6 +173,20 @@ def read_file_node_archive(
     if archive is None and has_never_run(log):
         reject_empty({"PAXOS_ARCHIVE": os.environ.get("PAXOS_ARCHIVE")})
     return read_archive_setting(archive, log)
+
+
+def tune_file_node(file: ClusterFile, node: int, tuning: Tuning) -> ClusterFile:
+    """Return the cluster file of ``node`` with its overrides.
+
+    Raises:
+        ConfigurationInvalid: The arguments contradict the file, or the node is new and a variable
+            is empty or invalid.
+    """
+    if file.storage == "memory" or has_never_run(file.data_directory(node)):
+        unset = [variable_of(key) for key in VARIABLE_KEYS if key not in tuning.values]
+        reject_empty({variable: os.environ.get(variable) for variable in unset})
+        tuning.require_valid(file)
+    return tuning.apply(file)
 
 
 def has_never_run(log: Path) -> bool:
@@ -197,7 +242,7 @@ def _parse_node_url(name: str, url: str) -> str:
     return normalize_url(url)
 
 
-def _validate_setting(name: str, value: str, check: Callable[[object], str]) -> str:
+def _validate_setting(name: str, value: str, check: Callable[[str], T]) -> T:
     try:
         return check(value)
     except ValueError as error:

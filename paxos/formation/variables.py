@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from difflib import get_close_matches
+
+from paxos.cluster.tuning import VARIABLE_KEYS, nearest_key
+from paxos.core.settings import variable_of
+from paxos.net.shared_settings import MUST_MATCH_KEYS
 
 SETTINGS: Mapping[str, str] = {
     "data": "the node refuses to start",
@@ -24,15 +28,17 @@ SETTINGS: Mapping[str, str] = {
     "tls_ca": "the node refuses to start, or trusts only the CAs of its bundle",
     "tls_names": "certificates from an outside CA are rejected",
     "tls_revoked": "it does not read new revocations; the known ones stay in force",
+    "dev": "the node is not in development mode",
+    **dict.fromkeys(VARIABLE_KEYS, "the value in cluster.toml applies"),
+    "http_values": "its monitoring pages may show stored values",
 }
 """Each setting that has a variable, an argument and a flag, and what happens once it is lost.
+
+The argument of a tuning key is an entry of ``settings``, and its flag is ``--set``.
 
 A test restarts a cluster without each of them. A new setting whose loss weakens protection belongs
 in the policy (``paxos.policy``) or, if no other node can supply it, in ``REPORTED_SETTINGS``.
 """
-
-LOSSES = {**SETTINGS, "http_values": "its monitoring pages may show stored values"}
-"""``SETTINGS``, and the only other key of ``cluster.toml`` whose default protects less."""
 
 REPORTED_SETTINGS = ("cluster", "peers", "tls_cert", "tls_revoked", "http_values")
 """A node remembers that it had these, and ``paxos status --check`` fails once one is lost.
@@ -40,12 +46,11 @@ REPORTED_SETTINGS = ("cluster", "peers", "tls_cert", "tls_revoked", "http_values
 Only the loss of the ``[tls]`` table counts for ``tls_cert``, because a node records it there.
 """
 
-_PREFIX = "PAXOS_"
-
 _PREFIX_PATTERN = re.compile(r"(?:multi)?pax[os]*_*")
 
 _TLS_PATTERN = re.compile(r"(?:^|_)(?:m?tls|ssl|cert|crl|revo[ck])")
 
+_TRUE_VALUES = ("1", "true", "yes", "on")
 _FALSE_VALUES = ("0", "false", "no", "off")
 
 _SIMILARITY_MIN = 0.8
@@ -57,9 +62,12 @@ _KUBERNETES_LINK = re.compile(r"_(PORT|SERVICE)(_|$)")
 _HOST_AND_PORT = re.compile(r"(?:\[[\da-f:]+\]|(?<![\w.-])[\w.-]+):\d+")
 
 
-def variable_of(name: str) -> str:
-    """Return the environment variable of a setting."""
-    return _PREFIX + name.upper()
+def parse_switch(text: str) -> bool:
+    """Return whether a switch is on, or raise ``ValueError``. Empty means off."""
+    if (word := text.strip().lower()) and word not in (*_TRUE_VALUES, *_FALSE_VALUES):
+        on, off = ("/".join(each) for each in (_TRUE_VALUES, _FALSE_VALUES))
+        raise ValueError(f"it must be {on} or {off}")
+    return word in _TRUE_VALUES
 
 
 def is_empty(value: str | None) -> bool:
@@ -75,7 +83,7 @@ def find_misspelled(arguments: Mapping[str, object], own_url: str) -> dict[str, 
         own_url: The node's URL.
     """
     present = {name: value for name, value in os.environ.items() if value.strip()}
-    known = {name: variable_of(name) for name in SETTINGS}
+    known = {name: variable_of(name) for name in (*SETTINGS, *MUST_MATCH_KEYS)}
     misspelled = {}
     for variable in sorted(present.keys() - known.values()):
         upper = variable.upper()
@@ -84,8 +92,8 @@ def find_misspelled(arguments: Mapping[str, object], own_url: str) -> dict[str, 
         if present[variable].strip().lower() in _FALSE_VALUES:
             continue  # a switch of the application, such as PAXOS_TLS=off
         is_peer_list = _is_peer_list(upper, present[variable], own_url)
-        name = "peers" if is_peer_list else _similar_name(upper, known.keys() - {"peers"})
-        if name and arguments[name] is None and known[name] not in present:
+        name = "peers" if is_peer_list else _similar_name(upper)
+        if name and arguments.get(name) is None and known[name] not in present:
             misspelled[variable] = known[name]
     return misspelled
 
@@ -99,13 +107,19 @@ def _is_peer_list(variable: str, value: str, own_url: str) -> bool:
     return bool(listed - own) and (bool(listed & own) or variable.startswith("PAXOS_PEER"))
 
 
-def _similar_name(variable: str, names: Collection[str]) -> str:
+def _similar_name(variable: str) -> str:
     if not (prefix := _PREFIX_PATTERN.match(variable.lower())):
         return ""
     word = re.sub("^(?:ssl|mtls)", "tls", variable.lower()[prefix.end() :])
     is_about_tls = bool(_TLS_PATTERN.search(word))
     if is_about_tls and re.search("crl|revo[ck]", word):
         return "tls_revoked"
+    if not is_about_tls and (key := nearest_key(word)):
+        return key
+    if re.fullmatch("dev(elop(ment)?)?(_?mode)?", word):
+        return "dev"
+    # As prefixes, the other names would match too much, such as "dev" in PAXOS_DEVICE.
+    names = SETTINGS.keys() - {"peers", "dev", *VARIABLE_KEYS}
     matches = [name for name in names if word.startswith(name) or name == f"tls_{word}"]
     matches = matches or get_close_matches(word, names, 1, _SIMILARITY_MIN)
     return min(matches, default="tls_cert" if is_about_tls else "")

@@ -21,6 +21,7 @@ from paxos.operations.disagreement import describe_disagreement
 from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.policy import check_policy
+from paxos.operations.settings import check_hidden_values
 from paxos.operations.status import NodeResponse, describe_divergence
 
 QUOTA_WARNING_RATIO = 0.8
@@ -77,6 +78,7 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
         *_check_versions(document),
         *_check_archive(document),
         *_check_nodes(responses),
+        *starmap(Diagnostic, check_hidden_values([r.document for r in responses if r.document])),
     ]
     return sorted(diagnostics, key=lambda each: not each.is_urgent)
 

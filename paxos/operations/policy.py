@@ -44,6 +44,10 @@ def _check_settings(
             f"rename it to {intended}, or unset it",
             is_unprotected or intended.startswith("PAXOS_TLS_"),
         )
+    for variable, reason in policy.get("ignored", {}).items():
+        # Whoever set PAXOS_HTTP_VALUES probably meant to hide them.
+        remedy = "correct or unset it, and restart the node"
+        yield f"it ignores {variable}: {reason}", remedy, variable == "PAXOS_HTTP_VALUES"
     for task, reason in policy["errors"].items():
         # The node itself obeys and remembers what it cannot replicate.
         yield reason, "see docs/policy.md", task != "proposal"

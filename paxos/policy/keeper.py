@@ -18,6 +18,7 @@ import trio
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
+from paxos.cluster.tuning import VARIABLE_KEYS, describe_settings
 from paxos.core.config import FEATURE_POLICY, Configuration, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
@@ -34,7 +35,7 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import NodeSettings
-from paxos.formation.variables import LOSSES, REPORTED_SETTINGS, SETTINGS, find_misspelled
+from paxos.formation.variables import REPORTED_SETTINGS, SETTINGS, find_misspelled
 from paxos.logging.setup import logger
 from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_memory
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
@@ -89,8 +90,11 @@ def local_settings(
     misspelled: Mapping[str, str] = {}
     if peer_settings:
         misspelled = peer_settings.misspelled
-    elif archive is None and file.storage != "memory":  # its other settings are in the file
-        misspelled = find_misspelled({**dict.fromkeys(SETTINGS, ""), "archive": None}, "")
+    elif file.storage != "memory":
+        unset = {"archive", *VARIABLE_KEYS} - {*file.overrides, *(["archive"] if archive else [])}
+        misspelled = find_misspelled(dict.fromkeys(SETTINGS.keys() - unset, ""), "")
+        for variable, intended in misspelled.items():  # a node with a peer list has done so
+            logger().error("unknown variable", variable=variable, hint=f"did you mean {intended}?")
     return LocalSettings(archive, names, misspelled)
 
 
@@ -123,6 +127,9 @@ class PolicyKeeper:
         self._changed = trio.Event()  # set and replaced by each ``_update``
         self._next_write_at = 0.0  # after a failed write, when to try again
         self._update(Policy())
+        self._described_settings = describe_settings(cluster, cluster.http(node))
+        for variable, reason in cluster.ignored_variables.items():
+            self._log.error("variable ignored", variable=variable, why=reason)
 
     def _read_memory(self) -> PolicyMemory:
         path = self._directory / POLICY_FILE
@@ -184,8 +191,10 @@ class PolicyKeeper:
                 "retention_s": own.retention_us // 1_000_000,
                 "is_overridden": Rule(ARCHIVE, own.location) in in_force.overridden,
             },
-            "lost": {name: LOSSES[name] for name in REPORTED_SETTINGS if name in lost},
+            "lost": {name: SETTINGS[name] for name in REPORTED_SETTINGS if name in lost},
             "misspelled": dict(settings.misspelled),
+            "ignored": dict(self._cluster.ignored_variables),
+            "settings": self._described_settings,
             "errors": {task: reason for task, reason in self._errors.items() if reason},
         }
 

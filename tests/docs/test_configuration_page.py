@@ -7,6 +7,7 @@ import tomllib
 from pathlib import Path
 
 from paxos import cluster
+from tests.docs.configuration_tables import with_current_tables
 from tests.docs.pages import ROOT
 
 PAGE = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
@@ -17,6 +18,11 @@ def rows(section: str) -> dict[str, str]:
     """Return key and default of each row below the heading ``section``."""
     body = PAGE.split(f"\n## {section}\n")[1].split("\n## ")[0]
     return {match["key"]: match["default"].strip("`") for match in ROW.finditer(body)}
+
+
+def test_tables_of_tuning_keys_are_not_stale() -> None:
+    assert with_current_tables(PAGE) == PAGE, "run: python -m tests.docs.configuration_tables"
+    assert with_current_tables(PAGE.replace("| time between heartbeats.", "| stale.")) == PAGE
 
 
 def test_configuration_page_has_every_key_with_its_default(tmp_path: Path) -> None:

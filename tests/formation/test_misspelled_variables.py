@@ -8,8 +8,11 @@ import pytest
 from structlog.testing import capture_logs
 
 import paxos
+from paxos.cluster.model import SETTING_FIELDS
+from paxos.cluster.tuning import VARIABLE_KEYS
+from paxos.core.settings import variable_of
 from paxos.formation.settings import read_settings
-from paxos.formation.variables import SETTINGS, variable_of
+from paxos.formation.variables import SETTINGS
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_command
 
@@ -56,6 +59,30 @@ def test_variable_is_matched_to_an_unset_setting(tmp_path, monkeypatch, variable
     assert read_settings(data=tmp_path, url=URL).misspelled.get(variable) == intended
 
 
+@pytest.mark.parametrize(
+    ("variable", "intended"),
+    [
+        ("PAXOS_ELECTION_TIMEOUT", "PAXOS_ELECTION_TIMEOUT_S"),
+        ("PAXOS_ELECTION_TIMEOUT_MS", "PAXOS_ELECTION_TIMEOUT_S"),
+        ("PAXOS_TIMING_ELECTION_TIMEOUT_S", "PAXOS_ELECTION_TIMEOUT_S"),
+        ("PAXOS_HEARTBEAT", "PAXOS_HEARTBEAT_INTERVAL_S"),
+        ("PAXOS_MAX_CLIENTS", "PAXOS_CLIENTS_MAX"),
+        ("PAXOS_HTTP_VALUE", "PAXOS_HTTP_VALUES"),
+        ("PAXOS_HTTP_ADDRESS", "PAXOS_HTTP"),
+        ("PAXOS_DEV_MODE", "PAXOS_DEV"),
+        ("PAXOS_DEVICE", None),
+        ("PAXOS_CLIENT_ID", None),
+        ("PAXOS_SYNC_URL", None),
+        ("PAXOS_TIMEOUT", None),
+    ],
+)
+def test_misspelled_tuning_key_is_reported_but_allows_a_start(
+    tmp_path, monkeypatch, variable, intended
+):
+    monkeypatch.setenv(variable, "2")
+    assert read_settings(data=tmp_path, url=URL).misspelled.get(variable) == intended
+
+
 def test_switch_that_turns_tls_off_does_not_prevent_a_start(tmp_path, monkeypatch):
     monkeypatch.setenv("PAXOS_TLS", "off")
     assert not read_settings(data=tmp_path, url=URL).misspelled
@@ -69,7 +96,10 @@ def test_empty_variable_is_refused_by_a_new_node(tmp_path, monkeypatch, setting,
         paxos.ConfigurationInvalid, match=f"{variable_of(setting)} is set but empty"
     ):
         read_settings(data=tmp_path, url=URL)
-    read_settings(data=tmp_path, url=URL, **{setting: ""})  # an argument overrides the variable
+    arguments = {setting: ""}
+    if setting in VARIABLE_KEYS:
+        arguments = {"settings": {setting: SETTING_FIELDS[setting].default}}
+    read_settings(data=tmp_path, url=URL, **arguments)  # an argument overrides the variable
 
 
 def test_empty_flag_is_refused_by_a_new_node(tmp_path):

@@ -19,8 +19,11 @@ import trio
 import paxos
 from paxos import cluster as cluster_file
 from paxos.cli.cluster.serve import serve
+from paxos.cluster.model import SETTING_FIELDS
+from paxos.cluster.tuning import VARIABLE_KEYS
+from paxos.core.settings import variable_of
 from paxos.formation.settings import read_settings
-from paxos.formation.variables import LOSSES, SETTINGS, variable_of
+from paxos.formation.variables import SETTINGS
 from paxos.net.peer_identity import WILDCARD_ID, Role
 from paxos.peer_node import run_from_peers
 from paxos.runtime.options import NodeOptions
@@ -42,7 +45,7 @@ NOT_SETTINGS = {
     # State machines are in the roster, and a node without one of them refuses to start.
     *("machines", "builtins"),
     # Dependencies and the behavior of the process.
-    *("storage", "transport_for", "rng", "wall_clock_us", "exit_on_failure"),
+    *("storage", "transport_for", "rng", "wall_clock_us", "exit_on_failure", "shared"),
     *("log_format", "log_level"),
 }
 OTHER_VARIABLES = re.compile(r"PAXOS_(CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)")
@@ -55,7 +58,9 @@ def test_list_has_every_argument_flag_and_variable():
         *({*inspect.signature(f).parameters, *TlsOptions.__optional_keys__} for f in functions),
         {each.name for each in serve.params},
     ):
-        assert names - NOT_SETTINGS - {"tls"} == set(SETTINGS)
+        assert "settings" in names  # it carries the tuning keys
+        assert names - NOT_SETTINGS - {"tls", "settings"} | set(VARIABLE_KEYS) == set(SETTINGS)
+    assert SETTING_FIELDS.keys() - SETTINGS.keys() == {"sessions_max", "session_requests_max"}
     sources = "".join(path.read_text() for path in (ROOT / "paxos").rglob("*.py"))
     variables = set(re.findall(r'"(PAXOS_[A-Z_]+)"', sources))
     unknown = {each for each in variables if not OTHER_VARIABLES.fullmatch(each)}
@@ -64,7 +69,8 @@ def test_list_has_every_argument_flag_and_variable():
 
 def test_manual_says_what_each_loss_does():
     page = (ROOT / "docs/policy.md").read_text()
-    assert [name for name in LOSSES if f"`{name}`" not in page] == []
+    names = SETTINGS.keys() - VARIABLE_KEYS | {"http_values"}  # the other keys share one row
+    assert [name for name in names if f"`{name}`" not in page] == []
 
 
 class Site:
@@ -96,6 +102,12 @@ class Site:
             "tls_ca": str(self.authority.certificate),
             "tls_names": "*.example.com=client",
             "tls_revoked": str(self.authority.revoked),
+            "dev": "0",
+            **{key: str(SETTING_FIELDS[key].default) for key in VARIABLE_KEYS},
+            "origins": "https://console.example",
+            "forwarded_by": "127.0.0.1",
+            "connect_proxy": "",  # the nodes would need one that runs
+            "http_values": "hide",
         }
 
     def http_port(self, name: str) -> int:
@@ -204,16 +216,18 @@ def site(tmp_path_factory):
 @pytest.mark.parametrize("setting", SETTINGS)
 async def test_restart_with_a_bad_setting_keeps_protection_or_says_so(site, setting, mistake):
     variable = variable_of(setting)
-    assert variable in site.variables("a"), "give the new setting a value in Site.values"
+    assert site.values("a").get(setting) is not None, "give the new setting a value in Site.values"
 
     def fault(variables, _directory):
         match mistake:
             case "missing":
-                del variables[variable]
+                variables.pop(variable, None)
             case "empty":
                 variables[variable] = ""
             case "misspelled":
-                variables[variable[:-1]] = variables.pop(variable)
+                variables[variable[:-1]] = variables.pop(variable, "x")
+            case "empty argument" if setting in VARIABLE_KEYS:
+                return {"settings": {setting: ""}}
             case "empty argument":
                 return {setting: ""}
 
@@ -234,6 +248,8 @@ async def test_restart_with_a_bad_key_in_the_file_keeps_protection_or_says_so(si
             # Otherwise the variables would replace the table.
             for variable in [each for each in variables if each.startswith("PAXOS_TLS_")]:
                 del variables[variable]
+            if key in VARIABLE_KEYS:
+                variables.pop(variable_of(key), None)
             path = directory / "cluster.toml"
             path.write_text(line.sub(replacement, path.read_text()))
 

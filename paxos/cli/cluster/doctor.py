@@ -23,8 +23,9 @@ from paxos.cli.options import Target, client_options
 from paxos.cli.output import ERROR_STYLE, print_json, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.client.admin.discovery import latest_configuration
-from paxos.cluster import ClusterFile
+from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.credentials import credentials_of
+from paxos.cluster.tuning import NODE_KEYS, VARIABLE_KEYS, describe_settings, read_tuning
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.formation.settings import NodeSettings, read_settings, resolve_data_path
@@ -33,10 +34,15 @@ from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
+from paxos.operations.settings import (
+    NodeValues,
+    reported_settings,
+    summarize_settings,
+    with_defaults,
+)
 from paxos.operations.stalls import check_inline_calls, check_stalls
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
 from paxos.operations.stuck_commands import check_commands
-from paxos.runtime.options import NodeOptions
 from paxos.security.settings import CredentialsInvalid
 from paxos.storage.lock import read_holder_pid
 
@@ -57,6 +63,9 @@ def doctor(target: Target) -> None:
     from the archive needs, and changes nothing. If the node is down or hangs, it reads the data
     directory, and names the command that may be the cause.
 
+    It lists each tuning key that some node sets, with its value and its source on every node. With
+    --json, it lists the keys that have their defaults too.
+
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     A stopped cluster is one, except before the first start of this machine's node.
     """
@@ -75,17 +84,34 @@ def doctor(target: Target) -> None:
     if has_node:  # another machine need not have access to the archive
         checks += _read_archive(target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
+    settings = reported_settings([each.document for each in responses if each.document])
+    if has_node and not settings:
+        settings = {"local": _local_settings(target.file)}
     if target.json:
-        print_json({"checks": [_json_fields(check) for check in checks]})
+        print_json({"checks": [_json_fields(check) for check in checks], "settings": settings})
     else:
         for check in checks:
             for diagnostic in check.diagnostics:
                 warn(f"{check.subject}: {diagnostic.text}", ERROR_STYLE, diagnostic.remedy)
         rows = [(each.subject, _format_verdict(each), each.summary) for each in checks]
+        rows += [("setting", "ok", line) for line in summarize_settings(settings)]
+        if settings:
+            rows.append(("settings", "ok", "every tuning key that is not listed has its default"))
         print_table(("check", "", "result"), rows, wrap_column="result")
     if diagnostics:
         count = f"{len(diagnostics)} problem{'s' * (len(diagnostics) > 1)}"
         raise CommandError(Exit.REFUSED, f"{count} found")
+
+
+def _with_variables(file: ClusterFile | None) -> ClusterFile:
+    """Return the settings that a node would start with in this environment."""
+    return read_tuning(None).apply(file or ClusterFile(Path(FILE_NAME), "", (), {}))
+
+
+def _local_settings(file: ClusterFile | None) -> NodeValues:
+    tuning = read_tuning(None, NODE_KEYS if os.environ.get("PAXOS_DATA") else VARIABLE_KEYS)
+    tuned = tuning.apply(file or _with_variables(None))
+    return with_defaults(describe_settings(tuned, tuned.serving.http))
 
 
 def _local_directories(cluster: ClusterFile) -> list[Path]:
@@ -121,7 +147,7 @@ def _check_environment(
     if target.file is None and not data:
         warn("this machine was not checked", hint="If it runs a node, set PAXOS_DATA.")
     elif target.file is None:
-        yield preflight.check_open_files(NodeOptions().clients_max)
+        yield preflight.check_open_files(_with_variables(None).serving.clients_max)
         yield preflight.check_disk("disk", resolve_data_path(data))
     if data and os.environ.get("PAXOS_URL"):
         try:
@@ -136,6 +162,10 @@ def _check_environment(
         has_process = read_holder_pid(settings.data) is not None  # a hung node has its ports
         if not has_process and not any(each.document or _is_stuck(each) for each in own):
             yield from _check_before_start(settings)
+            file = target.file or _with_variables(None)
+            if reasons := settings.tuning.apply(file).ignored_variables.values():
+                findings = (Diagnostic(each, "correct or unset it") for each in sorted({*reasons}))
+                yield PreflightResult("variables", "invalid", tuple(findings))
 
 
 def _is_stuck(response: NodeResponse) -> bool:
@@ -172,7 +202,7 @@ def _current_nodes(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> l
 def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
     checks = [
         preflight.check_addresses(cluster),
-        preflight.check_open_files(cluster.serving.clients_max),
+        preflight.check_open_files(_with_variables(cluster).serving.clients_max),
     ]
     nodes = _current_nodes(cluster, responses)
     for node in nodes:

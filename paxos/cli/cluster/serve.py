@@ -35,9 +35,16 @@ from paxos.cli.options import (
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cluster.machines import MachineInvalid
+from paxos.cluster.tuning import read_tuning
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import unwrap_groups
-from paxos.formation.settings import has_never_run, is_new_node, read_settings, reject_empty
+from paxos.formation.settings import (
+    has_never_run,
+    is_new_node,
+    read_settings,
+    reject_empty,
+    tune_file_node,
+)
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
@@ -66,6 +73,10 @@ EXAMPLES = [
         "run a cluster of one, and log JSON",
         "paxos serve --data a --url tcp://127.0.0.1:7001 --log-format json",
     ),
+    (
+        "tolerate pauses of 2 seconds without an election",
+        "paxos serve --data a --url tcp://127.0.0.1:7001 --set election_timeout_s=2",
+    ),
     ("run node 1 of a cluster file", "paxos serve --config c/cluster.toml --node 1"),
 ]
 
@@ -87,6 +98,13 @@ def log_options(command: F) -> F:
         help="Minimum level to log.",
     )
     return log_format(log_level(command))
+
+
+def _parse_assignments(_context: object, _option: object, texts: tuple[str, ...]) -> dict[str, str]:
+    parts = [text.partition("=") for text in texts]
+    if not all(sign for _, sign, _ in parts):  # the text is not shown: it may have a password
+        raise click.BadParameter("write KEY=VALUE, like --set election_timeout_s=2")
+    return {key.strip(): value.strip() for key, _, value in parts}
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
@@ -166,6 +184,15 @@ def log_options(command: F) -> F:
     help="Development mode: keep the data of a cluster of one across edits of its code, with no "
     "new version. Default: $PAXOS_DEV.",
 )
+@click.option(
+    "--set",
+    "settings",
+    metavar="KEY=VALUE",
+    multiple=True,
+    callback=_parse_assignments,
+    help="Override a tuning key of cluster.toml, such as election_timeout_s=2. Repeatable. "
+    "Default: its variable, such as $PAXOS_ELECTION_TIMEOUT_S. See docs/configuration.md.",
+)
 @machines_option("Add a state machine to the built-in ones. Repeatable.")
 @config_option(required=False)
 @click.option(
@@ -177,6 +204,7 @@ def serve(
     url: str | None,
     archive: str | None,
     dev: bool | None,
+    settings: dict[str, str],
     machines: dict[str, str],
     config_file: Path | None,
     node: int | None,
@@ -209,7 +237,7 @@ def serve(
     """
     if node is None:
         options = {**peer_options, "archive": archive}
-        run = _runner_from_peers(config_file, url, machines, options, dev=dev)
+        run = _runner_from_peers(config_file, url, machines, options, dev=dev, tuning=settings)
         corruption_hint = data_loss_hint = ""
     else:
         if dev:
@@ -217,7 +245,7 @@ def serve(
         if machines or any(peer_options.values()):
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
-        run = _runner_from_file(config_file, node, url, archive)
+        run = _runner_from_file(config_file, node, url, archive, settings)
         replace_command = f"paxos member replace {node} --url URL NEW_DIR"
         corruption_hint = (
             "`paxos inspect DATA_DIR` shows the remaining data. Replace the node:"
@@ -245,12 +273,13 @@ def _runner_from_peers(
     options: dict[str, Any],
     *,
     dev: bool | None,
+    tuning: dict[str, str],
 ) -> NodeRunner:
     has_data_directory = options["data"] or os.environ.get("PAXOS_DATA")
     if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data_directory):
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
     try:
-        settings = read_settings(url=url, dev=dev, **options)
+        settings = read_settings(url=url, dev=dev, settings=tuning, **options)
         if is_new_node(settings.data):
             reject_empty({f"--{name.replace('_', '-')}": value for name, value in options.items()})
     except ConfigurationInvalid as error:
@@ -259,7 +288,11 @@ def _runner_from_peers(
 
 
 def _runner_from_file(
-    config_file: Path | None, node: int, url: str | None, archive: str | None
+    config_file: Path | None,
+    node: int,
+    url: str | None,
+    archive: str | None,
+    tuning: dict[str, str],
 ) -> NodeRunner:
     config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
     if not config_path:
@@ -268,12 +301,13 @@ def _runner_from_file(
             " cluster.toml"
         )
     cluster = read_cluster_file(Path(config_path))
-    configure_tls_and_proxy(cluster, node)
     try:
+        cluster = tune_file_node(cluster, node, read_tuning(tuning))
         if has_never_run(cluster.data_directory(node)):
             reject_empty({"--archive": archive})
     except ConfigurationInvalid as error:
         raise click.UsageError(str(error)) from error
+    configure_tls_and_proxy(cluster, node)
 
     async def run() -> tuple[int, Removal]:
         return node, await service.serve(cluster, node, _print_ready, url, archive=archive)
