@@ -21,6 +21,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
+from statemachines.typed.bulk import SubmitIncomplete
 from statemachines.typed.client import (
     BlockingClient,
     BlockingMachineClient,
@@ -77,6 +78,7 @@ __all__ = [
     "SortedMap",
     "State",
     "StateError",
+    "SubmitIncomplete",
     "Watch",
     "field",
     "request_bytes",

@@ -4,12 +4,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
+from paxos.core.errors import PaxosError
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
@@ -21,6 +22,7 @@ from statemachines.common.send_format import (
     decode_response,
     encode_request,
 )
+from statemachines.typed.bulk import BulkSubmission
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.idempotency import (
     KEY_REUSED_PREFIX,
@@ -53,6 +55,7 @@ from statemachines.typed.sending import (
 )
 
 R = TypeVar("R")
+C = TypeVar("C", bound=Command[Any, Any])
 
 _METHOD_NAMES: dict[type, str] = {Command: "submit", Query: "read", Watch: "watch"}
 
@@ -108,6 +111,38 @@ class _ClientBase:
         starts = range(0, len(numbers), BATCH_COMMANDS_MAX)
         parts = [numbers[start : start + BATCH_COMMANDS_MAX] for start in starts]
         return [encode_request(Kind.DISMISS, self._machine, part) for part in parts]
+
+    @property
+    def _can_batch(self) -> bool:
+        """Whether commands can go in batches, or must each go through ``submit``.
+
+        Until the cluster has accepted request format 2, a command may need a second attempt, which
+        would change the order within a batch.
+        """
+        kind = type(self._client)
+        return self._is_cluster_upgraded and hasattr(kind, "submit_many") and hasattr(kind, "error")
+
+    def _add_to_batch(self, bulk: BulkSubmission, command: Command[Any, Any]) -> bool:
+        """Add a command, and return whether the batch must be sent now."""
+        if not isinstance(command, Command):
+            raise TypeError(f"submit_many() takes instances of typed.Command, not {command!r}")
+        return bulk.add(command, encode(command, Encoding.EXACT)) or not self._can_batch
+
+    def _decode_batch(self, bulk: BulkSubmission, outcomes: Sequence[Any]) -> list[object]:
+        """Return the result of each command, or the exception that ``submit`` would raise."""
+        results: list[object] = []
+        for command, outcome in zip(bulk.commands, outcomes, strict=True):
+            try:
+                if outcome:
+                    results.append(self._decode_result(command, Command, Encoding.EXACT, outcome))
+                    continue
+                error = self._client.error(outcome)
+                if isinstance(error, CommandFailed):
+                    self._next_encoding(command, Command, Encoding.COMPACT, error, None)  # raises
+                results.append(error)
+            except (PaxosError, AnswerInvalid) as failure:
+                results.append(failure)
+        return results
 
     # For an async connection, the following methods return an awaitable.
 
@@ -283,6 +318,59 @@ class Client(_ClientBase):
         result: R = await self._call(command, Command, send, key)
         return result
 
+    async def submit_many(
+        self,
+        commands: Iterable[C] | AsyncIterable[C],
+        *,
+        timeout: float | None = None,
+        on_result: Callable[[C, Any], object] | None = None,
+    ) -> int:
+        """Apply commands in order, at most once each, and return their number.
+
+        This is much faster than ``submit`` in a loop, and it is not atomic. It takes one batch at a
+        time from the iterable, and keeps no result. If the iterable raises or yields an invalid
+        command, the commands before that are applied, and then the exception propagates.
+
+        Args:
+            commands: Any iterable or async iterable.
+            timeout: The timeout of each batch, in seconds. None uses the connection's default.
+            on_result: Called with each command that succeeds and its result, in order. If it
+                raises, the rest of that batch is applied but not reported.
+
+        Raises:
+            SubmitIncomplete: A command did not succeed, so no further batch was taken.
+        """
+        bulk = BulkSubmission(on_result)
+        source = aiter(commands) if isinstance(commands, AsyncIterable) else iter(commands)
+        while bulk.has_more:
+            try:
+                if not await self._fill_batch(bulk, source):
+                    bulk.end_input()
+            except Exception as error:  # noqa: BLE001 - ``finish_batch`` raises it
+                bulk.end_input(error)
+            bulk.finish_batch(await self._submit_batch(bulk, timeout))
+        return bulk.succeeded
+
+    async def _fill_batch(
+        self, bulk: BulkSubmission, source: AsyncIterable[C] | Iterator[C]
+    ) -> bool:
+        """Return whether the batch is complete before the source ends."""
+        if not isinstance(source, AsyncIterable):
+            return any(map(partial(self._add_to_batch, bulk), source))
+        async for command in source:
+            if self._add_to_batch(bulk, command):
+                return True
+        return False
+
+    async def _submit_batch(self, bulk: BulkSubmission, timeout: float | None) -> list[object]:
+        if self._can_batch:
+            outcomes = await self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
+            return self._decode_batch(bulk, outcomes)
+        try:
+            return [await self.submit(each, timeout=timeout) for each in bulk.commands]
+        except (PaxosError, AnswerInvalid) as error:
+            return [error]  # the batch has one command
+
     async def send(self, command: Command[Any, R], *, timeout: float | None = None) -> Receipt[R]:
         """Store a command at an edge, which uploads it exactly once and in order.
 
@@ -399,6 +487,33 @@ class BlockingClient(_ClientBase):
         send = self._sender(command, timeout, key, key_ttl)
         result: R = self._call(command, Command, send, key)
         return result
+
+    def submit_many(
+        self,
+        commands: Iterable[C],
+        *,
+        timeout: float | None = None,
+        on_result: Callable[[C, Any], object] | None = None,
+    ) -> int:
+        """Apply commands in order, and return their number; see ``Client.submit_many``."""
+        bulk, source = BulkSubmission(on_result), iter(commands)
+        while bulk.has_more:
+            try:
+                if not any(map(partial(self._add_to_batch, bulk), source)):
+                    bulk.end_input()
+            except Exception as error:  # noqa: BLE001 - ``finish_batch`` raises it
+                bulk.end_input(error)
+            bulk.finish_batch(self._submit_batch(bulk, timeout))
+        return bulk.succeeded
+
+    def _submit_batch(self, bulk: BulkSubmission, timeout: float | None) -> list[object]:
+        if self._can_batch:
+            outcomes = self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
+            return self._decode_batch(bulk, outcomes)
+        try:
+            return [self.submit(each, timeout=timeout) for each in bulk.commands]
+        except (PaxosError, AnswerInvalid) as error:
+            return [error]  # the batch has one command
 
     def send(self, command: Command[Any, R], *, timeout: float | None = None) -> BlockingReceipt[R]:
         """Store a command at an edge, which uploads it exactly once; see ``Client.send``."""

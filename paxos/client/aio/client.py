@@ -38,9 +38,8 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import resolve_consistency
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
-from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.client.events import Done, Outcome
 from paxos.core.client.protocol import check_machine_name
-from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
@@ -205,10 +204,6 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         from paxos.client.aio.lease_scope import LeaseCancelScope
 
         return LeaseCancelScope(lease)
-
-    def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
-        """Return the exception that ``submit`` raises for ``outcome``."""
-        return self._thread.client.error(outcome)
 
     def saw(self, slot: Slot) -> None:
         """Make later session reads and watches reflect at least ``slot``."""

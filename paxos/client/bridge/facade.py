@@ -15,7 +15,9 @@ from paxos.core.client.events import Refused
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientThread
     from paxos.client.leases import Leases
-    from paxos.core.ids import Slot
+    from paxos.core.client.events import Failed, Refused, Unknown
+from paxos.core.errors import PaxosError
+from paxos.core.ids import Slot
 
 
 class ClientFacade(ABC):
@@ -56,6 +58,10 @@ class ClientFacade(ABC):
     def leases(self) -> Leases:
         """The client's lease keeper, which runs in the client thread."""
         return self._client_thread().client.leases
+
+    def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
+        """Return the exception that ``submit`` raises for ``outcome``."""
+        return self._client_thread().client.error(outcome)
 
     def submit_nowait(
         self,
