@@ -72,6 +72,7 @@ if TYPE_CHECKING:
         ResultTooLarge,
     )
     from paxos.fleet.validating_store import ValueRefused
+    from paxos.runtime.first_execution import CommandLogger
     from paxos.security.options import TlsOptions
     from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
@@ -128,6 +129,7 @@ _MODULE_BY_EXPORT = {
     "ResultTooLarge": "paxos.errors",
     "RevisionCompacted": "statemachines.edge_config.client",
     "Stamp": "paxos.core.state_machine",
+    "CommandLogger": "paxos.runtime.first_execution",
     "StateMachine": "paxos.core.state_machine",
     "StorageError": "paxos.storage.base",
     "TaskLog": "statemachines.task_log.machine",
@@ -162,6 +164,7 @@ __all__ = [
     "ClusterFileInvalid",
     "CommandCrashed",
     "CommandFailed",
+    "CommandLogger",
     "ConfigurationInvalid",
     "Conflict",
     "ConnectionDenied",

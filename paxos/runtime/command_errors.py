@@ -24,11 +24,14 @@ from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 from paxos.replay.descriptions import command_name, format_command
+from paxos.runtime.first_execution import is_repeated_execution
 
 DISTINCT_ERRORS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""
 
 NO_DIFFERENCES: Mapping[Voter, Difference] = MappingProxyType({})
+
+_ErrorKind = tuple[str, type[BaseException], frozenset[tuple[str, int]]]
 
 
 class CommandErrorLogger:
@@ -41,9 +44,8 @@ class CommandErrorLogger:
     def __init__(self, log: NodeLog) -> None:
         self._log = log
         self._log_limiter = LogRateLimiter(log)
-        self._logged_errors: set[tuple[str, type[BaseException], frozenset[tuple[str, int]]]] = (
-            set()
-        )
+        # By whether the command had run before, so that an old error does not hide a new one.
+        self._logged_errors: dict[bool, set[_ErrorKind]] = {False: set(), True: set()}
         self._timer_errors: Mapping[str, str] = {}
         self._diverged_slots: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}
@@ -52,7 +54,8 @@ class CommandErrorLogger:
         """Log an ACL denial, or an exception other than ``CommandFailed`` from a state machine.
 
         Denials are rate limited. An exception is logged once for each combination of state machine,
-        exception class and source lines in the traceback.
+        exception class and source lines in the traceback. Only the first run of a command logs an
+        error. The others log a warning, so that an error tracker gets no old error again.
         """
         if isinstance(error, NotAllowed):
             self._log_limiter.warn("refused", str(error), time.monotonic(), slot=slot)
@@ -60,10 +63,13 @@ class CommandErrorLogger:
         if isinstance(error, MemoryError):  # its frames hold whatever the read has allocated
             traceback.clear_frames(error.__traceback__)
         kind = machine, type(error), _traceback_lines(error.__traceback__)
-        if kind in self._logged_errors or len(self._logged_errors) == DISTINCT_ERRORS_MAX:
+        is_repeated = is_repeated_execution()
+        logged = self._logged_errors[is_repeated]
+        if kind in logged or len(logged) == DISTINCT_ERRORS_MAX:
             return
-        self._logged_errors.add(kind)
-        self._log.error(
+        logged.add(kind)
+        log = self._log.warning if is_repeated else self._log.error
+        log(
             "state machine raised: a query or watch ran out of memory, on this replica only"
             if isinstance(error, MemoryError)  # in a command, it stops the node instead
             else "state machine raised: a command that did so failed, on every replica",

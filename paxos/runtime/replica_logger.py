@@ -8,6 +8,7 @@ from paxos.core.serving.roster import ROSTER_NAME
 from paxos.logging.format_bytes import difference_text
 from paxos.logging.setup import NodeLog
 from paxos.runtime.command_errors import CommandErrorLogger, difference_fields
+from paxos.runtime.first_execution import ProposalTracker
 from paxos.runtime.request_stats import RequestTotals
 
 
@@ -29,6 +30,7 @@ class ReplicaLogger:
         self._last_leader: NodeId = 0  # the last one that was known
         self._logged_versions: dict[str, int] = {}  # as last logged
         self._hold = (False, False)  # whether it was held, and outvoted, as last logged
+        self._proposals = ProposalTracker(replica)
         self._command_errors = CommandErrorLogger(log)
         replica.executor.on_error = self._command_errors.log_exception
 
@@ -48,6 +50,7 @@ class ReplicaLogger:
         while self._replica.role_changes:
             is_campaign, ballot, reason = self._replica.role_changes.popleft()
             if is_campaign:
+                self._proposals.on_campaign()
                 self._log.info("campaign started", ballot=str(ballot), why=reason)
             else:
                 self._log.info("stepped down", ballot=str(ballot), why=reason)

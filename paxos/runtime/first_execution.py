@@ -1,0 +1,95 @@
+"""Whether a running command is executed for the first time in its cluster, for logs alone.
+
+A command runs on every replica, and again in each restart, catch-up, replay check and restore. Only
+its run on the leader that has proposed it counts as the first. A command that is in flight during a
+change of leader may thus have no first run, but none has two.
+
+The answer differs between replicas, so it must never reach a state machine. It is read from the
+stack when something is logged, which keeps it out of the core and costs other commands nothing.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import MutableMapping
+from traceback import walk_stack
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+from paxos.core.ids import Slot
+from paxos.core.serving.executor import Executor
+from statemachines.typed.repetition import check_repeatable
+
+if TYPE_CHECKING:
+    from paxos.core.replica import Replica
+
+_APPLY_CODE, _TRIAL_CODE = Executor.apply.__code__, check_repeatable.__code__
+
+_trackers: WeakValueDictionary[int, ProposalTracker] = WeakValueDictionary()
+"""The tracker of each running node, by the ``id`` of its executor. Any other executor replays."""
+
+
+class ProposalTracker:
+    """Tells the slots that a node has filled with new commands from those that it has inherited.
+
+    Create it after the log is replayed, and keep it for as long as the node runs.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._inherited_through: Slot = replica.learner.decided_through
+        _trackers[id(replica.executor)] = self
+
+    def on_campaign(self) -> None:
+        """Exclude the slots that are decided already, of which some may not be applied yet."""
+        self._inherited_through = self._replica.learner.decided_through
+
+    def is_own(self, slot: Slot) -> bool:
+        """Whether this node leads, and no earlier leader can have applied ``slot``."""
+        proposer = self._replica.proposer
+        return proposer.leading and slot > max(self._inherited_through, proposer.highest_reported)
+
+
+def is_repeated_execution() -> bool:
+    """Whether the caller is within a command or timer, and this is not its first run."""
+    for frame, _ in walk_stack(inspect.currentframe()):
+        if frame.f_code is _TRIAL_CODE:
+            return True
+        if frame.f_code is _APPLY_CODE:
+            executor = frame.f_locals["self"]
+            tracker = _trackers.get(id(executor))
+            return tracker is None or not tracker.is_own(executor.applied_through)
+    return False
+
+
+class CommandLogger(logging.LoggerAdapter[logging.Logger]):
+    """A logger for commands and timers, which logs at most once in the whole cluster.
+
+    It passes a record on only on the leader that has proposed the command. It drops those of
+    followers, restarts, catch-up, restores and trial runs. Elsewhere, as in a query or a request
+    handler, it passes on every record. None of its methods tells the caller which is the case.
+
+    Args:
+        logger: The logger that gets the records. It is not changed.
+    """
+
+    def __init__(self, logger: logging.Logger) -> None:
+        if not isinstance(logger, logging.Logger | logging.LoggerAdapter):
+            raise TypeError(
+                f"CommandLogger takes a standard logger, like logging.getLogger(__name__), not"
+                f" {logger!r}"
+            )
+        super().__init__(logger)
+
+    def process(
+        self, msg: object, kwargs: MutableMapping[str, Any]
+    ) -> tuple[object, MutableMapping[str, Any]]:
+        """Keep the caller's ``extra``, which the base class would replace."""
+        return msg, kwargs
+
+    def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
+        """Like ``logging.Logger.log``. The other methods, such as ``exception``, call this one."""
+        if self.isEnabledFor(level) and not is_repeated_execution():
+            kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # name the caller, not this line
+            super().log(level, msg, *args, **kwargs)
