@@ -80,6 +80,20 @@ async def test_logger_keeps_the_record_and_logs_everything_outside_commands(capl
     assert (records[0].funcName, records[0].slot > 0) == ("apply", True)
 
 
+async def test_each_leader_logs_only_the_commands_that_it_has_proposed(caplog):
+    caplog.set_level(logging.INFO, "greeter")
+    async with paxos.open_local({"m": lambda: typed.Machine(Empty, Greet)}) as client:
+        for leader in (1, 2, 3, 1):
+            await client.transfer_leader(leader)
+            await typed.Client(client, "m").submit(Greet())
+    slots = [each.slot for each in caplog.records if each.name == "greeter"]
+    assert len(slots) == len(set(slots)) == 4
+
+
+def test_query_that_logs_can_still_move_to_a_thread():
+    assert typed.Machine(Empty, Ask)._place_query(b"Ask").allows_thread
+
+
 def test_logger_name_instead_of_a_logger_is_refused():
     with pytest.raises(TypeError, match="getLogger"):
         paxos.CommandLogger("shop")
