@@ -1,12 +1,13 @@
 """The clock of a node's event loop, which must keep running while a test uses freezegun.
 
 freezegun stops trio's default clock, so no timeout would expire. It also moves that clock by
-decades when it starts and ends.
+decades when it starts and ends. For a debugger, the clock can also leave out pauses of the loop.
 """
 
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
 
 import trio
@@ -21,11 +22,37 @@ _FROZEN_REASON = (
     " whose nodes have their own clock"
 )
 
+PAUSE_S_MAX = 0.2
+"""How much of a pause counts on a clock that ignores pauses."""
+
+
+class PausingTime:
+    """A monotonic time that stops while the thread that created it does not read it.
+
+    An event loop reads its clock in every iteration, so this time stands still at a breakpoint.
+    Any thread may read it.
+    """
+
+    def __init__(self) -> None:
+        self._thread_id = threading.get_ident()
+        # The time that was left out so far, and the value at which the clock stops next. They are
+        # one attribute, so that another thread never sees only one of them change.
+        self._state = (0.0, monotonic() + PAUSE_S_MAX)
+
+    def __call__(self) -> float:
+        """Return the time in seconds."""
+        skipped_s, limit = self._state
+        real = monotonic()
+        now = min(real - skipped_s, limit)
+        if threading.get_ident() == self._thread_id:
+            self._state = (real - now, now + PAUSE_S_MAX)
+        return now
+
 
 class RealClock(trio.abc.Clock):
     """The clock of the event loops that this library starts."""
 
-    current_time = staticmethod(monotonic)
+    current_time: Callable[[], float] = staticmethod(monotonic)
 
     def start_clock(self) -> None:
         """Do nothing, because the clock always runs."""
@@ -33,6 +60,19 @@ class RealClock(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Return the seconds until ``deadline``."""
         return deadline - monotonic()
+
+
+def ignore_pauses() -> None:
+    """Stop the running event loop's clock whenever the loop is blocked, as by a debugger.
+
+    Call it before any node or client has started in the loop. It does nothing in a trio program's
+    own loop, whose clock is not ours to change.
+    """
+    clock = trio.lowlevel.current_clock()
+    if isinstance(clock, RealClock) and not isinstance(clock.current_time, PausingTime):
+        clock.current_time = now = PausingTime()
+        # An idle loop must wake up in time, or its sleep would count as a pause.
+        vars(clock)["deadline_to_sleep_time"] = lambda due: min(due - now(), PAUSE_S_MAX / 2)
 
 
 def make_clock_reader() -> Callable[[], float]:

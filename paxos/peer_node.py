@@ -26,11 +26,14 @@ from paxos.cluster.machines import (
     load_machine,
     make_machine,
 )
+from paxos.cluster.startup import is_caused_by_edit
 from paxos.connect import TransportFor, transports_for
 from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.state_machine import StateMachine
+from paxos.development import startup as development
+from paxos.development.directory import refuse_if_stamped
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
@@ -58,6 +61,11 @@ CHECK_INTERVAL_S = 0.5
 _Factories = Mapping[str, MachineFactory | StateMachine]
 
 _REJOIN_HINT = "Restart it, and it joins as a new member"
+
+_DEVELOPMENT_HINT = (
+    "While you develop, set PAXOS_DEV=1 (or pass dev=True) with a new data directory. Development"
+    " mode keeps the data across edits without a new version; see docs/development.md"
+)
 
 
 class RestartNeeded(StorageError):
@@ -95,6 +103,8 @@ async def run_from_peers(
     if options.storage is not None:
         raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
     factories = options.machines or {}
+    if settings.dev:
+        development.check_settings(settings)
     if settings.restore:
         _check_restore_setting(settings, factories)
     if options.machines is not None:
@@ -103,6 +113,11 @@ async def run_from_peers(
         # First, so that an invalid argument creates no directory.
         machines = {name: make_machine(name, each) for name, each in options.machines.items()}
         options = replace(options, machines=machines)
+    if settings.dev:
+        override = partial(_override, settings)
+        async with development.run_in_development(settings, options, override) as (node, file):
+            yield RunningNode(node, file, trio.Event())
+        return
     async with AsyncExitStack() as stack:
         while True:
             context = _open_directory(settings, options, factories, on_wait)
@@ -139,6 +154,12 @@ def _check_restore_setting(settings: NodeSettings, factories: _Factories) -> Non
         )
 
 
+def _override(settings: NodeSettings, file: ClusterFile) -> ClusterFile:
+    file = settings.tuning.apply(file)
+    serving_options = replace(file.serving, http=settings.http or file.serving.http)
+    return replace(file, tls=settings.tls or file.tls, serving=serving_options)
+
+
 def _directory_lost(directory: Path) -> StorageFailed:
     return StorageFailed(
         f"{directory} was moved, deleted or mounted over while the node was running. Put the right"
@@ -155,6 +176,7 @@ async def _open_directory(
 ) -> AsyncIterator[RunningNode]:
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
     with open_locked_directory(settings.data) as files, unwrap_groups():
+        refuse_if_stamped(files, settings.data)
         # Never the caller's generator: with a fixed seed, a wiped node would repeat its
         # incarnation, and vote again without its promises.
         directory = NodeDirectory(files, settings.placement, defaults, SystemRandom())
@@ -177,6 +199,11 @@ async def _open_directory(
                     await nursery.start(node.lifecycle.guard, member.maintain_membership)
                     yield RunningNode(node, member.file, member.removed)
                     nursery.cancel_scope.cancel()
+        except ConfigurationInvalid as error:
+            is_alone = len(settings.placement.peers) == len(directory.file.entries) == 1
+            if node is None and is_alone and is_caused_by_edit(error):
+                error.args = (f"{error}.\n{_DEVELOPMENT_HINT}",)
+            raise
         except WentBack as error:
             # The caller's block may raise the error of another node.
             if not member.has_started or (node is not None and node.failure is not error):
@@ -223,10 +250,7 @@ class _MemberSupervisor:
     @property
     def file(self) -> ClusterFile:
         """The directory's cluster file, overridden by the arguments."""
-        settings = self._settings
-        file = settings.tuning.apply(self._directory.file)
-        serving_options = replace(file.serving, http=settings.http or file.serving.http)
-        return replace(file, tls=settings.tls or file.tls, serving=serving_options)
+        return _override(self._settings, self._directory.file)
 
     def _transport_factory(self) -> TransportFor:
         """Return the transports, with the node's certificate. A candidate has the node ID 0."""

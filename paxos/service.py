@@ -54,8 +54,10 @@ from paxos.connect import (
     transports_for,
 )
 from paxos.core.config import Part
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
+from paxos.loop_clock import ignore_pauses
 from paxos.monitoring.systemd import sd_notify
 from transports.tls_only import is_encrypted
 
@@ -199,6 +201,7 @@ async def run_from_file(
     prepare: Callable[[node_runtime.Node], None] = lambda _: None,
     on_loaded: Callable[[], None] = lambda: None,
     why_waiting: Callable[[], str] = lambda: "",
+    create_node: node_runtime.NodeClass | None = None,
 ) -> AsyncIterator[node_runtime.Node]:
     """Run a node of a cluster file in this trio run, without a client; see ``paxos.open_node``.
 
@@ -214,6 +217,7 @@ async def run_from_file(
         prepare: Called with the node before it starts listening.
         on_loaded: Called once the log is loaded, before any state machine is changed.
         why_waiting: Returns why the node has not joined its cluster yet, for ``/readyz``.
+        create_node: Replaces the class ``Node``.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid, or a state machine
@@ -279,6 +283,8 @@ async def run_from_file(
     def open_archiver(settings: ArchiveSettings) -> AbstractAsyncContextManager[None]:
         from paxos.archive.uploader import run_uploader  # lazy: many nodes have no archive
 
+        if peer_settings is not None and peer_settings.dev:  # ``paxos policy`` has named one
+            raise ConfigurationInvalid("a node in development mode writes no archive")
         file = replace(cluster, machines=options.classes(cluster.machines))
         if peer_settings is None:
             return run_uploader(settings, file, replica, storage)
@@ -308,7 +314,7 @@ async def run_from_file(
     )
     async with (
         AsyncExitStack() as cleanup,
-        node_runtime.run_node(setup) as replica,
+        node_runtime.run_node(setup, create_node) as replica,
         policy.running(open_archiver),
         successor_watch.watch_for_successor(cluster, replica, transport_for)
         if must_watch
@@ -441,6 +447,8 @@ async def open_local(
     """Run an in-memory cluster in this process, and yield a client for it.
 
     It tries each command of a ``typed.State`` twice first, and fails it if the effects differ.
+    Under a debugger, or if a state machine calls ``breakpoint()``, it runs one replica and each
+    command once, so that a breakpoint stops once.
 
     Args:
         machines: State machine factories, such as classes, by name. Each is called once per node.
@@ -453,23 +461,45 @@ async def open_local(
         MachineInvalid: A factory is not callable, does not return a state machine, or returns the
             same instance twice. Or a typed state machine is evidently not deterministic.
     """
-    if not in_trio():
-        reopen = partial(open_local, machines, replicas, builtins=builtins, timeout=timeout)
-        async with open_in_asyncio(reopen) as client:
-            yield client
-        return
-    cluster = memory_cluster(replicas)
-    factories = machines or {}
-    instances = [{n: call_factory(n, each) for n, each in factories.items()} for _ in cluster.urls]
-    for name in factories:
-        check_distinct(name, *(each[name] for each in instances))
-    async with AsyncExitStack() as stack:
-        for node, node_machines in zip(cluster.urls, instances, strict=True):
-            for machine in node_machines.values():
+    open_cluster = prepare_local(machines, replicas, builtins=builtins, timeout=timeout)
+    async with open_cluster() if in_trio() else open_in_asyncio(open_cluster) as client:
+        yield client
+
+
+def prepare_local(
+    machines: Mapping[str, MachineFactory] | None, replicas: int, *, builtins: bool, timeout: float
+) -> Callable[[], AbstractAsyncContextManager[trio_client.Client]]:
+    """Return a function that runs the cluster of ``open_local`` in any thread's trio run."""
+    from paxos.runtime.debuggable_node import DebuggableNode  # lazy, like the rest of the runtime
+    from paxos.runtime.debuggers import has_breakpoint, is_debugger_attached
+
+    has_debugger = is_debugger_attached()  # now, because pdb traces only the calling thread
+
+    @asynccontextmanager
+    async def open_cluster() -> AsyncIterator[trio_client.Client]:
+        factories = machines or {}
+        instances = [
+            {name: call_factory(name, each) for name, each in factories.items()}
+            for _ in range(replicas)
+        ]
+        for name in factories:
+            check_distinct(name, *(each[name] for each in instances))
+        create_node = None
+        if has_debugger or any(has_breakpoint(each.values()) for each in instances[:1]):
+            ignore_pauses()
+            instances, create_node = instances[:1], DebuggableNode
+        else:
+            for machine in (machine for each in instances for machine in each.values()):
                 getattr(machine, "_repeat_commands", lambda: None)()  # see ``typed.Machine``
-            options = StartOptions(machines=node_machines, builtins=builtins or machines is None)
-            await stack.enter_async_context(run_from_file(cluster, node, options))
-        yield await stack.enter_async_context(open_client(cluster, timeout=timeout))
+        cluster = memory_cluster(len(instances))
+        async with AsyncExitStack() as stack:
+            for node, own in zip(cluster.urls, instances, strict=True):
+                options = StartOptions(machines=own, builtins=builtins or machines is None)
+                context = run_from_file(cluster, node, options, create_node=create_node)
+                await stack.enter_async_context(context)
+            yield await stack.enter_async_context(open_client(cluster, timeout=timeout))
+
+    return open_cluster
 
 
 # Names from earlier releases.

@@ -26,6 +26,7 @@ OTHER_SUBJECTS = {
         *("paxos/loop_clock.py", "paxos/opener_context.py"),
     ),
     "tests/deploy": ("examples/deploy",),
+    "tests/development": ("paxos/peer_node.py", "paxos/refusals.py"),
     "tests/docs": (),  # each case has its page or example as a parameter
     "tests/edge": ("statemachines/edge_config", "statemachines/config_copy"),
     "tests/embedding": ("paxos/service.py", "paxos/blocking.py", "paxos/typed.py"),

@@ -575,7 +575,7 @@ class Client(RecipesMixin, AdminMixin):
 
         with _leases_lock:  # other threads also use this property
             if self._leases is None:
-                self._leases = Leases(self, self._loop_guard.call_soon, self._start_task)
+                self._leases = Leases(self, self._loop_guard.call_soon, self._start_task, self._now)
             return self._leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:

@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
 
+from paxos.refusals import ShortRefusals
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -36,7 +38,8 @@ class _AsyncOnlyContext(Generic[T]):
         )
 
     async def __aenter__(self) -> T:
-        value = await self._context_manager.__aenter__()
+        with ShortRefusals():
+            value = await self._context_manager.__aenter__()
         _entered_contexts.add(self)
         return value
 

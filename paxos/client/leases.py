@@ -21,6 +21,7 @@ import trio
 from paxos.client.undoable import CLEANUP_TIMEOUT_S
 from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
+from paxos.loop_clock import PausingTime
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION
@@ -51,6 +52,10 @@ UNDO_BACKOFF_MAX_S = 2.0
 """The maximum backoff between two attempts to undo a cancelled call."""
 
 
+def _read_elapsed() -> float:
+    return read_elapsed_s()
+
+
 class KeptLease:
     """A lease that is kept alive. Public methods except ``run`` and ``wake`` are thread-safe.
 
@@ -61,6 +66,7 @@ class KeptLease:
         sent_at: When the grant request was sent.
         restore: See ``LeaseKeeper.keep``.
         call_soon: Schedules a function in the client thread.
+        now: The clock of ``sent_at``.
     """
 
     def __init__(
@@ -71,8 +77,10 @@ class KeptLease:
         sent_at: float,
         restore: Renewed | None,
         call_soon: CallSoon,
+        now: Callable[[], float] = _read_elapsed,
     ) -> None:
         self.lease = lease
+        self._now = now
         self._store = store
         self._ttl_s = seconds
         self._renewal_sent_at = sent_at  # when the last acknowledged grant or renewal was sent
@@ -101,7 +109,7 @@ class KeptLease:
     @property
     def seconds_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
-        return 0.0 if self.lost else max(self._local_expiry() - read_elapsed_s(), 0.0)
+        return 0.0 if self.lost else max(self._local_expiry() - self._now(), 0.0)
 
     def when_lost(self, tell: Callable[[], object]) -> None:
         """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
@@ -126,7 +134,7 @@ class KeptLease:
             self._call_soon(self.wake)
 
     def _is_expired(self) -> bool:
-        return self._expired or read_elapsed_s() >= self._local_expiry()
+        return self._expired or self._now() >= self._local_expiry()
 
     def _local_expiry(self) -> float:
         if self._on_lease_replaced is not None:
@@ -146,9 +154,7 @@ class KeptLease:
                 if self._is_expired():
                     self._mark_lost()
                 elif (
-                    delay := self._renewal_sent_at
-                    + self._ttl_s / RENEWALS_PER_TTL
-                    - read_elapsed_s()
+                    delay := self._renewal_sent_at + self._ttl_s / RENEWALS_PER_TTL - self._now()
                 ) > 0:
                     with trio.move_on_after(delay) as self._sleep_scope:
                         await trio.sleep_forever()
@@ -161,7 +167,7 @@ class KeptLease:
             self._finished.set()
 
     async def _renew(self) -> None:
-        sent_at = read_elapsed_s()
+        sent_at = self._now()
         with trio.move_on_after(self._local_expiry() - sent_at):
             try:
                 await self._store.renew(self.lease)
@@ -179,7 +185,7 @@ class KeptLease:
             self._mark_lost()
             return
         try:
-            sent_at = read_elapsed_s()
+            sent_at = self._now()
             grant = await self._store.grant(self._ttl_s)
             await self._on_lease_replaced(self._store, grant.lease)
             self.lease, self._renewal_sent_at = grant.lease, sent_at
@@ -187,8 +193,8 @@ class KeptLease:
             await trio.sleep(RETRY_DELAY_S)  # the next renewal fails again and retries this
 
     async def _revoke(self) -> None:
-        expires_at = read_elapsed_s() + self._ttl_s
-        while read_elapsed_s() < expires_at:
+        expires_at = self._now() + self._ttl_s
+        while self._now() < expires_at:
             try:
                 await self._store.end(self.lease)
             except PaxosError:
@@ -227,6 +233,7 @@ class Leases:
         client: The client.
         call_soon: Schedules a function in the client thread.
         start_task: Starts a background task, unless the client is closed.
+        loop_time: Reads the clock of the client's event loop.
     """
 
     def __init__(
@@ -234,7 +241,10 @@ class Leases:
         client: MachineClient,
         call_soon: CallSoon,
         start_task: Callable[[Callable[[], Awaitable[None]]], None],
+        loop_time: Callable[[], float],
     ) -> None:
+        # Such a loop also runs the cluster's only node, so the cluster's time stops with it.
+        self._now = loop_time if isinstance(loop_time, PausingTime) else _read_elapsed
         self._client = client
         self._call_soon = call_soon
         self._start_task = start_task
@@ -245,14 +255,14 @@ class Leases:
 
     def now(self) -> float:
         """Return a monotonic time in seconds that includes system suspend."""
-        return read_elapsed_s()
+        return self._now()
 
     def keep(
         self, machine: str, lease: int, seconds: float, sent: float, renewed: Renewed | None = None
     ) -> KeptLease:
         """Start renewing a lease; see ``LeaseKeeper.keep``."""
         store = EdgeConfigClient(self._client, machine)
-        handle = KeptLease(store, lease, seconds, sent, renewed, self._call_soon)
+        handle = KeptLease(store, lease, seconds, sent, renewed, self._call_soon, self._now)
         self._call_soon(partial(self._start, handle))
         return handle
 

@@ -19,6 +19,7 @@ from paxos.cluster.replay_check import (
     record_schemas,
 )
 from paxos.cluster.storage import open_storage
+from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.logging import setup as log_setup
@@ -51,9 +52,7 @@ async def open_validated_storage(
         return storage, None
     directory = cluster.data_directory(node)
     try:
-        for name, machine in machines.items():
-            if isinstance(machine, Machine) and machine.nondeterminism:
-                await _check_findings(cluster, node, name, machine)
+        await check_determinism(cluster, node, machines)
         if cluster.storage == "memory":
             return storage, None
         await trio.to_thread.run_sync(check_log_replayable, directory, machines)
@@ -66,6 +65,13 @@ async def open_validated_storage(
         storage.close()
         raise
     return storage, recording
+
+
+def is_caused_by_edit(error: ConfigurationInvalid) -> bool:
+    """Whether a start was refused because the code no longer fits the data."""
+    # ``replay_check`` raises the base class, which programs may test for.
+    is_from_log_check = type(error) is ConfigurationInvalid and " slot " in str(error)
+    return is_from_log_check or isinstance(error, MachineIncompatible)
 
 
 def record_machines(directory: Path, machines: Mapping[str, StateMachine]) -> None:
@@ -96,6 +102,15 @@ def _count_findings(machine: StateMachine) -> FindingCounts | None:
     if not machine._checks_determinism:
         return None
     return {key: len(texts) for key, texts in machine._generations[-1].index_findings().items()}
+
+
+async def check_determinism(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> None:
+    """Raise ``MachineInvalid`` if the scan has a finding that the node has not run with before."""
+    for name, machine in machines.items():
+        if isinstance(machine, Machine) and machine.nondeterminism:
+            await _check_findings(cluster, node, name, machine)
 
 
 async def _check_findings(

@@ -386,7 +386,11 @@ class HandshakeHandler:
     def _process_inbound(self, connection: Connection, frame: bytes) -> bool:
         """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
         probe = handshake.decode_probe(frame)
-        if probe is not None and (body := self._handle_probe(probe)):
+        try:
+            body = None if probe is None else self._handle_probe(probe)
+        except handshake.HandshakeRefused as error:
+            return self._refuse(connection, str(error))
+        if body:
             with suppress(ChannelClosed):  # the sender needs no answer any more
                 connection.channel.send_nowait([handshake.encode_probe_response(body)])
             self._drop_connection(connection, "the probe was answered")

@@ -1,0 +1,122 @@
+"""The data directory of a node in development mode.
+
+| entry              | meaning                                                         |
+|--------------------|-----------------------------------------------------------------|
+| ``development``    | the stamp, which keeps every other kind of node out             |
+| ``state.snapshot`` | the state after the last acknowledged write                     |
+| ``aside-N``        | a state that could not be kept, as a development directory too  |
+
+It has no log and no ``cluster.toml``, so no command can take it for a member of a cluster. Other
+entries, such as the locks of the workers, are left alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+from paxos.cluster import FILE_NAME
+from paxos.core.errors import ConfigurationInvalid
+from paxos.formation.files import NodeFileSystem
+from paxos.storage.base import StorageFailed
+from paxos.storage.directory import CANDIDATE_FILE, TEMPORARY_SUFFIX
+from paxos.storage.disk import (
+    LOCK_NAME,
+    LOST_AND_FOUND,
+    create_private_file,
+    flush_and_fsync,
+    rename_durably,
+)
+
+STAMP_FILE = "development"
+STATE_FILE = "state.snapshot"
+
+_STAMP_TEXT = "This directory belongs to a multipaxos node in development mode.\n"
+
+
+def refuse_if_stamped(files: NodeFileSystem, path: Path) -> None:
+    """Keep a node that is not in development mode from a development directory.
+
+    Raises:
+        ConfigurationInvalid: The directory is stamped.
+    """
+    # A production directory may have a file or subdirectory of that name.
+    if files.exists(STAMP_FILE) and not files.exists(FILE_NAME) and (path / STAMP_FILE).is_file():
+        raise ConfigurationInvalid(
+            f"{path} was created in development mode, and has no log that a cluster could use. Set"
+            " PAXOS_DEV=1 to go on with it, or give this node a new directory"
+        )
+
+
+class DevelopmentDirectory:
+    """A locked directory that is new or stamped.
+
+    Raises:
+        ConfigurationInvalid: It has other data, such as that of a production node.
+    """
+
+    def __init__(self, files: NodeFileSystem, path: Path) -> None:
+        self._files = files
+        self.path = path
+        names = [name for name in files.names() if not _is_no_data(name)]
+        if STAMP_FILE in names:  # an earlier release ignores the stamp, and may have run here
+            names = [name for name in names if name in (FILE_NAME, CANDIDATE_FILE)]
+        if names:
+            raise ConfigurationInvalid(
+                f"{path} has data that is not from development mode ({', '.join(names[:3])}), so"
+                " nothing was changed. Give development mode a new directory, or turn it off"
+                " (PAXOS_DEV)"
+            )
+
+    def read_state(self) -> bytes | None:
+        """Return the saved state, or None if there is none."""
+        with self._wrap_errors():
+            try:
+                return (self.path / STATE_FILE).read_bytes()
+            except FileNotFoundError:
+                return None
+
+    def stamp(self) -> None:
+        """Mark the directory, before its first state is written."""
+        if not self._files.exists(STAMP_FILE):
+            self._files.write(STAMP_FILE, _STAMP_TEXT)
+
+    def write_state(self, pieces: Iterable[bytes]) -> None:
+        """Replace the saved state, atomically and durably."""
+        temp_path = self.path / f"{STATE_FILE}{TEMPORARY_SUFFIX}"
+        if not self._files.is_in_place():
+            raise StorageFailed(
+                f"{self.path} was moved or deleted while the node was running: restart the node"
+            )
+        with self._wrap_errors():
+            temp_path.unlink(missing_ok=True)
+            with create_private_file(temp_path) as file:
+                file.writelines(pieces)
+                flush_and_fsync(file)
+            rename_durably(temp_path, self.path / STATE_FILE)
+
+    def move_aside(self) -> Path:
+        """Move the saved state to a new subdirectory, and return that."""
+        name = next(each for n in count(1) if not self._files.exists(each := f"aside-{n}"))
+        with self._wrap_errors():
+            (self.path / name).mkdir()
+        self._files.write(f"{name}/{STAMP_FILE}", _STAMP_TEXT)
+        self._files.rename(STATE_FILE, f"{name}/{STATE_FILE}")
+        return self.path / name
+
+    @contextmanager
+    def _wrap_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StorageFailed(
+                f"{self.path / STATE_FILE}: cannot be used: {error.strerror or error}; the node"
+                " needs a writable directory on a working disk"
+            ) from error
+
+
+def _is_no_data(name: str) -> bool:
+    is_known = name in (LOCK_NAME, LOST_AND_FOUND, f"{STAMP_FILE}{TEMPORARY_SUFFIX}")
+    return is_known or name.startswith((".", "workers."))

@@ -1,0 +1,224 @@
+"""Conversion of a typed machine's snapshot to an edited state class, for development mode.
+
+It needs only the two schemas, because the old classes no longer exist. Every value keeps its
+meaning, or the conversion fails. It looks at the values, so it allows more than ``find_conflict``:
+an enum may lose a member that nothing uses, and a record may lose a field that was never set.
+
+A snapshot omits a field that is at its default. If the default has changed, the old one is written
+out: an order that was placed at ``cents: int = 900`` does not change with that line.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any
+
+from statemachines.common.snapshot_records import encode_chunks, read_records
+from statemachines.typed.active_schema import SchemaDescription
+from statemachines.typed.arms import (
+    RECORD_KINDS,
+    TAG_KEY,
+    Schema,
+    is_plain,
+    schema_content,
+    schema_kind,
+    unfold,
+    union_arms,
+)
+from statemachines.typed.compatibility import describe
+from statemachines.typed.encoding import Mismatch, concatenation_from_bytes, from_bytes, to_bytes
+from statemachines.typed.side_tables import SnapshotReader
+from statemachines.typed.validation import make_arm_filter, validator
+
+_UNSET_KEY = "\0"  # lists the fields of a pydantic model that were never assigned
+
+_FAMILIES = {
+    **dict.fromkeys(("scalar", "literal"), "scalar"),
+    **dict.fromkeys(("items", "state_list"), "items"),
+    **dict.fromkeys(("map", "state_dict", "state_sorted"), "map"),
+}
+"""The kinds of schema that give plain data the same meaning. Any other is its own family."""
+
+
+def convert_snapshot(
+    chunks: list[bytes], old: SchemaDescription, new: SchemaDescription
+) -> list[bytes]:
+    """Return a snapshot that was written under the schema ``old`` in the form of ``new``.
+
+    Raises:
+        Mismatch: A value would be lost or misread. The message names its field.
+    """
+    is_transactional = "transactional" in new
+    if old["state"] == new["state"] and ("transactional" in old) == is_transactional:
+        return chunks
+    reader = SnapshotReader(chunks)
+    before, after = schema_content(old["state"]), schema_content(new["state"])
+    values = _decode_fields(read_records(reader.state_chunks()), before)
+    values = _convert_record(values, before, after, "state")
+    records = _encode_fields(values, after, is_transactional=is_transactional)
+    return list(reader.side_tables().append_to(encode_chunks(records)))
+
+
+# --- the records of a snapshot; see ``snapshots`` and ``plain_store`` -----------------------------
+
+
+def _item_schema(field: Schema) -> Schema | None:
+    """Return the schema of the values of a top-level container, or None for any other field."""
+    kind, content = schema_kind(field), schema_content(field)
+    if not kind.startswith("state_"):
+        return None
+    item: Schema = content if kind == "state_list" else content[1]
+    return item
+
+
+def _decode_fields(records: Iterable[tuple[Any, ...]], fields: dict[str, Any]) -> dict[str, Any]:
+    """Return the plain data of each field. That of a mapping is a tuple of pairs."""
+    values: dict[str, Any] = {}
+    containers: dict[str, list[Any]] = {}
+    for name, data, *batch in records:
+        schema = fields[name][0]
+        if (item := _item_schema(schema)) is None:
+            values[name] = from_bytes(data)
+        elif not batch:
+            containers.setdefault(name, []).append(from_bytes(data))
+        else:
+            stored = concatenation_from_bytes(data, batch[0])
+            is_list = schema_kind(schema) == "state_list"
+            items = stored if is_list else stored[1::2]
+            items = items if is_plain(item) else tuple(map(from_bytes, items))
+            containers.setdefault(name, []).extend(
+                items if is_list else zip(stored[::2], items, strict=True)
+            )
+    return values | {name: tuple(items) for name, items in containers.items()}
+
+
+def _encode_fields(
+    values: dict[str, Any], fields: dict[str, Any], *, is_transactional: bool
+) -> Iterator[tuple[Any, ...]]:
+    for name, value in values.items():
+        schema = fields[name][0]
+        if (item := _item_schema(schema)) is None:
+            yield name, to_bytes(value)
+        elif not is_transactional:
+            yield from ((name, to_bytes(each)) for each in value)
+        else:
+            is_list = schema_kind(schema) == "state_list"
+            items = value if is_list else [each for _, each in value]
+            items = items if is_plain(item) else list(map(to_bytes, items))
+            if not is_list:
+                items = list(chain(*zip((key for key, _ in value), items, strict=True)))
+            yield name, b"".join(map(to_bytes, items)), len(items)
+
+
+# --- plain data -----------------------------------------------------------------------------------
+
+
+def _convert(value: Any, old: Schema, new: Schema, path: str) -> Any:
+    if old == new:
+        return value
+    old_arms, new_arms = union_arms(old), union_arms(new)
+    arm = old_arms[0] if len(old_arms) == 1 else next(a for a in old_arms if _may_hold(a, value))
+    if arm in new_arms:
+        return value
+    # An alternative that both unions have is another class, and not an edit of this one.
+    candidates = [
+        each
+        for each in new_arms
+        if _family(each) == _family(arm) and (each not in old_arms or _family(arm) == "scalar")
+    ]
+    results, reasons = [], []
+    for each in candidates:
+        try:
+            results.append(_convert_arm(value, unfold(arm), unfold(each), path))
+        except Mismatch as error:
+            reasons.append(str(error))
+    if len(results) == 1 or (results and _family(arm) == "scalar"):
+        return results[0]
+    raise Mismatch(reasons[0] if reasons and not results else _type_change(old, new, path))
+
+
+def _family(arm: Schema) -> str:
+    arm = unfold(arm)
+    kind, content = schema_kind(arm), schema_content(arm)
+    if kind in ("tagged", "text"):  # the name of the class is part of the meaning
+        return f"{kind} {content[0] if kind == 'tagged' else content}"
+    return _FAMILIES.get(kind, kind)
+
+
+def _may_hold(arm: Schema, value: Any) -> bool:
+    if _family(arm) not in ("scalar", "enum"):
+        return make_arm_filter(arm, _UNSET_KEY)(value)
+    try:
+        validator(arm)(value, "")
+    except Mismatch:
+        return False
+    return True
+
+
+def _type_change(old: Schema, new: Schema, path: str) -> str:
+    return f"the type of {path} has changed from {describe(old)} to {describe(new)}"
+
+
+def _convert_arm(value: Any, old: Schema, new: Schema, path: str) -> Any:
+    """Convert between two alternatives of one family."""
+    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    if kind in RECORD_KINDS:
+        return _convert_record(value, before, after, path)
+    if kind == "tagged":
+        return {TAG_KEY: (after[0], _convert(value[TAG_KEY][1], before[1], after[1], path))}
+    if kind == "object":
+        return {key: _convert(each, before, after, f"{path}[]") for key, each in value.items()}
+    if kind == "set" or _family(old) == "items":
+        return tuple(_convert(each, before, after, f"{path}[]") for each in value)
+    if _family(old) == "map":
+        return tuple(
+            (
+                _convert(key, before[0], after[0], f"{path}[key]"),
+                _convert(each, before[1], after[1], f"{path}[]"),
+            )
+            for key, each in (value.items() if type(value) is dict else value)
+        )
+    if kind == "tuple" and len(before) == len(after):
+        items = enumerate(zip(value, before, after, strict=True))
+        return tuple(_convert(*each, f"{path}[{position}]") for position, each in items)
+    try:
+        validator(new)(value, path)
+    except Mismatch:
+        raise Mismatch(_type_change(old, new, path)) from None
+    return value
+
+
+def _convert_record(
+    value: dict[str, Any], old: dict[str, Any], new: dict[str, Any], path: str
+) -> dict[str, Any]:
+    added_defaults = [default for name, (_, default) in new.items() if name not in old]
+    for name, (_, default) in old.items():
+        if name in new:
+            continue
+        is_set = name in value and to_bytes(value[name]).hex() != default
+        # After a rename from ``cents = 900`` to ``price = 1000``, old orders would cost 1000.
+        may_be_renamed = added_defaults and default not in added_defaults and _decode(default)
+        if is_set or may_be_renamed:
+            raise Mismatch(f"the field {path}.{name} was removed or renamed")
+    result = {}
+    for name, (schema, default) in new.items():
+        old_schema, old_default = old.get(name, (None, None))
+        if name in value:
+            result[name] = _convert(value[name], old_schema, schema, f"{path}.{name}")
+        elif old_default and (old_schema, old_default) != (schema, default):
+            omitted = _decode(old_default)
+            try:
+                result[name] = _convert(omitted, old_schema, schema, f"{path}.{name}")
+            except Mismatch:
+                if omitted or default is None:  # an empty default is no data
+                    raise
+        elif default is None:
+            raise Mismatch(f"the field {path}.{name} is new and has no default")
+    if unset := tuple(name for name in value.get(_UNSET_KEY, ()) if name in result):
+        result[_UNSET_KEY] = unset
+    return result
+
+
+def _decode(default: str | None) -> Any:
+    return from_bytes(bytes.fromhex(default)) if default else None

@@ -1,0 +1,9 @@
+import pytest
+
+from paxos.testing.processes import free_base_port
+from tests.development.projects import Project
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    return Project(tmp_path, f"tcp://127.0.0.1:{free_base_port(1)}", monkeypatch)

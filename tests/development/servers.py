@@ -1,0 +1,152 @@
+"""The development servers of three web frameworks, running the shop as the manual recommends."""
+
+import json
+import os
+import signal
+import subprocess
+from http.client import HTTPConnection, HTTPException
+
+_STORE = """
+import threading
+from functools import cache
+
+from shop import machine
+
+import paxos
+from paxos import typed
+
+_lock = threading.Lock()
+
+
+@cache
+def _open():
+    node = paxos.blocking.open_node(machines={"shop": machine}, builtins=True, exit_on_failure=True)
+    return typed.BlockingClient(node.client, "shop")
+
+
+def get_shop():
+    with _lock:
+        return _open()
+"""
+
+_HANDLER = """
+import os
+
+from shop import Buy, Orders, Restock
+from store import get_shop
+
+
+def handle(is_post):
+    shop = get_shop()
+    if is_post:
+        shop.submit(Restock("lamp", 1))
+        shop.submit(Buy("ann@example.org", "lamp"))
+    return {"pid": os.getpid(), "cents": [order.cents for order in shop.read(Orders())]}
+"""
+
+_FASTAPI = """
+import os
+from contextlib import asynccontextmanager
+
+from fastapi import FastAPI, Request
+from shop import Buy, Orders, Restock, machine
+
+import paxos
+from paxos import typed
+
+
+@asynccontextmanager
+async def lifespan(app):
+    options = {"builtins": True, "exit_on_failure": True}
+    async with paxos.open_node(machines={"shop": machine}, **options) as node:
+        app.state.shop = typed.Client(node.client, "shop")
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.api_route("/", methods=["GET", "POST"])
+async def handle(request: Request):
+    shop = app.state.shop
+    if request.method == "POST":
+        await shop.submit(Restock("lamp", 1))
+        await shop.submit(Buy("ann@example.org", "lamp"))
+    return {"pid": os.getpid(), "cents": [order.cents for order in await shop.read(Orders())]}
+"""
+
+_FLASK = f"""
+from flask import Flask, request
+{_HANDLER}
+
+app = Flask(__name__)
+app.add_url_rule("/", "shop", lambda: handle(request.method == "POST"), methods=["GET", "POST"])
+"""
+
+_DJANGO = f"""
+from django.http import JsonResponse
+from django.urls import path
+{_HANDLER}
+
+urlpatterns = [path("", lambda request: JsonResponse(handle(request.method == "POST")))]
+"""
+
+SERVERS = {
+    "uvicorn": (_FASTAPI, "uvicorn app:app --reload --port {port}"),
+    "flask": (_FLASK, "flask --app app run --debug --port {port}"),
+    "django": (_DJANGO, "django runserver --settings settings 127.0.0.1:{port}"),
+}
+
+
+class Server:
+    """A development server with its reloader, in a process group of its own."""
+
+    def __init__(self, name, python, directory, shop, ports, *, dev=True):
+        app, command = SERVERS[name]
+        self.shop, self.log, self._port = directory / "shop.py", directory / "log", ports[0]
+        self.shop.write_text(shop)
+        (directory / "app.py").write_text(app)
+        (directory / "store.py").write_text(_STORE)
+        (directory / "settings.py").write_text(
+            'DEBUG = True\nSECRET_KEY = "x"\nROOT_URLCONF = "app"'
+        )
+        environment = {
+            **os.environ,
+            "PAXOS_DEV": str(int(dev)),
+            "PAXOS_DATA": "data",
+            "PAXOS_URL": f"tcp://127.0.0.1:{ports[1]}",
+        }
+        with self.log.open("w") as log:
+            self._process = subprocess.Popen(
+                [python, "-m", *command.format(port=self._port).split()],
+                cwd=directory,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def request(self, method="GET"):
+        """Return the response, or None while the server is down or fails."""
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=10)
+        try:
+            connection.request(method, "/")
+            response = connection.getresponse()
+            return json.load(response) if response.status == 200 else None
+        except (OSError, HTTPException):
+            return None
+        finally:
+            connection.close()
+
+    def response_after(self, previous):
+        """Return the response of another process than the one that gave ``previous``, or None."""
+        response = self.request()
+        return response if response and response["pid"] != previous["pid"] else None
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.wait()
