@@ -14,7 +14,7 @@ import paxos
 @asynccontextmanager
 async def lifespan(app: FastAPI):
     # Uvicorn keeps serving after an error in a lifespan, so let a failed replica end the process.
-    async with paxos.open_node(exit_on_failure=True) as replica:
+    async with paxos.open_node(shared=True, exit_on_failure=True) as replica:
         app.state.replica = replica
         app.state.config = replica.client.config
         yield

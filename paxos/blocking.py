@@ -127,6 +127,7 @@ def open_node(
     exit_on_failure: bool = False,
     settings: Mapping[str, object] | None = None,
     dev: bool | None = None,
+    shared: bool = False,
     **tls: Unpack[TlsOptions],
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
@@ -135,6 +136,8 @@ def open_node(
     ``transport_for``, ``rng`` and ``wall_clock_us``. If the node fails, every later call on it
     raises the error, and so does leaving the ``with`` block. The node runs until it is closed or
     the process exits, even if the program keeps no reference to it.
+
+    With ``shared=True``, the result also works in a forked child, as a client of the replica.
     """
     from paxos import embedding  # lazy: programs with only a client do not need it
 
@@ -153,4 +156,4 @@ def open_node(
         **tls,
     )
     options = StartOptions(machines=machines, builtins=builtins, exit_on_failure=exit_on_failure)
-    return embedding.run_in_thread(source, options)
+    return embedding.run_in_thread(source, options, shared=shared)

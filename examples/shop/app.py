@@ -13,6 +13,7 @@ async def lifespan(app: FastAPI):
     async with paxos.open_node(
         machines={"shop": machine},
         builtins=True,  # also run the task queue, which the next chapter needs
+        shared=True,  # any number of worker processes can use this replica
         exit_on_failure=True,  # if the disk fails, end the process
     ) as node:
         app.state.shop = typed.Client(node.client, "shop")

@@ -16,7 +16,6 @@ from contextlib import (
     asynccontextmanager,
     nullcontext,
 )
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -27,17 +26,15 @@ from paxos import cluster as cluster_file
 from paxos import peer_node, service
 from paxos.archive.settings import ArchiveSettings
 from paxos.client.entry_points import async_entry_point
-from paxos.cluster import ClusterFile, NodeEntry
+from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineFactory
 from paxos.cluster.tuning import read_tuning
 from paxos.connect import in_trio
-from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
-from paxos.embedding.direct import with_direct_transport
-from paxos.embedding.failure import report_failure
+from paxos.embedding.node_client import attach_client, peer_entries
 from paxos.embedding.signals import watch_stop_signals
 from paxos.formation.settings import NodeSettings, read_file_node_archive, read_settings
 from paxos.runtime.node import Node
@@ -46,7 +43,7 @@ from paxos.service import StartOptions
 from paxos.storage.base import Storage
 
 if TYPE_CHECKING:
-    from paxos.embedding.node_thread import BlockingNode
+    from paxos.embedding.node_thread import BlockingNode, NodeFactory
 
 
 @async_entry_point
@@ -70,6 +67,7 @@ async def open_node(
     exit_on_failure: bool = False,
     settings: Mapping[str, object] | None = None,
     dev: bool | None = None,
+    shared: bool = False,
     **tls: Unpack[TlsOptions],
 ) -> AsyncIterator[interface.Node]:
     """Run a node in this process for the duration of the context.
@@ -121,6 +119,9 @@ async def open_node(
             here ``PAXOS_ELECTION_TIMEOUT_S``, which overrides ``cluster.toml``.
         dev: Development mode, for a cluster of one whose code changes with every save. None reads
             ``PAXOS_DEV``.
+        shared: Let the processes that open the same ``data`` share one replica, as the workers
+            of a web server do. One of them runs it, and another takes over when that one ends. It
+            needs a peer list, and factories in ``machines``.
         tls: The certificate of a node with a peer list; see ``TlsOptions``.
 
     Raises:
@@ -156,7 +157,7 @@ async def open_node(
     )
     async with AsyncExitStack() as stack:
         with _abort_on_signal(source) as on_wait:
-            node_factory = partial(_open_with_client, source, options, on_wait)
+            node_factory = _make_node_factory(source, options, on_wait, shared=shared)
             context: AbstractAsyncContextManager[interface.Node]
             if in_trio():
                 context = node_factory()
@@ -169,13 +170,31 @@ async def open_node(
         yield replica
 
 
-def run_in_thread(source: _NodeSource, options: StartOptions) -> BlockingNode:
+def run_in_thread(
+    source: _NodeSource, options: StartOptions, *, shared: bool = False
+) -> BlockingNode:
     """Run a node in a background thread; see ``paxos.blocking.open_node``."""
     from paxos.embedding.node_thread import BlockingNode
 
     _check_usable_from_thread(source)
     with _abort_on_signal(source) as on_wait:
-        return BlockingNode(partial(_open_with_client, source, options, on_wait))
+        return BlockingNode(
+            _make_node_factory(source, options, on_wait, shared=shared), shared=shared
+        )
+
+
+def _make_node_factory(
+    source: _NodeSource, options: StartOptions, on_wait: Callable[[str], None], *, shared: bool
+) -> NodeFactory:
+    if not shared:
+        return partial(_open_with_client, source, options, on_wait)
+    if not isinstance(source, NodeSettings):
+        raise ConfigurationInvalid(
+            "shared=True needs data, url and peers instead of a cluster file and a node ID"
+        )
+    from paxos.embedding.hosting import SharedOpener  # lazy: it needs fcntl
+
+    return SharedOpener(source, options, on_wait)
 
 
 def _abort_on_signal(source: _NodeSource) -> AbstractContextManager[Callable[[str], None]]:
@@ -258,34 +277,9 @@ async def _open_with_client(
             cluster, node, url, archive = source
             from_file = service.run_from_file(cluster, node, options, url=url, archive=archive)
             replica = await stack.enter_async_context(from_file)
-        transport_for = service.transports_for(cluster, options.transport_for, replica.id)
-        own_entry = replace(cluster.node(replica.id), url=replica.url)
-        others = [entry for entry in cluster.entries if entry.id != replica.id]
         if isinstance(source, NodeSettings):
-            # The file of a directory that has moved has the URLs of another deployment.
-            others = _peer_entries(source, replica.id)
-        target = replace(cluster, nodes=(own_entry, *others), joined=())
-        read_replica_url = None if replica.part is Part.WITNESS else replica.url
-        # A custom transport may authenticate, record or partition, so it is never bypassed.
-        if options.transport_for is transports.transport_for:
-            transport_for = with_direct_transport(replica, transport_for)
-        async with service.open_client(
-            target, near=read_replica_url, transport_for=transport_for, rng=options.rng
-        ) as client:
-            if read_replica_url is not None:
-                client._set_local_reader(replica.read_nowait)
-            replica.client = client
-            replica.lifecycle.on_failure = partial(
-                report_failure, replica, must_exit=options.exit_on_failure
-            )
+            others = peer_entries(source.placement, replica.id)
+        else:
+            others = [entry for entry in cluster.entries if entry.id != replica.id]
+        async with attach_client(replica, cluster, others, options):
             yield replica
-
-
-def _peer_entries(settings: NodeSettings, own_id: NodeId) -> list[NodeEntry]:
-    """Return the other peers as endpoints for the node's client.
-
-    A peer list has no node IDs, so these are placeholders that differ from ``own_id``.
-    """
-    placement = settings.placement
-    urls = [url for url in placement.peers if not placement.is_at(url)]
-    return [NodeEntry(node, url, "", 0) for node, url in enumerate(urls, own_id + 1)]

@@ -12,6 +12,7 @@ from paxos.net.urls import normalize_url
 
 if TYPE_CHECKING:
     from paxos.connect import TransportFor
+    from paxos.embedding.shared import SharedNode
     from paxos.net.poller import Poller
     from paxos.runtime.node import Node
     from paxos.transport import Channel, Transport
@@ -20,7 +21,7 @@ SOCKET_SCHEMES = ("tcp", "tls", "ws", "wss", "unix")
 """The schemes that are bypassed. A registered transport may authenticate in a way of its own."""
 
 
-def with_direct_transport(node: Node, transport_for: TransportFor) -> TransportFor:
+def with_direct_transport(node: Node | SharedNode, transport_for: TransportFor) -> TransportFor:
     """Wrap ``transport_for``, so that connections to ``node`` stay in the process."""
     node_url = normalize_url(node.url)
     if node_url.partition("://")[0] not in SOCKET_SCHEMES:
@@ -36,7 +37,7 @@ def with_direct_transport(node: Node, transport_for: TransportFor) -> TransportF
 class _DirectTransport:
     """Connects in the process if the node allows it, and otherwise through ``transport``."""
 
-    def __init__(self, node: Node, transport: Transport) -> None:
+    def __init__(self, node: Node | SharedNode, transport: Transport) -> None:
         self._node = node
         self._transport = transport
         self.schemes = transport.schemes

@@ -8,11 +8,14 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from paxos.logging.escape import escape_multiline
 from paxos.logging.setup import logger
-from paxos.runtime.node import Node
+
+if TYPE_CHECKING:
+    from paxos.embedding.shared import SharedNode
+    from paxos.runtime.node import Node
 
 EXIT_TIMEOUT_S = 2.0
 """How long the exit waits for standard error, and again for the log. Either may be blocked."""
@@ -20,7 +23,7 @@ EXIT_TIMEOUT_S = 2.0
 _STDERR_FD = 2
 
 
-def report_failure(node: Node, error: BaseException, *, must_exit: bool) -> None:
+def report_failure(node: Node | SharedNode, error: BaseException, *, must_exit: bool) -> None:
     """Pass a node's error to its client, and log it in case the program makes no further call."""
     node.client._record_node_failure(node.id, error)
     why = f"{type(error).__name__}: {error}"

@@ -26,6 +26,7 @@ from paxos.client.sync.client import Client as BlockingClient
 from paxos.core.config import Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
+from paxos.embedding.shared import SharedNode
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.runtime.lifecycle import LeadershipIterator
@@ -34,7 +35,7 @@ from paxos.runtime.removal import Removal
 
 R = TypeVar("R")
 
-NodeFactory = Callable[[], AbstractAsyncContextManager[Node]]
+NodeFactory = Callable[[], AbstractAsyncContextManager[Node | SharedNode]]
 """Opens a node and its client, inside the background thread's trio run."""
 
 STOP_TIMEOUT_S = 4.0
@@ -50,24 +51,25 @@ class _NodeOpener:
     def __init__(self, node_factory: NodeFactory) -> None:
         self._node_factory = node_factory
         self._scope = trio.CancelScope()
+        self.nodes: dict[Client, tuple[Node | SharedNode, trio.lowlevel.TrioToken]] = {}
+        """Each open node and its trio run. A shared node is opened again in a forked child."""
         # Whether the caller has stopped waiting. Only the caller's thread sets it, for good.
         self._is_abandoned = False
         # The node's trio run, or None until that has started. Only the node's thread sets it.
-        self.token: trio.lowlevel.TrioToken | None = None
-        self.node: Node
-        """The node, once it is open."""
+        self._token: trio.lowlevel.TrioToken | None = None
 
     @asynccontextmanager
     async def __call__(self) -> AsyncIterator[Client]:
         # This method sets the token and then reads ``_is_abandoned``. ``abandon`` sets that flag
         # and then reads the token, so at least one of the two threads sees the other's write.
-        self.token = trio.lowlevel.current_trio_token()
+        self._scope = scope = trio.CancelScope()
+        self._token = token = trio.lowlevel.current_trio_token()
         if not self._is_abandoned:
             node = None
             try:
-                with self._scope, unwrap_groups():
+                with scope, unwrap_groups():
                     async with self._node_factory() as node:
-                        self.node = node
+                        self.nodes[node.client] = node, token
                         threading.current_thread().name = f"paxos node {node.id}"
                         yield node.client
                         return
@@ -80,27 +82,43 @@ class _NodeOpener:
     def abandon(self) -> None:
         """Stop the node, even during startup, after the caller gave up opening it. Thread-safe."""
         self._is_abandoned = True
-        if self.token is not None:
+        if self._token is not None:
             with suppress(trio.RunFinishedError):
-                self.token.run_sync_soon(self._scope.cancel)
+                self._token.run_sync_soon(self._scope.cancel)
 
 
 class _NodeFacade:
     """The base class of the asyncio and blocking facades of a node in another thread."""
 
     def __init__(self, opener: _NodeOpener, thread: ClientThread) -> None:
-        self._thread = thread
-        self._trio_token = opener.token
-        self._node = node = opener.node
-        self.id = node.id
-        """The node's ID."""
-        self.part = node.part
-        """The member role that the node was started with."""
-        self.url = node.url
-        """The node's listen URL, with the port that was actually bound."""
-        if node.part is not Part.WITNESS:  # a client without a reader would block the event loop
+        self._opener = opener
+        self._first_thread = thread
+        if self.part is not Part.WITNESS:  # a client without a reader would block the event loop
             thread.enqueue(ImmediateRequest(thread.attach))
             thread.wake()
+
+    @property
+    def _thread(self) -> ClientThread:
+        return self._first_thread
+
+    @property
+    def _node(self) -> Node | SharedNode:
+        return self._opener.nodes[self._thread.client][0]
+
+    @property
+    def id(self) -> NodeId:
+        """The node's ID."""
+        return self._node.id
+
+    @property
+    def part(self) -> Part:
+        """The member role that the node was started with."""
+        return self._node.part
+
+    @property
+    def url(self) -> str:
+        """The node's listen URL, with the port that was actually bound."""
+        return self._node.url
 
     def __repr__(self) -> str:
         return repr(self._node)
@@ -123,18 +141,23 @@ class _NodeFacade:
     @property
     def applied_through(self) -> Slot:
         """The last slot applied to this node's state machines."""
+        if isinstance(self._node, SharedNode):
+            return int(self.status()["applied_through"])
         return self._call_in_node_thread(lambda: self._node.applied_through)
 
     def status(self) -> dict[str, Any]:
         """Return the node's status, as shown by ``paxos status``."""
+        if isinstance(self._node, SharedNode):  # its thread must stay free for a takeover
+            return self._start_call(self._node.fetch_status)[1].result()
         return self._call_in_node_thread(self._node.status)
 
     def _call_in_node_thread(self, function: Callable[[], R]) -> R:
         """Call a function in the node's thread, between two event loop iterations."""
         self._thread.check_not_forked()
         self._thread.check_can_wait()
+        _, token = self._opener.nodes[self._thread.client]
         try:
-            return trio.from_thread.run_sync(function, trio_token=self._trio_token)
+            return trio.from_thread.run_sync(function, trio_token=token)
         except trio.RunFinishedError:
             self._wait_stopped()
             raise RequestRefused("the node is closed") from None
@@ -287,15 +310,20 @@ class BlockingNode(_NodeFacade):
     Use ``paxos.blocking.open_node`` to create one.
     """
 
-    def __init__(self, node_factory: NodeFactory) -> None:
+    def __init__(self, node_factory: NodeFactory, *, shared: bool = False) -> None:
         opener = _NodeOpener(node_factory)
+        self._is_shared = shared
         try:
-            self.client = _NodeClient(opener, reopens=False)
+            self.client = _NodeClient(opener, reopens=shared)
             """A client of the cluster that reads from this node."""
         except BaseException:
             opener.abandon()
             raise
         super().__init__(opener, self.client.thread)
+
+    @property
+    def _thread(self) -> ClientThread:
+        return self.client.thread if self._is_shared else self._first_thread
 
     def wait_applied(self, slot: Slot) -> None:
         """Block until this node has applied ``slot``."""
@@ -375,6 +403,7 @@ class BlockingNode(_NodeFacade):
 class _NodeClient(BlockingClient):
     """The client of an embedded node. It stays open until the node is closed."""
 
+    _is_standalone = False
     _stops_when_collected = False  # peers and other clients use the node without this object
 
     @property

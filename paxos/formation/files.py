@@ -67,11 +67,11 @@ def open_locked_directory(directory: Path) -> Iterator[NodeFileSystem]:
         StorageError: The directory is in use, or cannot be written.
     """
     disk = RealDisk()
-    with _wrap_storage_errors(directory):
+    with wrap_storage_errors(directory):
         disk.make_directory(directory)
         lock = disk.lock(directory)
     try:
-        with _wrap_storage_errors(directory):
+        with wrap_storage_errors(directory):
             # A killed process may have renamed a file without making the new name durable.
             fsync_directory(directory)
         yield _RealFileSystem(directory)
@@ -85,16 +85,16 @@ class _RealFileSystem:
         self._pin = DirectoryPin(directory)
 
     def is_in_place(self) -> bool:
-        with _wrap_storage_errors(self._directory):
+        with wrap_storage_errors(self._directory):
             return self._pin.is_in_place
 
     def names(self) -> list[str]:
-        with _wrap_storage_errors(self._directory):
+        with wrap_storage_errors(self._directory):
             return sorted(os.listdir(self._directory))
 
     def exists(self, name: str) -> bool:
         # Only absence counts: a failing disk must not look like a lost one.
-        with _wrap_storage_errors(self._directory / name):
+        with wrap_storage_errors(self._directory / name):
             try:
                 (self._directory / name).stat()
             except (FileNotFoundError, NotADirectoryError):
@@ -102,7 +102,7 @@ class _RealFileSystem:
         return True
 
     def read(self, name: str) -> str:
-        with _wrap_storage_errors(self._directory / name):
+        with wrap_storage_errors(self._directory / name):
             return (self._directory / name).read_text(encoding="utf-8", errors="replace")
 
     def load(self) -> ClusterFile:
@@ -110,7 +110,7 @@ class _RealFileSystem:
 
     def write(self, name: str, text: str) -> None:
         temp_path = self._directory / f"{name}{TEMPORARY_SUFFIX}"
-        with _wrap_storage_errors(temp_path):
+        with wrap_storage_errors(temp_path):
             self._pin.check()
             temp_path.unlink(missing_ok=True)
             with create_private_file(temp_path) as file:
@@ -119,13 +119,13 @@ class _RealFileSystem:
             rename_durably(temp_path, self._directory / name)
 
     def rename(self, old: str, new: str) -> None:
-        with _wrap_storage_errors(self._directory / old):
+        with wrap_storage_errors(self._directory / old):
             self._pin.check()
             rename_durably(self._directory / old, self._directory / new)
 
     def remove(self, name: str) -> None:
         path = self._directory / name
-        with _wrap_storage_errors(path):
+        with wrap_storage_errors(path):
             self._pin.check()
             if path.is_dir():
                 shutil.rmtree(path)
@@ -154,7 +154,8 @@ class _RealFileSystem:
 
 
 @contextmanager
-def _wrap_storage_errors(path: Path) -> Iterator[None]:
+def wrap_storage_errors(path: Path) -> Iterator[None]:
+    """Turn an ``OSError`` into a ``StorageError`` that names ``path``."""
     try:
         yield
     except OSError as error:

@@ -147,7 +147,8 @@ def _lock_error(directory: Path, error: OSError) -> StorageError:
     location = " on this machine or another" if process is None else ""
     return DirectoryInUse(
         f"{directory}: {owner} is using this data directory{location}; stop it first, or use"
-        " another directory. A web server that embeds a node must run only one worker process"
+        " another directory. If these are the workers of a web server, pass shared=True to"
+        " open_node"
     )
 
 

@@ -26,6 +26,7 @@ from paxos.cluster import ClusterFile
 from paxos.core.config import Part
 from paxos.embedding import interface, node_thread
 from paxos.embedding.node_thread import AsyncioNode, BlockingNode
+from paxos.embedding.shared import SharedNode
 from paxos.runtime.client_requests import ClientRequestHandler
 from paxos.storage.base import DirectoryInUse
 from tests.embedding.flavors import FLAVORS, each_flavor
@@ -70,7 +71,7 @@ def file(short_lived_path: Path, free_ports: list[int]) -> ClusterFile:
     )
 
 
-@pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode])
+@pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode, SharedNode])
 def test_every_node_class_matches_the_declared_interface(other: type) -> None:
     names = {name for name in vars(interface.Node) if not name.startswith("_")}
     assert names - {"id"} <= set(dir(other))

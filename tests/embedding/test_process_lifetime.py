@@ -176,3 +176,61 @@ def test_dict_config_after_the_import_leaves_the_log_enabled(run_program: Run) -
         paxos.blocking.open_node(**node_options).close()
     """)
     assert "ready: node=1" in done.stderr
+
+
+@pytest.mark.parametrize("opening", ["open_client(url)", "open_node(**shared).client"])
+def test_threads_of_a_forked_child_all_get_answers_while_the_client_reopens(
+    run_program: Run, opening: str
+) -> None:
+    run_program(f"""
+        from concurrent.futures import ThreadPoolExecutor
+        from paxos.client.bridge.thread import ClientThread
+
+        shared = dict(node_options, shared=True)
+        node = paxos.blocking.open_node(**shared)
+        client = paxos.blocking.{opening}
+        if (child := os.fork()) == 0:
+            is_starting, has_gone_on, run = threading.Event(), threading.Event(), ClientThread._run
+            wake = ClientThread.wake
+
+            def run_after_the_second_caller(thread):
+                if is_starting.is_set():
+                    has_gone_on.set()
+                is_starting.set()
+                has_gone_on.wait()
+                run(thread)
+
+            ClientThread._run = run_after_the_second_caller
+            ClientThread.wake = lambda thread: (wake(thread), has_gone_on.set())
+            pool = ThreadPoolExecutor(2)
+            first = pool.submit(client.config.put, "a", 1)
+            is_starting.wait()
+            second = pool.submit(client.config.put, "b", 2)
+            os._exit(bool(first.exception(60) or second.exception(60)))
+        assert os.waitpid(child, 0)[1] == 0
+    """)
+
+
+def test_forked_child_of_a_shared_node_is_a_client_and_never_hosts(run_program: Run) -> None:
+    run_program("""
+        import time
+        from paxos.embedding import hosting
+
+        hosting.SILENCE_MAX_S = 3
+        node = paxos.blocking.open_node(**node_options, shared=True)
+        node.wait_leader()
+        reader, writer = os.pipe()
+        if (child := os.fork()) == 0:
+            node.client.config.put("k", 1)
+            assert (node.id, node.is_running, node.is_leader) == (1, True, False)
+            assert node.status()["role"] == "leader"
+            os.write(writer, b"x")
+            while node.is_running:  # until the parent has closed the node
+                time.sleep(0.01)
+            assert not os.path.exists("node/lock")
+            sys.exit(0)
+        os.close(writer)
+        assert os.read(reader, 1) == b"x"
+        node.close()
+        assert os.waitpid(child, 0)[1] == 0
+    """)

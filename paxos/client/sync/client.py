@@ -73,6 +73,7 @@ class Client(ClientFacade):
     the command is applied once or not at all.
     """
 
+    _is_standalone = True  # unless its thread also runs a node
     _stops_when_collected = True
 
     def __init__(self, opening: ClientFactory, *, reopens: bool = True) -> None:
@@ -80,7 +81,8 @@ class Client(ClientFacade):
         self._reopen_after_fork = reopens
         self._closed = False
         # Keyed by process ID, because a forked child inherits this object but not its threads.
-        self._threads = {os.getpid(): ClientThread(opening, standalone=reopens)}
+        standalone = reopens and self._is_standalone
+        self._threads = {os.getpid(): ClientThread(opening, standalone=standalone)}
         self._threads[os.getpid()].started.result()
         if self._stops_when_collected:
             weakref.finalize(self, _stop, self._threads).atexit = False  # see ``_stop_all``
@@ -288,14 +290,14 @@ class Client(ClientFacade):
                 raise RuntimeError(
                     f"this client's node or in-memory cluster runs in process"
                     f" {next(iter(self._threads))}, and this is process {pid}, forked from it."
-                    " Open it after the fork, or use open_client to connect from several processes"
+                    " Open it after the fork, pass shared=True to open_node, or use open_client"
                 )
             # No lock is used, because another thread could have held it during the fork.
             new_thread = ClientThread(self._client_factory, standalone=True)
+            new_thread.started.result()  # first, because it would lose another caller's wake-up
             thread = self._threads.setdefault(pid, new_thread)
-            if thread is not new_thread:
+            if thread is not new_thread or self._closed:
                 new_thread.stop()
-            thread.started.result()
         return thread
 
     def _enqueue_many(

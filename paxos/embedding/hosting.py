@@ -1,0 +1,322 @@
+"""The handover of a replica between the processes that open it with ``shared=True``.
+
+Every process has a client, which lives through all handovers. So the sessions of its commands in
+flight continue, and each command still takes effect once. The rules:
+
+1. The process that has the host's lock runs the replica. When it ends, another takes over.
+2. The replica runs the code of the newest process. A host with other code yields, and such
+   processes wait until the newer ones have ended. So a reload deploys its code when the first new
+   worker starts, and the old workers continue if that code is refused.
+3. In development mode, outdated code never runs again. The parent process of a reloader may have
+   imported the application too, and would otherwise take the data back to its old classes.
+4. A forked child never hosts, because it may be an orphan that outlives the service.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from dataclasses import replace
+
+import trio
+
+from paxos import cluster as cluster_file
+from paxos import peer_node
+from paxos.clocks import monotonic
+from paxos.cluster.machines import MachineInvalid, call_factory
+from paxos.directory_pin import DirectoryPin
+from paxos.embedding.node_client import attach_client, peer_entries
+from paxos.embedding.shared import SILENCE_MAX_S, SharedNode
+from paxos.embedding.workers import Serving, WorkerFiles, digest
+from paxos.exception_groups import unwrap_groups
+from paxos.formation.files import wrap_storage_errors
+from paxos.formation.settings import NodeSettings
+from paxos.logging.setup import logger
+from paxos.runtime.code_fingerprint import fingerprint_code
+from paxos.runtime.node import Node
+from paxos.service import StartOptions
+from paxos.storage.base import StorageFailed
+from paxos.storage.disk import RealDisk
+
+POLL_INTERVAL_S = 0.1
+
+TAKEOVER_DELAY_S = 0.25
+"""When a whole server stops, its other workers end within this time, and need not start first."""
+
+HEARTBEAT_INTERVAL_S = 1.0
+
+WAIT_REPORT_S = 5.0
+"""A process that is opening the node logs once that it has waited for the host this long."""
+
+SLOW_HANDOVER_S = 2.0
+"""The new host's requests wait this long. At over twice as much, its locks would expire."""
+
+FREQUENT_STARTS = 6
+FREQUENT_WINDOW_S = 600.0
+"""This many starts within this time are more than a few deployments cause."""
+
+_SERVE_ADVICE = "run the replica with `paxos serve`, and use open_client in the workers"
+
+
+class SharedOpener:
+    """Opens a ``SharedNode``. In a forked child, it opens one that never hosts.
+
+    Raises:
+        MachineInvalid: A state machine is an instance, or cannot be created.
+    """
+
+    def __init__(
+        self, settings: NodeSettings, options: StartOptions, on_wait: Callable[[str], None]
+    ) -> None:
+        for name, factory in (options.machines or {}).items():
+            if not callable(factory):
+                raise MachineInvalid(
+                    f"state machine {name!r} is an instance, but shared=True needs a new one for"
+                    " each handover: pass the class or function that creates it"
+                )
+        self._settings = settings
+        self._options = options
+        self._on_wait = on_wait
+        self._pid = os.getpid()
+        self._node: SharedNode | None = None
+
+    @asynccontextmanager
+    async def __call__(self) -> AsyncIterator[SharedNode]:
+        """Yield the node once the replica runs this process's code, or newer code."""
+        settings, node = self._settings, SharedNode(self._options.transport_for)
+        inherited = None if self._pid == os.getpid() else self._node
+        with ExitStack() as stack, unwrap_groups():
+            stack.callback(node.close)
+            code = "" if inherited else _identify_code(self._options)
+            with wrap_storage_errors(settings.data):
+                if not inherited:
+                    RealDisk().make_directory(settings.data)
+                files = stack.enter_context(closing(WorkerFiles(settings.data)))
+                worker = _Worker(node, files, settings, self._options, self._on_wait)
+                stack.callback(worker.leave)
+                if inherited:
+                    worker.inherit(inherited)
+                else:
+                    worker.join(code)
+                    self._node = node
+            async with trio.open_nursery() as nursery:
+                await nursery.start(node.lifecycle.guard, worker.run)
+                others = peer_entries(settings.placement, node.id)
+                # Inside, because a closing client may need a takeover to release its locks.
+                async with attach_client(node, node.file, others, self._options):
+                    yield node
+                nursery.cancel_scope.cancel()
+
+
+def _identify_code(options: StartOptions) -> str:
+    machines = {name: call_factory(name, each) for name, each in (options.machines or {}).items()}
+    try:
+        fingerprint = fingerprint_code(machines)
+    except Exception:  # noqa: BLE001 - the host logs it. Code that may be new must take over
+        fingerprint = str(os.getpid())
+    return digest((fingerprint, options.builtins, options.machines is None))
+
+
+def _compared_settings(settings: NodeSettings) -> dict[str, object]:
+    """Return the settings that must not depend on which process happens to be the host."""
+    return {
+        "url": settings.placement.url,
+        "peers": settings.placement.peers,
+        "cluster": settings.placement.cluster,
+        "listen": settings.listen,
+        "http": settings.http,
+        "archive": settings.archive,
+        "restore": settings.restore,
+        "tls": settings.tls,
+        "dev": settings.dev,
+        **settings.tuning.values,
+    }
+
+
+class _Worker:
+    """One process's part in the rules."""
+
+    def __init__(
+        self,
+        node: SharedNode,
+        files: WorkerFiles,
+        settings: NodeSettings,
+        options: StartOptions,
+        on_wait: Callable[[str], None],
+    ) -> None:
+        self._node = node
+        self._files = files
+        self._settings = settings
+        self._options = options
+        self._on_wait = on_wait
+        self._log = logger()
+        self._pin = DirectoryPin(settings.data)
+        self._membership = ExitStack()
+        self._code = ""  # empty unless this process may host
+        self._serving: Serving | None = None  # None until the node is open
+        self._heartbeat = -1
+        self._report_open: Callable[[], None] = lambda: None
+
+    def join(self, code: str) -> None:
+        """Become a process that may host."""
+        self._membership.enter_context(self._files.join(code, _compared_settings(self._settings)))
+        self._code = code
+
+    def leave(self) -> None:
+        """Never host again."""
+        self._code = ""
+        self._membership.close()
+
+    def inherit(self, parent: SharedNode) -> None:
+        """Take over what the parent process knew, so that a request need not wait for a host."""
+        node = self._node
+        node.id, node.part, node.url, node.file = parent.id, parent.part, parent.url, parent.file
+        self._serving = Serving("", digest(node.file.cluster), node.id, node.part)
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Host whenever it is this process's turn. Report the start once the node is open."""
+        self._report_open = task_status.started
+        if self._serving is not None:
+            self._read_heartbeat()
+            task_status.started()
+        report_at = trio.current_time() + WAIT_REPORT_S
+        while True:
+            with wrap_storage_errors(self._settings.data):
+                may_host = self._poll()
+            if may_host:
+                try:
+                    await self._host()
+                finally:
+                    self._files.stop_hosting()
+            elif self._serving is None:
+                reason = (
+                    f"another process is starting or stopping the node in {self._settings.data}"
+                )
+                self._on_wait(reason)
+                if trio.current_time() >= report_at:
+                    report_at = math.inf
+                    self._log.warning("waiting", why=reason)
+            await trio.sleep(POLL_INTERVAL_S)
+
+    def _poll(self) -> bool:
+        """Update the node from the files. Return whether this process has become the host."""
+        self._read_heartbeat()
+        if not self._code and self._serving is not None:
+            return False
+        if not self._pin.is_in_place:
+            raise StorageFailed(
+                f"{self._settings.data} was moved, deleted or mounted over while this process"
+                " shared it. Put the right directory in place, and restart the process"
+            )
+        newest_code = self._files.newest_code()
+        if newest_code == self._code and self._files.try_to_host():
+            return True
+        if newest_code != self._code and self._settings.dev and self._serving is not None:
+            self._log.info("a process with newer code runs the node from now on")
+            self.leave()
+        elif (serving := self._files.find_serving()) is not None and serving.code == newest_code:
+            self._use(serving)
+        return False
+
+    def _read_heartbeat(self) -> None:
+        if (heartbeat := self._files.read_heartbeat()) != self._heartbeat:
+            self._heartbeat = heartbeat
+            self._node.healthy_until = monotonic() + SILENCE_MAX_S if heartbeat else -math.inf
+
+    def _use(self, serving: Serving) -> None:
+        """Make the node describe a replica that has started, in this process or another."""
+        previous, node, settings = self._serving, self._node, self._settings
+        if serving == previous:
+            return
+        if previous is not None and serving.cluster != previous.cluster:
+            raise StorageFailed(
+                f"{settings.data} now belongs to another cluster than {node.file.cluster}, which"
+                " this process's client uses. Restart the process"
+            )
+        file = settings.tuning.apply(cluster_file.load(settings.data / cluster_file.FILE_NAME))
+        node.file = replace(file, tls=settings.tls or file.tls)
+        node.id, node.part = serving.node, serving.part
+        node.url = node.file.listens(node.id, settings.listen)
+        self._serving = serving
+        if previous is None:
+            self._read_heartbeat()
+            self._report_open()
+
+    async def _host(self) -> None:
+        """Run the replica until newer code arrives."""
+        node, is_takeover = self._node, self._serving is not None
+        if is_takeover:
+            await trio.sleep(TAKEOVER_DELAY_S)
+            if self._is_outdated():
+                return
+        started_at = trio.current_time()
+        on_wait = (lambda _: None) if is_takeover else self._on_wait
+        async with peer_node.run_from_peers(self._settings, self._options, on_wait) as running:
+            replica = running.node
+            serving = Serving(self._code, digest(running.file.cluster), replica.id, replica.part)
+            with ExitStack() as stack:
+                node.replica, replica.lifecycle.on_failure = replica, node.lifecycle.fail
+                stack.callback(setattr, node, "replica", None)
+                with wrap_storage_errors(self._settings.data):
+                    self._warn_of_cost(trio.current_time() - started_at if is_takeover else 0)
+                    stack.enter_context(self._beating(replica))
+                    stack.enter_context(self._files.announce(serving))
+                self._use(serving)
+                await self._serve(replica)
+                node.lifecycle.set_leader(False)
+                self._read_heartbeat()
+                self._log.info("handing the replica over", why="a process has newer code")
+
+    async def _serve(self, replica: Node) -> None:
+        lifecycle = self._node.lifecycle
+        while not self._is_outdated():
+            if replica.is_leader is not lifecycle.is_leader:
+                lifecycle.set_leader(replica.is_leader)
+            with trio.move_on_after(POLL_INTERVAL_S):
+                await replica.lifecycle.wait_for_leadership_change(lifecycle.is_leader)
+
+    def _is_outdated(self) -> bool:
+        with wrap_storage_errors(self._settings.data):
+            return self._files.newest_code() not in ("", self._code)
+
+    def _warn_of_cost(self, handover_s: float) -> None:
+        starts = self._files.count_start(FREQUENT_WINDOW_S)
+        if self._settings.dev:
+            return
+        if handover_s >= SLOW_HANDOVER_S:
+            self._log.warning(
+                "slow handover",
+                why=f"the replica took {handover_s:.1f} s to restart in this worker",
+                advice=_SERVE_ADVICE,
+            )
+        if starts >= FREQUENT_STARTS:
+            self._log.warning(
+                "frequent handovers",
+                why=f"the replica has started {starts} times in {FREQUENT_WINDOW_S / 60:g} minutes",
+                advice=f"recycle workers less often, or {_SERVE_ADVICE}",
+            )
+
+    @contextmanager
+    def _beating(self, replica: Node) -> Iterator[None]:
+        """Write the heartbeat in a thread, which a long migration in the node does not block."""
+        stopped = threading.Event()
+
+        def beat() -> None:
+            while not stopped.wait(HEARTBEAT_INTERVAL_S):
+                try:
+                    self._files.beat(is_healthy=replica.is_running)
+                except OSError as error:
+                    self._log.error("the heartbeat cannot be written", why=str(error))
+                    return
+
+        self._files.beat(is_healthy=True)
+        thread = threading.Thread(target=beat, name="paxos heartbeat", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopped.set()
+            thread.join()

@@ -1,0 +1,247 @@
+"""The files through which the processes that share a data directory decide which one hosts.
+
+| file in the data directory                    | a process holds its lock while it          |
+|-----------------------------------------------|--------------------------------------------|
+| ``workers.lock``                              | is the host: it starts or runs the replica |
+| ``workers.member.RANK.CODE.ID``               | may become the host                        |
+| ``workers.serving.CODE.CLUSTER.NODE.ROLE.ID`` | hosts a replica that has started           |
+
+The kernel releases the locks of a process that is killed, so a file without a lock means nothing,
+and nothing here is fsynced. Safety does not depend on these files: the replica still takes the
+directory's own lock. What decides is in the names, because a node must start on a full disk.
+
+The host also sets the modification time of ``workers.lock`` as its heartbeat.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import os
+import secrets
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos.core.config import Part
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.ids import NodeId
+from paxos.forks import close_descriptor, open_descriptor
+
+HOST_LOCK = "workers.lock"
+_MEMBER = "workers.member."
+_SERVING = "workers.serving."
+
+_FLAGS = os.O_RDWR | os.O_CLOEXEC
+_CONTENT_BYTES_MAX = 65_536
+
+
+class Member(NamedTuple):
+    """A process that may host. One that starts later has a higher rank."""
+
+    rank: int
+    code: str
+    id: str
+
+
+class Serving(NamedTuple):
+    """A replica that has started. ``cluster`` is the ``digest`` of the cluster's ID."""
+
+    code: str
+    cluster: str
+    node: NodeId
+    part: Part
+
+
+def digest(value: object) -> str:
+    """Return a short text that tells values apart, suits a file name, and reveals no secret."""
+    return blake2b(repr(value).encode(), digest_size=8).hexdigest()
+
+
+class WorkerFiles:
+    """One process's use of the files. Its methods raise ``OSError`` if the directory is unusable.
+
+    A forked child drops the descriptors, so it holds none of its parent's locks.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._host_lock = open_descriptor(directory / HOST_LOCK, _FLAGS | os.O_CREAT, 0o600)
+
+    def close(self) -> None:
+        """Close the host's lock file."""
+        close_descriptor(self._host_lock)
+
+    # --- members ----------------------------------------------------------------------------------
+
+    @contextmanager
+    def join(self, code: str, settings: Mapping[str, object]) -> Iterator[None]:
+        """Be the newest member for the duration of the context.
+
+        Raises:
+            ConfigurationInvalid: Another member has other ``settings``.
+        """
+        digests = {name: digest(value) for name, value in settings.items()}
+        members = self._list_members()
+        for each in (*map(_member_name, members), *self._list(_SERVING)):
+            self._remove_if_stale(each)
+        rank = max((each.rank for each in members), default=0) + 1
+        name = _member_name(Member(rank, code, _new_id()))
+        # Before joining, so that a refused process does not make the host yield. And afterwards,
+        # because of two processes that join at once, at least one then sees the other.
+        self._check_settings(digests)
+        with self._hold(name, json.dumps(digests)):
+            self._check_settings(digests)
+            yield
+
+    def newest_code(self) -> str:
+        """Return the code of the member that joined last, or "" if there is none."""
+        live = (
+            each for each in reversed(self._list_members()) if self._is_held(_member_name(each))
+        )
+        return next((each.code for each in live), "")
+
+    def _list_members(self) -> list[Member]:
+        members = []
+        for name in self._list(_MEMBER):
+            with suppress(ValueError):  # it is not one of ours
+                rank, code, member_id = name.removeprefix(_MEMBER).split(".")
+                members.append(Member(int(rank), code, member_id))
+        return sorted(members)
+
+    def _check_settings(self, digests: Mapping[str, str]) -> None:
+        for member in self._list_members():
+            name = _member_name(member)
+            try:
+                theirs = json.loads((self._directory / name).read_bytes())
+            except (FileNotFoundError, ValueError):
+                continue  # it has left, is about to write, or has found the disk full
+            keys = sorted(k for k in {*digests, *theirs} if digests.get(k) != theirs.get(k))
+            if keys and self._is_held(name):
+                raise ConfigurationInvalid(
+                    f"process {member.id.partition('-')[0]} shares {self._directory} with another"
+                    f" value for {' and '.join(keys)}. Give every worker the same settings. To"
+                    " change one, stop all workers first: a reload is not enough. For another"
+                    " replica, use another directory"
+                )
+
+    # --- the host ---------------------------------------------------------------------------------
+
+    def try_to_host(self) -> bool:
+        """Take the host's lock, unless another process has it."""
+        return _try_lock(self._host_lock, fcntl.LOCK_EX)
+
+    def stop_hosting(self) -> None:
+        """Release the host's lock."""
+        fcntl.flock(self._host_lock, fcntl.LOCK_UN)
+
+    @contextmanager
+    def announce(self, serving: Serving) -> Iterator[None]:
+        """Tell the other processes about the replica for the duration of the context."""
+        code, cluster, node, part = serving
+        with self._hold(f"{_SERVING}{code}.{cluster}.{node}.{part.name}.{_new_id()}"):
+            yield
+
+    def find_serving(self) -> Serving | None:
+        """Return what the host has announced, or None while no replica has started."""
+        for name in filter(self._is_held, self._list(_SERVING)):
+            code, cluster, node, part, _ = name.removeprefix(_SERVING).split(".")
+            return Serving(code, cluster, int(node), Part[part])
+        return None
+
+    def beat(self, *, is_healthy: bool) -> None:
+        """Write the host's heartbeat."""
+        if is_healthy:
+            os.utime(self._host_lock)
+        else:
+            os.utime(self._host_lock, (0, 0))
+
+    def read_heartbeat(self) -> int:
+        """Return a value that changes with each heartbeat, or 0 if the replica hangs."""
+        return os.fstat(self._host_lock).st_mtime_ns
+
+    def count_start(self, window_s: float) -> int:
+        """Record that the host starts the replica. Return how many starts are that recent."""
+        now = time.time()
+        starts = [now]
+        for word in os.pread(self._host_lock, _CONTENT_BYTES_MAX, 0).split():
+            with suppress(ValueError):  # it is torn
+                if 0 <= now - int(word) < window_s:
+                    starts.append(int(word))
+        _write_unless_full(self._host_lock, " ".join(str(int(each)) for each in starts))
+        return len(starts)
+
+    # --- files that count while they are locked ---------------------------------------------------
+
+    def _list(self, prefix: str) -> list[str]:
+        return [name for name in os.listdir(self._directory) if name.startswith(prefix)]
+
+    @contextmanager
+    def _hold(self, name: str, content: str = "") -> Iterator[None]:
+        path, pid = self._directory / name, os.getpid()
+        while True:
+            descriptor = open_descriptor(path, _FLAGS | os.O_CREAT, 0o600)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX)  # others lock it only for a test
+                if os.fstat(descriptor).st_nlink:  # or another process took it for a stale one
+                    try:
+                        _write_unless_full(descriptor, content)
+                        yield
+                    finally:
+                        if pid == os.getpid():  # a forked child may collect this generator
+                            path.unlink(missing_ok=True)
+                    return
+            finally:
+                close_descriptor(descriptor)
+
+    @contextmanager
+    def _test(self, name: str) -> Iterator[bool]:
+        """Yield whether a process holds a file. If not, none can until the context ends."""
+        try:
+            descriptor = open_descriptor(self._directory / name, os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            descriptor = None
+        try:
+            yield descriptor is not None and not _try_lock(descriptor, fcntl.LOCK_SH)
+        finally:
+            if descriptor is not None:
+                close_descriptor(descriptor)
+
+    def _is_held(self, name: str) -> bool:
+        with self._test(name) as is_held:
+            return is_held
+
+    def _remove_if_stale(self, name: str) -> None:
+        with self._test(name) as is_held:
+            if not is_held:
+                (self._directory / name).unlink(missing_ok=True)
+
+
+def _new_id() -> str:
+    """No name is used twice, so a stale file cannot come to life while it is being deleted."""
+    return f"{os.getpid()}-{secrets.token_hex(4)}"
+
+
+def _member_name(member: Member) -> str:
+    return _MEMBER + ".".join(map(str, member))
+
+
+def _try_lock(descriptor: int, kind: int) -> bool:
+    try:
+        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _write_unless_full(descriptor: int, text: str) -> None:
+    try:
+        os.ftruncate(descriptor, 0)
+        os.pwrite(descriptor, text.encode(), 0)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise

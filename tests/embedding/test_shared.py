@@ -1,0 +1,371 @@
+"""Handles that share a replica. Locks belong to open files, so one process can hold them all."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+import paxos
+from paxos import typed
+from paxos.embedding import hosting
+from paxos.runtime import watchdog
+from paxos.storage.base import DirectoryInUse, StorageFailed
+from tests.cli.replicas import paxos as run_paxos
+from tests.embedding.flavors import each_flavor
+from tests.waiting import HANG_GUARD_S, until, wait_until
+
+HANGING, GO_ON = threading.Event(), threading.Event()
+
+
+@dataclass
+class Counter(typed.State):
+    total: int = 0
+
+
+@dataclass(frozen=True)
+class Add(typed.Command[Counter, int]):
+    def apply(self, state, at):
+        state.total += 1
+        return state.total
+
+
+@dataclass(frozen=True)
+class Double(typed.Command[Counter, int]):
+    def apply(self, state, at):
+        state.total *= 2
+        return state.total
+
+
+@dataclass(frozen=True)
+class Hang(typed.Query[Counter, int], background=False):
+    def answer(self, state):
+        HANGING.set()
+        GO_ON.wait()
+        return state.total
+
+
+def machine():
+    return typed.Machine(Counter, Add, Hang, version=1)
+
+
+def newer_machine():
+    return typed.Machine(Counter, Add, Hang, Double, version=2)
+
+
+def broken_machine():
+    @dataclass(frozen=True)
+    class Add(typed.Command[Counter, int]):
+        def apply(self, state, at):
+            state.total += 10
+            return state.total
+
+    return typed.Machine(Counter, Add, Hang, version=1)
+
+
+class Fragile:
+    def apply(self, command, at):
+        return b""
+
+    def query(self, query):
+        return b""
+
+    def snapshot(self):
+        return []
+
+    def restore(self, chunks):
+        pass
+
+
+@pytest.fixture
+def options(short_lived_path, free_ports):
+    url = f"tcp://127.0.0.1:{free_ports[0]}"
+    data = short_lived_path / "data"
+    return {"data": data, "url": url, "peers": [], "machines": {"m": machine}, "shared": True}
+
+
+@pytest.fixture
+def open_worker(options):
+    with ExitStack() as stack:
+
+        def open_worker(**changes):
+            node = paxos.blocking.open_node(**options | changes)
+            stack.callback(lambda: node.failure or node.close())
+            return node
+
+        yield open_worker
+
+
+def submit(node, command):
+    return typed.BlockingClient(node.client, "m").submit(command, timeout=HANG_GUARD_S)
+
+
+@each_flavor
+def test_worker_that_does_not_host_has_the_whole_interface(run, options):
+    async def main(open_node):
+        async with open_node(**options) as node:
+            assert (node.id, node.url, node.part) == (host.id, host.url, host.part)
+            assert (node.is_running, node.is_leader, node.failure) == (True, False, None)
+            assert await node.wait_leader() == 1
+            await node.wait_applied(slot := host.applied_through)
+            assert node.applied_through >= slot
+            assert node.status()["role"] == "leader"
+            with pytest.raises(paxos.ConfigurationInvalid, match="shared=True"):
+                await node.wait_status(lambda _: True)
+        assert not node.is_running
+        with pytest.raises(paxos.RequestRefused, match="closed"):
+            node.status()
+
+    with paxos.blocking.open_node(**options) as host:
+        submit(host, Add())
+        run(main)
+        assert host.is_leader
+
+
+@pytest.mark.slow
+@each_flavor
+def test_worker_takes_over_with_the_same_client(run, options):
+    async def main(open_node):
+        host = paxos.blocking.open_node(**options)
+        async with open_node(**options) as node:
+            changes = aiter(node.leadership())
+            assert await anext(changes) is False
+            first = await node.client.read_barrier()
+            host.close()
+            assert node.is_running
+            assert await anext(changes) is True
+            assert await node.client.read_barrier() >= first
+            assert node.is_leader
+            assert not host.is_leader
+
+    run(main)
+
+
+@pytest.mark.slow
+def test_commands_in_flight_take_effect_once_through_handovers(open_worker):
+    def write(node):
+        results = []
+        while not done.is_set():
+            results.append(submit(node, Add()))
+        return results
+
+    done = threading.Event()
+    hosts = [open_worker() for _ in range(3)]
+    writer = open_worker()
+    with ThreadPoolExecutor(4) as pool:
+        futures = [pool.submit(write, writer) for _ in range(4)]
+        try:
+            while hosts:
+                wait_until(lambda: any(node.is_leader for node in (*hosts, writer)))
+                assert sum(node.is_leader for node in (*hosts, writer)) <= 1
+                host = max(hosts, key=lambda node: node.is_leader)
+                hosts.remove(host)
+                host.close()
+            wait_until(lambda: writer.is_leader)
+        finally:
+            done.set()
+    results = sorted(total for future in futures for total in future.result())
+    assert results == list(range(1, submit(writer, Add())))
+
+
+@pytest.mark.slow
+def test_lock_of_a_worker_survives_a_handover(open_worker):
+    host, worker = open_worker(builtins=True), open_worker(builtins=True)
+    with worker.client.lock("nightly") as lock:
+        host.close()
+        wait_until(lambda: worker.is_leader)
+        worker.client.config.put("k", lock.token)
+
+
+@pytest.mark.slow
+def test_newer_code_hosts_at_once_and_older_workers_stay_clients(open_worker):
+    old_host, old_worker = open_worker(), open_worker()
+    assert submit(old_worker, Add()) == 1
+    new_host = open_worker(machines={"m": newer_machine})
+    assert not old_host.is_leader
+    assert submit(new_host, Double()) == 2
+    new_worker = open_worker(machines={"m": newer_machine})
+    assert new_host.is_leader  # the same code causes no handover
+    new_host.close()
+    wait_until(lambda: new_worker.is_leader)
+    assert [submit(node, Add()) for node in (old_host, old_worker)] == [3, 4]
+    assert all(node.is_running for node in (old_host, old_worker))
+    assert ("another process" in repr(old_host), "this process" in repr(new_worker)) == (True, True)
+
+
+@pytest.mark.slow
+def test_older_workers_continue_if_newer_code_is_refused(open_worker):
+    host = open_worker()
+    assert submit(host, Add()) == 1
+    with pytest.raises(paxos.ConfigurationInvalid, match="does not reproduce"):
+        open_worker(machines={"m": broken_machine})
+    assert submit(host, Add()) == 2
+    assert host.is_leader
+
+
+@pytest.mark.slow
+def test_outdated_code_never_hosts_again_in_development_mode(open_worker, options):
+    parent = open_worker(dev=True)
+    submit(parent, Add())
+    for total in (2, 4):
+        with open_worker(dev=True, machines={"m": newer_machine}) as child:
+            assert submit(child, Double()) == total
+        assert not list(options["data"].glob("workers.member.*"))
+    assert (parent.failure, parent.is_leader) == (None, False)
+
+
+@pytest.mark.parametrize(
+    ("change", "name"),
+    [
+        ({"url": "tcp://127.0.0.1:9"}, "listen and peers and url"),
+        ({"http": "127.0.0.1:9"}, "http"),
+        ({"settings": {"election_timeout_s": 2.0}}, "election_timeout_s"),
+        ({"dev": True}, "dev"),
+    ],
+)
+def test_worker_with_other_settings_is_refused_without_a_handover(open_worker, change, name):
+    host = open_worker()
+    submit(host, Add())
+    with pytest.raises(paxos.ConfigurationInvalid, match=f"process {os.getpid()} .* for {name}\\."):
+        open_worker(**change, machines={"m": newer_machine})
+    assert host.is_leader
+
+
+def test_settings_can_change_once_all_workers_have_ended(open_worker, options):
+    open_worker().close()
+    assert [each.name for each in options["data"].glob("workers.*")] == ["workers.lock"]
+    for name in ("member.7.code.1-a", "serving.code.cluster.1.VOTER.1-a"):  # of a killed process
+        (options["data"] / f"workers.{name}").write_text('{"url": "other"}')
+    (options["data"] / "workers.lock").write_bytes(b"\0\xff torn")
+    assert submit(open_worker(settings={"election_timeout_s": 2.0}), Add()) == 1
+    assert not list(options["data"].glob("workers.*.1-a"))
+
+
+@pytest.mark.parametrize("is_first_shared", [False, True])
+def test_directory_in_use_names_the_option(open_worker, is_first_shared):
+    open_worker(shared=is_first_shared)
+    with pytest.raises(DirectoryInUse, match="shared=True"):
+        open_worker(shared=not is_first_shared)
+
+
+def test_instance_and_cluster_file_are_refused(options):
+    with pytest.raises(paxos.ConfigurationInvalid, match="pass the class or function"):
+        paxos.blocking.open_node(**options | {"machines": {"m": Fragile()}})
+    assert not options["data"].exists()
+    file = paxos.cluster.bootstrap_cluster(options["data"], replicas=1, machines={})
+    with pytest.raises(paxos.ConfigurationInvalid, match="needs data, url and peers"):
+        paxos.blocking.open_node(file, 1, shared=True)
+
+
+def test_worker_starts_although_its_files_cannot_be_written(open_worker, monkeypatch):
+    def pwrite(descriptor, data, offset):
+        if threading.current_thread().name == "paxos client" and data[:1] in b"{0123456789":
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return real_pwrite(descriptor, data, offset)
+
+    open_worker().close()
+    real_pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwrite", pwrite)
+    assert [submit(open_worker(), Add()) for _ in range(2)] == [1, 2]
+
+
+@pytest.mark.slow
+def test_health_check_fails_in_every_worker_while_the_replica_hangs(open_worker, monkeypatch):
+    monkeypatch.setattr(watchdog, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(hosting, "HEARTBEAT_INTERVAL_S", 0.01)
+    HANGING.clear()
+    GO_ON.clear()
+    host, worker = open_worker(), open_worker()
+    with ThreadPoolExecutor(1) as pool:
+        read = pool.submit(typed.BlockingClient(worker.client, "m").read, Hang(), timeout=120)
+        try:
+            wait_until(lambda: not (host.is_running or worker.is_running))
+        finally:
+            GO_ON.set()
+        assert read.result() == 0
+    wait_until(lambda: host.is_running and worker.is_running)
+
+
+@pytest.mark.slow
+def test_health_check_fails_while_no_process_runs_the_replica(open_worker, monkeypatch):
+    monkeypatch.setattr(hosting, "SILENCE_MAX_S", 1.5)
+    monkeypatch.setattr(hosting, "TAKEOVER_DELAY_S", HANG_GUARD_S)
+    host, worker = open_worker(), open_worker()
+    host.close()
+    wait_until(lambda: not worker.is_running)
+    assert worker.failure is None
+
+
+@pytest.mark.slow
+def test_failed_takeover_fails_the_worker(open_worker, options):
+    host, worker = open_worker(), open_worker()
+    submit(worker, Add())
+    (options["data"] / "cluster.toml").write_text("not a cluster file")
+    host.close()
+    wait_until(lambda: worker.failure)
+    assert not worker.is_running
+    with pytest.raises(paxos.NodeFailed, match=r"cluster\.toml"):
+        submit(worker, Add())
+
+
+@pytest.mark.slow
+def test_deleted_directory_fails_the_workers_instead_of_forming_a_cluster(open_worker, options):
+    workers = [open_worker(), open_worker()]
+    options["data"].rename(moved := options["data"].with_name("moved"))
+    shutil.rmtree(moved)
+    wait_until(lambda: all(isinstance(node.failure, StorageFailed) for node in workers))
+    assert not options["data"].exists()
+
+
+@pytest.mark.slow
+def test_slow_and_frequent_handovers_name_paxos_serve(open_worker, monkeypatch, caplog):
+    monkeypatch.setattr(hosting, "SLOW_HANDOVER_S", 1e-9)
+    monkeypatch.setattr(hosting, "FREQUENT_STARTS", 2)
+    caplog.set_level(logging.WARNING, "paxos")
+    host, worker = open_worker(), open_worker()
+    assert "handover" not in caplog.text
+    host.close()
+    wait_until(lambda: worker.is_leader)
+    for event in ("slow handover", "frequent handovers"):
+        wait_until(lambda e=event: any(e in m and "paxos serve" in m for m in caplog.messages))
+
+
+@pytest.mark.slow
+def test_workers_use_mutual_tls_with_the_certificate_of_the_node(open_worker, options):
+    ca = options["data"].parent / "ca"
+    assert run_paxos("cert", "init", "--shared", str(ca)).exit_code == 0
+    bundle = ca / "tls/node-any.pem"
+    host, worker = open_worker(tls_cert=bundle), open_worker(tls_cert=bundle)
+    assert worker.url.startswith("tls://")
+    assert submit(worker, Add()) == 1
+    assert worker.status()["certificate"]["name"] == "node any"
+    with pytest.raises(paxos.ConfigurationInvalid, match="another value for tls"):
+        open_worker()
+    host.close()
+    assert submit(worker, Add()) == 2
+
+
+@pytest.mark.slow
+def test_workers_that_open_at_once_all_get_one_replica(options):
+    async def main():
+        async def work():
+            async with AsyncExitStack() as stack:
+                nodes.append(node := await stack.enter_async_context(paxos.open_node(**options)))
+                totals.append(await typed.Client(node.client, "m").submit(Add()))
+                await until(lambda: len(totals) == 4)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(work)
+
+    nodes, totals = [], []
+    trio.run(main)
+    assert sorted(totals) == [1, 2, 3, 4]
