@@ -36,7 +36,12 @@ from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.node_client import attach_client, peer_entries
 from paxos.embedding.signals import watch_stop_signals
-from paxos.formation.settings import NodeSettings, read_file_node_archive, read_settings
+from paxos.formation.settings import (
+    NodeSettings,
+    read_file_node_archive,
+    read_settings,
+    tune_file_node,
+)
 from paxos.runtime.node import Node
 from paxos.security.options import TlsOptions
 from paxos.service import StartOptions
@@ -256,7 +261,8 @@ def resolve_node_source(
     if archive is None and file.storage == "memory":
         archive = ""  # a test must not write to the archive that its environment names
     archive_settings = read_file_node_archive(archive, file.data_directory(node))
-    return _ClusterFileNode(read_tuning(settings).apply(file), node, url, archive_settings)
+    file = tune_file_node(file, node, read_tuning(settings))
+    return _ClusterFileNode(file, node, url, archive_settings)
 
 
 def _check_usable_from_thread(source: _NodeSource) -> None:

@@ -23,9 +23,9 @@ from dataclasses import replace
 
 import trio
 
-from paxos import cluster as cluster_file
 from paxos import peer_node
 from paxos.clocks import monotonic
+from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, load
 from paxos.cluster.machines import MachineInvalid, call_factory
 from paxos.directory_pin import DirectoryPin
 from paxos.embedding.node_client import attach_client, peer_entries
@@ -127,7 +127,6 @@ def _compared_settings(settings: NodeSettings) -> dict[str, object]:
         "peers": settings.placement.peers,
         "cluster": settings.placement.cluster,
         "listen": settings.listen,
-        "http": settings.http,
         "archive": settings.archive,
         "restore": settings.restore,
         "tls": settings.tls,
@@ -174,7 +173,7 @@ class _Worker:
         """Take over what the parent process knew, so that a request need not wait for a host."""
         node = self._node
         node.id, node.part, node.url, node.file = parent.id, parent.part, parent.url, parent.file
-        self._serving = Serving("", digest(node.file.cluster), node.id, node.part)
+        self._serving = Serving("", node.file.cluster, node.id, node.part)
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Host whenever it is this process's turn. Report the start once the node is open."""
@@ -215,7 +214,6 @@ class _Worker:
         if newest_code == self._code and self._files.try_to_host():
             return True
         if newest_code != self._code and self._settings.dev and self._serving is not None:
-            self._log.info("a process with newer code runs the node from now on")
             self.leave()
         elif (serving := self._files.find_serving()) is not None and serving.code == newest_code:
             self._use(serving)
@@ -236,7 +234,13 @@ class _Worker:
                 f"{settings.data} now belongs to another cluster than {node.file.cluster}, which"
                 " this process's client uses. Restart the process"
             )
-        file = settings.tuning.apply(cluster_file.load(settings.data / cluster_file.FILE_NAME))
+        path = settings.data / FILE_NAME
+        if settings.dev:  # its directory has no such file
+            entry = NodeEntry(serving.node, settings.placement.url, "", 0)
+            file = ClusterFile(path, serving.cluster, (entry,), {})
+        else:
+            file = load(path)
+        file = settings.tuning.apply(file)
         node.file = replace(file, tls=settings.tls or file.tls)
         node.id, node.part = serving.node, serving.part
         node.url = node.file.listens(node.id, settings.listen)
@@ -256,7 +260,7 @@ class _Worker:
         on_wait = (lambda _: None) if is_takeover else self._on_wait
         async with peer_node.run_from_peers(self._settings, self._options, on_wait) as running:
             replica = running.node
-            serving = Serving(self._code, digest(running.file.cluster), replica.id, replica.part)
+            serving = Serving(self._code, running.file.cluster, replica.id, replica.part)
             with ExitStack() as stack:
                 node.replica, replica.lifecycle.on_failure = replica, node.lifecycle.fail
                 stack.callback(setattr, node, "replica", None)
@@ -268,7 +272,7 @@ class _Worker:
                 await self._serve(replica)
                 node.lifecycle.set_leader(False)
                 self._read_heartbeat()
-                self._log.info("handing the replica over", why="a process has newer code")
+                self._log.info("handover", why="a process with newer code has started")
 
     async def _serve(self, replica: Node) -> None:
         lifecycle = self._node.lifecycle

@@ -49,7 +49,7 @@ class Member(NamedTuple):
 
 
 class Serving(NamedTuple):
-    """A replica that has started. ``cluster`` is the ``digest`` of the cluster's ID."""
+    """A replica that has started."""
 
     code: str
     cluster: str

@@ -171,9 +171,9 @@ _LOGGER_NAME = "paxos"
 def _should_emit(record: logging.LogRecord) -> bool:
     """Keep warnings from Python's last-resort handler: an ordinary failover causes several.
 
-    The exception is why a node waits, since its program would otherwise hang without a word.
+    The exceptions say why requests wait, since the program would otherwise stall without a word.
     """
-    is_wait = str(record.msg).startswith("waiting: ")
+    is_wait = str(record.msg).startswith(("waiting: ", "slow handover: ", "frequent handovers: "))
     return (
         record.levelno >= logging.ERROR or is_wait or logging.getLogger(_LOGGER_NAME).hasHandlers()
     )
