@@ -22,6 +22,7 @@ from paxos.cluster.machines import MachineFactory
 from paxos.connect import target_from_environment
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
+from paxos.refusals import ShortRefusals
 from paxos.security.options import TlsOptions
 from paxos.service import StartOptions
 
@@ -107,7 +108,7 @@ def open_local(
     Raises:
         MachineInvalid: As for ``paxos.open_local``.
     """
-    factory = partial(service.open_local, machines, replicas, builtins=builtins, timeout=timeout)
+    factory = service.prepare_local(machines, replicas, builtins=builtins, timeout=timeout)
     return Client(factory, reopens=False)
 
 
@@ -156,4 +157,5 @@ def open_node(
         **tls,
     )
     options = StartOptions(machines=machines, builtins=builtins, exit_on_failure=exit_on_failure)
-    return embedding.run_in_thread(source, options, shared=shared)
+    with ShortRefusals():
+        return embedding.run_in_thread(source, options, shared=shared)

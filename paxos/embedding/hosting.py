@@ -35,6 +35,7 @@ from paxos.exception_groups import unwrap_groups
 from paxos.formation.files import wrap_storage_errors
 from paxos.formation.settings import NodeSettings
 from paxos.logging.setup import logger
+from paxos.loop_clock import ignore_pauses
 from paxos.runtime.code_fingerprint import fingerprint_code
 from paxos.runtime.node import Node
 from paxos.service import StartOptions
@@ -88,6 +89,8 @@ class SharedOpener:
         """Yield the node once the replica runs this process's code, or newer code."""
         settings, node = self._settings, SharedNode(self._options.transport_for)
         inherited = None if self._pid == os.getpid() else self._node
+        if settings.dev:
+            ignore_pauses()  # now, because the client exists before a takeover
         with ExitStack() as stack, unwrap_groups():
             stack.callback(node.close)
             code = "" if inherited else _identify_code(self._options)
