@@ -120,7 +120,11 @@ class ScanResult(NamedTuple):
 
 
 def scan_code(
-    functions: Iterable[Any], classes: Iterable[type] = (), methods: Iterable[tuple[type, str]] = ()
+    functions: Iterable[Any],
+    classes: Iterable[type] = (),
+    methods: Iterable[tuple[type, str]] = (),
+    *,
+    skips_special_methods: bool = False,
 ) -> ScanResult:
     """Scan the code that replicas run.
 
@@ -129,8 +133,10 @@ def scan_code(
         classes: The state, followed by the classes in its fields. A method of one counts if any
             scanned code names it.
         methods: The classes and names of methods that replicas call.
+        skips_special_methods: Whether another scan covers those of ``classes``, such as
+            ``__eq__``. They take most of the time of a small scan.
     """
-    roots = list(functions), list(classes), list(methods)
+    roots = list(functions), list(classes), list(methods), skips_special_methods
     # A command's tasks and constants count wherever they are, and logged results depend on that.
     scan = _run_scan(*roots, is_for_findings=False)
     findings = _run_scan(*roots, is_for_findings=True).findings if scan.findings else []
@@ -149,12 +155,15 @@ def _run_scan(
     functions: list[Any],
     classes: list[type],
     methods: list[tuple[type, str]],
+    skips_special_methods: bool,
     *,
     is_for_findings: bool,
 ) -> _Scan:
     roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
     scan = _Scan(map(package_of, roots), is_for_findings)
-    for each in classes:
+    if skips_special_methods:
+        scan.classes += filter(scan.is_user_code, dict.fromkeys(classes))
+    for each in () if skips_special_methods else classes:
         scan.add_class(each)
     for each in functions:
         if hazard := _find_hazard(each):

@@ -29,7 +29,8 @@ from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import get_codec, index_requests, result_annotation
-from statemachines.typed.schema import schema_of
+from statemachines.typed.schema import Schema, schema_of
+from statemachines.typed.serialization import form_of
 from statemachines.typed.stopping import STOP_REQUEST, StopPoints
 from statemachines.typed.store import ObjectStore
 
@@ -86,8 +87,7 @@ class Generation:
         self.background_reads = {n: c for n, c in self._reads.items() if declared_background(c)}
         """The queries and watches that declare ``background=True``, by their encoded names."""
         self.hooks = OptionalHooks(self.layout.cls, self.requests)
-        self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
-        """The schema of each command's fields."""
+        self._command_forms = {name: form_of(each) for name, each in self.requests.commands.items()}
         self.commands_returning_datetimes = frozenset(
             name
             for name, each in self.requests.commands.items()
@@ -115,7 +115,12 @@ class Generation:
             flat_fields = [each.attribute for each in fields if not each.value_form.can_change]
             self.layout.constants = SharedConstants(scans, flat_fields, self._scanned_classes)
 
-    @property
+    @cached_property
+    def commands(self) -> dict[str, Schema]:
+        """The schema of each command's fields."""
+        return {name: copy.deepcopy(each.schema) for name, each in self._command_forms.items()}
+
+    @cached_property
     def _scanned_classes(self) -> tuple[type, ...]:
         fields = self.layout.fields.values()
         records = (cls for f in fields for cls in (*f.key_form.classes, *f.value_form.classes))
@@ -184,17 +189,19 @@ class Generation:
         methods |= {f"{n}.needs": (c, "needs") for n, c in self.hooks.custom_acl_commands.items()}
         factories = [each.default_factory for each in dataclasses.fields(state)]
         functions: list[Any] = [f for f in factories if callable(f) and f not in (dict, list)]
-        return {
+        scans = {
             _RECORDS: _scan_cached((), classes),
             **{name: self._scan_method(*each) for name, each in methods.items()},
             **{
                 f"migration {n}": scan_code([each], classes) for n, each in self._migrations.items()
             },
-            **({"defaults": scan_code(functions, classes)} if functions else {}),
         }
+        if functions:
+            scans["defaults"] = scan_code(functions, classes, skips_special_methods=True)
+        return scans
 
     def _list_findings(self) -> list[tuple[str, Finding]]:
-        # Every scan includes the special methods of the state's records.
+        # The other scans repeat the special methods of the state's records.
         common = self._scans[_RECORDS].findings
         findings = [
             (name, each)

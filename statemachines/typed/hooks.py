@@ -69,6 +69,8 @@ class OptionalHooks:
 
 def _method_signature(cls: type, name: str) -> inspect.Signature | None:
     """Return a method's signature as an instance sees it, or None if there is no such method."""
+    if not any(name in vars(each) for each in cls.__mro__):
+        return None
     if any(field.name == name for field in dataclasses.fields(cls)):
         return None
     member = inspect.getattr_static(cls, name, None)

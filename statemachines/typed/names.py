@@ -141,6 +141,8 @@ def declared_fields(record: Any) -> list[DeclaredField]:
 
 def _resolve_field(record: Any, name: str, annotation: Any) -> Any:
     """Resolve an annotation with the module and type arguments of the class that declares it."""
+    if type(annotation) is type:  # the common case, which has nothing to resolve
+        return annotation
     cls = get_origin(record) or record
     bases = list(generic_bases(cls, get_args(record)))
     owners = [each for each in bases if _declares(each[0], name)] or bases
@@ -181,6 +183,8 @@ def _convert_pydantic_field(info: Any) -> Any:
 
 
 def _annotated_name(annotation: Any, path: str) -> str | None:
+    if type(annotation) is type:
+        return None
     inner = get_args(annotation)
     if get_origin(annotation) is Annotated:
         for extra in inner[1:]:

@@ -236,7 +236,10 @@ def classes_in(annotation: Any) -> Iterator[type]:
     pending = [annotation]
     visited = []
     while pending:
-        annotation = unwrap_annotation(pending.pop())
+        annotation = pending.pop()
+        if type(annotation) is type and annotation in visited:  # as most fields are
+            continue
+        annotation = unwrap_annotation(annotation)
         if annotation in visited:
             continue
         visited.append(annotation)
@@ -256,7 +259,7 @@ def _fields_in(record: Any) -> Iterator[DeclaredField]:
     """Yield the fields of a record with the annotations that their defaults imply."""
     cls = get_origin(record) or record
     for each in declared_fields(record):
-        if get_origin(unwrap_annotation(each.annotation)) is dict and has_fixed_factory(cls, each):
+        if has_fixed_factory(cls, each) and get_origin(unwrap_annotation(each.annotation)) is dict:
             implied = annotation_of_default(each.annotation, each.default_factory())
             yield each._replace(annotation=implied)
         else:
