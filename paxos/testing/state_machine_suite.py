@@ -288,13 +288,15 @@ def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> 
     While the chunks are being read, the check applies commands, starts, drops and reads other
     snapshots, and restores the state machine.
     """
+    reference = factory()
+    run_all(reference, commands)
+    initial_chunks, final_chunks = chunks_of(factory()), chunks_of(reference)
     for snapshot_point in _snapshot_points(len(commands)):
+        before, after = commands[:snapshot_point], commands[snapshot_point:]
         for schedule in _INTERLEAVINGS:
-            _check_isolation(
-                factory, commands[:snapshot_point], commands[snapshot_point:], schedule
-            )
-        _check_concurrent_snapshots(factory, commands[:snapshot_point], commands[snapshot_point:])
-        _check_isolation_from_restore(factory, commands[:snapshot_point])
+            _check_isolation(factory, before, after, schedule, final_chunks)
+        _check_concurrent_snapshots(factory, before, after)
+        _check_isolation_from_restore(factory, before, initial_chunks)
 
 
 _INTERLEAVINGS: Sequence[Callable[[int], int]] = (
@@ -319,6 +321,7 @@ def _check_isolation(
     before: Sequence[bytes],
     after: Sequence[bytes],
     schedule: Callable[[int], int],
+    final_chunks: list[bytes],
 ) -> None:
     machine, at = factory(), stamps()
     for command in before:
@@ -337,9 +340,7 @@ def _check_isolation(
     _expect(chunks_read == expected, _ISOLATION_ERROR_TEXT)
     for command in rest:
         run(machine, command, next(at))
-    reference = factory()
-    run_all(reference, [*before, *after])
-    _expect(chunks_of(machine) == chunks_of(reference), "reading a snapshot changed the state")
+    _expect(chunks_of(machine) == final_chunks, "reading a snapshot changed the state")
 
 
 def _check_concurrent_snapshots(
@@ -371,12 +372,14 @@ def _check_concurrent_snapshots(
         _expect(_read(chunks) == expected_chunks, text)
 
 
-def _check_isolation_from_restore(factory: Factory, before: Sequence[bytes]) -> None:
+def _check_isolation_from_restore(
+    factory: Factory, before: Sequence[bytes], initial_chunks: list[bytes]
+) -> None:
     machine = factory()
     run_all(machine, before)
     expected = chunks_of(machine)
     chunks = machine.snapshot()
-    machine.restore(list(factory().snapshot()))
+    machine.restore(list(initial_chunks))
     _expect(_read(chunks) == expected, "a snapshot that is being read changes with a restore")
 
 
