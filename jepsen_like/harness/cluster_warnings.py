@@ -67,7 +67,10 @@ def describe_untested_commands(name: str, commands: Iterable[str], tally: Tally)
         if not tally.successes[each]
     ]
     heading = f"these commands of {name} never succeeded, so their effects were not tested:"
-    fix = "Raise --paxos-budget, or pass commands= with arguments that the state machine accepts."
+    fix = (
+        "Raise --paxos-budget, or pass commands= with arguments that the state machine accepts. If"
+        " they need existing records, assign those to machine.state in the test's factory."
+    )
     return ["\n".join([heading, *lines, fix])] if lines else []
 
 

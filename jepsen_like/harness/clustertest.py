@@ -88,6 +88,7 @@ def cluster_test(
 
     Args:
         machine: A class or function that creates a new state machine when called without arguments.
+            To begin with initial data, assign it to the ``state`` of a typed state machine there.
         commands: A Hypothesis strategy for the commands, as bytes or typed requests. Commands need
             not be unique, and the state machine may reject some of them. If it is omitted for a
             typed state machine, all omitted strategies are derived from the annotations, and

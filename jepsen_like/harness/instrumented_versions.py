@@ -95,7 +95,8 @@ class InstrumentedTypedMachine(InstrumentedVersionedMachine):
         slot, is_restoring = self._position()
         self._schema_activation = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
         if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
-            self._run(self._schema_activation)
+            initial_data = None if self.applied else self._oracle.initial_data
+            self._run(self._schema_activation._replace(initial_data=initial_data))
 
     def _new_machine(self) -> StateMachine:
         machine = super()._new_machine()

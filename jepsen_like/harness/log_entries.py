@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.machine_calls import Answer, call
+from jepsen_like.harness.machine_calls import Answer, Factory, call
 from jepsen_like.harness.properties import PropertyViolation, RequestText
 from paxos.core.state_machine import HasSchema, Stamp, StateMachine, migrate, pass_time
 
@@ -73,10 +73,14 @@ class Migration(NamedTuple):
 
 
 class Adoption(NamedTuple):
-    """The switch of a typed state machine to ``at.version`` and to the commands in ``schema``."""
+    """The switch of a typed state machine to ``at.version`` and to the commands in ``schema``.
+
+    With ``initial_data``, it then takes the state of a machine from that factory.
+    """
 
     schema: bytes
     at: Stamp
+    initial_data: Factory | None = None
 
     @property
     def key(self) -> object:
@@ -85,8 +89,15 @@ class Adoption(NamedTuple):
 
     def run(self, machine: StateMachine) -> Answer:
         """Switch the state machine."""
+        return call(self._switch, machine) or NO_RESULT
+
+    def _switch(self, machine: StateMachine) -> None:
         assert isinstance(machine, HasSchema)
-        return call(machine.adopt, self.at.version, self.schema) or NO_RESULT
+        machine.adopt(self.at.version, self.schema)
+        if self.initial_data is not None:
+            source = self.initial_data()
+            self._replace(initial_data=None)._switch(source)
+            machine.restore(source.snapshot())
 
     def __str__(self) -> str:
         return f"the activation of version {self.at.version} in slot {self.at.slot}"

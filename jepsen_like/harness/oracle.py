@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from jepsen_like.harness import properties
 from jepsen_like.harness.crashes import Crash, describe_crash
 from jepsen_like.harness.fast_forward import TimeOffsetTracker
+from jepsen_like.harness.initial_data import has_initial_data
 from jepsen_like.harness.log_entries import Command, LogEntry, Logged
-from jepsen_like.harness.machine_calls import Answer
+from jepsen_like.harness.machine_calls import Answer, Factory
 from jepsen_like.harness.properties import PropertyViolation, diff_snapshots, require
 from jepsen_like.harness.reference import ReferenceMachine
 from jepsen_like.harness.subject import MachineUnderTest
@@ -29,6 +30,8 @@ class Oracle:
         new: The reference for ``subject.factory``.
         old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
         newest_version: The newest version that the new code supports.
+        initial_data: In an upgrade with initial data, the factory whose data every node begins
+            with. The new code replays the log from there too.
         time: The jumps of the state machine's time.
         crashes: The first unexpected exception from each place in the code.
     """
@@ -36,8 +39,11 @@ class Oracle:
     def __init__(self, subject: MachineUnderTest, *, upgrade: bool = False) -> None:
         self.subject = subject
         self.new = self.old = ReferenceMachine(subject.factory)
+        self.initial_data: Factory | None = None
         if upgrade and subject.upgrade_from is not None:
             self.old = ReferenceMachine(subject.upgrade_from)
+            if has_initial_data(self.old.machine) or has_initial_data(self.new.machine):
+                self.initial_data = subject.upgrade_from
         self.newest_version = supported_versions(self.new.machine)[1]
         self.time = TimeOffsetTracker()
         self.crashes: dict[str, Crash] = {}

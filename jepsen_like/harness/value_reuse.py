@@ -2,7 +2,7 @@
 
 An ID from ``at.uuid()`` depends on the slot and the time, so no strategy can generate it. A step
 therefore holds a request with placeholder values, and a seed. When the step runs, the seed selects
-the fields to replace, and their values from the requests that have succeeded so far.
+the fields to replace, and their values from the initial data and the requests that have succeeded.
 
 Each choice takes the candidate with the lowest hash (rendezvous hashing), not an index. Removing an
 unrelated step then changes no choice, which lets a failing scenario shrink.
@@ -18,9 +18,10 @@ from dataclasses import replace
 from enum import Enum, IntEnum
 from functools import cache
 from hashlib import blake2b
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Literal, NamedTuple, NewType, get_args, get_origin
 
+from jepsen_like.harness.initial_data import has_initial_data
 from jepsen_like.harness.machine_calls import Factory, call
 from jepsen_like.harness.scenario import Ask, Read, Scenario, Step, Watch
 from paxos.testing.state_machine_suite import stamp_for, stamps
@@ -31,6 +32,8 @@ from statemachines.typed.requests import decode_request
 
 VALUES_PER_REQUEST_MAX = 64
 """The number of values that are kept of one request and its result."""
+INITIAL_ITEMS_MAX = 20
+"""The number of items of each field of the initial state whose values are kept."""
 TEXT_LENGTH_MAX = 1024
 """Longer text is no ID. A command that concatenates its results would grow them exponentially."""
 QUANTITY_MAX = 10_000
@@ -66,16 +69,21 @@ class _KnownValue(NamedTuple):
 
 
 class ValuePool:
-    """The arguments and results of the requests that have succeeded in one run.
+    """The initial data, and the arguments and results of the requests that have succeeded in a run.
 
     Args:
-        machines: New instances of each release, the newest first. Only typed ones are used.
+        machines: New instances of each release, the newest first. Only typed ones are used. The
+            last one has the initial data.
     """
 
     def __init__(self, machines: Iterable[object]) -> None:
-        self._releases = [request_classes(m) for m in machines if isinstance(m, typed.Machine)]
+        typed_machines = [each for each in machines if isinstance(each, typed.Machine)]
+        self._releases = list(map(request_classes, typed_machines))
         self._values: defaultdict[type, list[_KnownValue]] = defaultdict(list)
         self._request_counts: Counter[str] = Counter()
+        if typed_machines and has_initial_data(typed_machines[-1]):
+            for key, found in _iter_items(typed_machines[-1].state):
+                self._add(key, found)
 
     def record(self, data: bytes, seed: int, result: bytes) -> None:
         """Add the values of a request that has succeeded. ``seed`` is that of its step."""
@@ -89,6 +97,9 @@ class ValuePool:
         with suppress(Exception):  # another release may have returned it
             owner_words = _split_words(type(request).__name__)
             found += _iter_values(decode_result(request, result), "result", owner_words=owner_words)
+        self._add(key, found)
+
+    def _add(self, key: str, found: Iterable[_KnownValue]) -> None:
         for each in islice(found, VALUES_PER_REQUEST_MAX):
             if not isinstance(each.value, str | bytes) or len(each.value) <= TEXT_LENGTH_MAX:
                 self._values[type(each.value)].append(each._replace(request_key=key))
@@ -204,6 +215,21 @@ def _iter_values(
             yield from _iter_values(item, f"{path}[{index}]", words, owner_words)
     elif not isinstance(value, bool | Enum | None):  # the strategies cover every alternative
         yield _KnownValue("", path, value, words, owner_words)
+
+
+def _iter_items(state: Any) -> Iterator[tuple[str, Iterable[_KnownValue]]]:
+    """Yield a name and the values of each item of a state, which belong together."""
+    for field, words in _reusable_fields(state.__class__).items():
+        value = getattr(state, field)
+        if isinstance(value, Mapping):
+            # A key has no name of its own: that of ``users`` fits ``user`` and ``user_id``.
+            for index, (key, item) in enumerate(islice(value.items(), INITIAL_ITEMS_MAX)):
+                keys = _iter_values(key, "key", owner_words=words)
+                yield f"{field}[{index}]", chain(keys, _iter_values(item, "value", words))
+        else:
+            items = _items(value) if isinstance(value, _COLLECTIONS) else [value]
+            for index, item in enumerate(islice(items, INITIAL_ITEMS_MAX)):
+                yield f"{field}[{index}]", _iter_values(item, "value", words)
 
 
 def _replace_values(value: Any, path: str, words: Words, choose: _Chooser) -> Any:
