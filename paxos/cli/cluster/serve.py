@@ -46,6 +46,7 @@ from paxos.formation.settings import (
     tune_file_node,
 )
 from paxos.logging import setup as log_setup
+from paxos.loop_clock import RealClock
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed, WrongIdentity
@@ -263,7 +264,8 @@ def serve(
     )
     log_setup.configure(log_format, log_level)
     with translate_node_errors(corruption_hint, data_loss_hint):
-        trio.run(_serve_until_stopped, run)
+        # Development mode can stop only this clock, so that a breakpoint expires no lease.
+        trio.run(_serve_until_stopped, run, clock=RealClock())
 
 
 def _runner_from_peers(
