@@ -19,10 +19,14 @@ class Node(Protocol):
 
     client: Client
     """A client of the cluster whose reads this node serves."""
-    part: Part
-    """The member role that the node was started with."""
-    url: str
-    """The URL that the node listens on, with the port that was actually bound."""
+
+    @property
+    def part(self) -> Part:
+        """The member role that the node was started with."""
+
+    @property
+    def url(self) -> str:
+        """The URL that the node listens on, with the port that was actually bound."""
 
     @property
     def id(self) -> NodeId:
@@ -33,7 +37,8 @@ class Node(Protocol):
         """Whether the node has not stopped or failed, and does not hang. This never blocks.
 
         A node hangs after 30 s in one command, timer or query, or after 10 minutes in other work,
-        such as a migration. If that call returns, this is true again.
+        such as a migration. If that call returns, this is true again. With ``shared=True``, this is
+        the replica's health, whichever process runs it.
         """
 
     @property

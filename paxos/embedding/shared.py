@@ -116,7 +116,8 @@ class SharedNode:
         # Trio cannot run inside trio, and this method is synchronous in every flavor. There is no
         # retry, because it blocks the event loop that may have to take over.
         with ThreadPoolExecutor(1, "paxos status") as pool:
-            return pool.submit(trio.run, self._ask_host, TIMEOUT_S, clock=RealClock()).result()
+            asked = pool.submit(lambda: trio.run(self._ask_host, TIMEOUT_S, clock=RealClock()))
+            return asked.result()
 
     async def fetch_status(self) -> dict[str, Any]:
         """Return the replica's status, and wait for the end of a handover.

@@ -74,7 +74,7 @@ def file(short_lived_path: Path, free_ports: list[int]) -> ClusterFile:
 @pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode, SharedNode])
 def test_every_node_class_matches_the_declared_interface(other: type) -> None:
     names = {name for name in vars(interface.Node) if not name.startswith("_")}
-    assert names - {"id"} <= set(dir(other))
+    assert names - {"id", "part", "url"} <= set(dir(other))
     for name in names:
         method = getattr(interface.Node, name)
         if callable(method):
