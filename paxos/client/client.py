@@ -822,6 +822,8 @@ class Client(RecipesMixin, AdminMixin):
             self._wake_at = min(deadline, self._bridge_deadline)
             ready = await self._poller.wait(self._wake_at)
             self._is_task_blocked = False
+            # Before yielding: a response that arrives while other tasks block the loop is not late.
+            now = self._now()
             if self._callback_error is not None:
                 raise self._callback_error
             connection, threads = connector.connection, self._thread_bridge
@@ -838,7 +840,6 @@ class Client(RecipesMixin, AdminMixin):
                 await self._yield_to_callers()
             if threads is not None:
                 threads.start_queued()
-            now = self._now()
             if now >= deadline and now >= core.next_deadline():
                 self._handle(DeadlinePassed())
             if self._flush_requested:

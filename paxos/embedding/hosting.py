@@ -59,6 +59,9 @@ FREQUENT_STARTS = 6
 FREQUENT_WINDOW_S = 600.0
 """This many starts within this time are more than a few deployments cause."""
 
+_RELOADER_VARIABLES = ("WERKZEUG_RUN_MAIN", "RUN_MAIN")
+"""The reloaders of Flask and Django set these in the process that serves."""
+
 _SERVE_ADVICE = "run the replica with `paxos serve`, and use open_client in the workers"
 
 
@@ -164,6 +167,13 @@ class _Worker:
 
     def join(self, code: str) -> None:
         """Become a process that may host."""
+        if self._settings.dev:
+            # A reloader's child counts as newer code than its parent, which would miss an edit of
+            # a query, and would stop at the child's breakpoints. A later process joins the child.
+            reloaded = digest((code, "reloaded"))
+            is_child = any(os.environ.get(name) == "true" for name in _RELOADER_VARIABLES)
+            if is_child or self._files.newest_code() == reloaded:
+                code = reloaded
         self._membership.enter_context(self._files.join(code, _compared_settings(self._settings)))
         self._code = code
 

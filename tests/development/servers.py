@@ -6,38 +6,37 @@ import signal
 import subprocess
 from http.client import HTTPConnection, HTTPException
 
-_STORE = """
-import threading
-from functools import cache
-
+_OPEN = """
+import paxos
 from shop import machine
 
-import paxos
-from paxos import typed
+options = {"builtins": True, "shared": True, "exit_on_failure": True}
+node = paxos.blocking.open_node(machines={"shop": machine}, **options)
+"""
 
-_lock = threading.Lock()
+_WSGI = f"""
+from django.core.wsgi import get_wsgi_application
 
+application = get_wsgi_application()
+{_OPEN}"""
 
-@cache
-def _open():
-    node = paxos.blocking.open_node(machines={"shop": machine}, builtins=True, exit_on_failure=True)
-    return typed.BlockingClient(node.client, "shop")
-
-
-def get_shop():
-    with _lock:
-        return _open()
+_SETTINGS = """
+DEBUG = True
+SECRET_KEY = "x"
+ROOT_URLCONF = "app"
+WSGI_APPLICATION = "wsgi.application"
 """
 
 _HANDLER = """
 import os
 
 from shop import Buy, Orders, Restock
-from store import get_shop
+
+import paxos
+from paxos import typed
 
 
 def handle(is_post):
-    shop = get_shop()
     if is_post:
         shop.submit(Restock("lamp", 1))
         shop.submit(Buy("ann@example.org", "lamp"))
@@ -57,7 +56,7 @@ from paxos import typed
 
 @asynccontextmanager
 async def lifespan(app):
-    options = {"builtins": True, "exit_on_failure": True}
+    options = {"builtins": True, "shared": True, "exit_on_failure": True}
     async with paxos.open_node(machines={"shop": machine}, **options) as node:
         app.state.shop = typed.Client(node.client, "shop")
         yield
@@ -76,11 +75,18 @@ async def handle(request: Request):
 """
 
 _FLASK = f"""
+import sys
+
 from flask import Flask, request
 {_HANDLER}
-
+{_OPEN}
+shop = typed.BlockingClient(node.client, "shop")
 app = Flask(__name__)
+app.add_url_rule("/host", "host", lambda: [node.is_leader])
 app.add_url_rule("/", "shop", lambda: handle(request.method == "POST"), methods=["GET", "POST"])
+
+if __name__ == "__main__":
+    app.run(debug=True, port=int(sys.argv[1]))
 """
 
 _DJANGO = f"""
@@ -88,12 +94,14 @@ from django.http import JsonResponse
 from django.urls import path
 {_HANDLER}
 
+shop = typed.BlockingClient(paxos.blocking.open_client(), "shop")
 urlpatterns = [path("", lambda request: JsonResponse(handle(request.method == "POST")))]
 """
 
 SERVERS = {
     "uvicorn": (_FASTAPI, "uvicorn app:app --reload --port {port}"),
     "flask": (_FLASK, "flask --app app run --debug --port {port}"),
+    "app.run": (_FLASK, "app {port}"),
     "django": (_DJANGO, "django runserver --settings settings 127.0.0.1:{port}"),
 }
 
@@ -106,14 +114,13 @@ class Server:
         self.shop, self.log, self._port = directory / "shop.py", directory / "log", ports[0]
         self.shop.write_text(shop)
         (directory / "app.py").write_text(app)
-        (directory / "store.py").write_text(_STORE)
-        (directory / "settings.py").write_text(
-            'DEBUG = True\nSECRET_KEY = "x"\nROOT_URLCONF = "app"'
-        )
+        (directory / "wsgi.py").write_text(_WSGI)
+        (directory / "settings.py").write_text(_SETTINGS)
         environment = {
             **os.environ,
             "PAXOS_DEV": str(int(dev)),
             "PAXOS_DATA": "data",
+            "PAXOS_PEERS": f"tcp://127.0.0.1:{ports[1]}",
             "PAXOS_URL": f"tcp://127.0.0.1:{ports[1]}",
         }
         with self.log.open("w") as log:
@@ -127,11 +134,11 @@ class Server:
                 start_new_session=True,
             )
 
-    def request(self, method="GET"):
+    def request(self, method="GET", path="/"):
         """Return the response, or None while the server is down or fails."""
         connection = HTTPConnection("127.0.0.1", self._port, timeout=10)
         try:
-            connection.request(method, "/")
+            connection.request(method, path)
             response = connection.getresponse()
             return json.load(response) if response.status == 200 else None
         except (OSError, HTTPException):

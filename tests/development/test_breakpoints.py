@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 import trio
+import trio.testing
 
 import paxos
 from paxos import loop_clock, typed
@@ -66,6 +67,23 @@ def test_open_local_with_a_breakpoint_stops_once(project, stops):
     code = project.load(*IN_COMMAND, *IN_QUERY)
     with paxos.blocking.open_local({"shop": code.machine}, builtins=True) as client:
         check_stops(code, client, stops)
+
+
+def test_call_in_a_trio_program_stops_once_and_does_not_time_out(project, monkeypatch):
+    code, clock, stops = project.load(*IN_COMMAND, *IN_QUERY), trio.testing.MockClock(rate=1), []
+    monkeypatch.setattr(sys, "breakpointhook", lambda: stops.append(clock.jump(3600)))
+
+    async def main():
+        options = {"data": project.data, "url": project.url, "dev": True}
+        async with paxos.open_node(machines={"shop": code.machine}, **options) as node:
+            shop = typed.Client(node.client, "shop")
+            await shop.submit(code.Restock("lamp", 5))
+            for _ in range(5):
+                order = await shop.submit(code.Buy("ann", "lamp"))
+                assert order in await shop.read(code.Orders())
+
+    trio.run(main, clock=clock)
+    assert len(stops) == 10
 
 
 def test_slow_query_runs_once_and_is_no_hang(project, monkeypatch):

@@ -48,6 +48,11 @@ def test_server_after_each_edit_serves_and_keeps_the_data_unless_renamed(name, t
     assert "state.stock was removed or renamed" in line
 
 
+def test_flask_before_any_edit_hosts_in_the_serving_process(tmp_path):
+    with start("app.run", tmp_path) as server:
+        wait_until(lambda: server.request(path="/host") == [True], server.log.read_text)
+
+
 def test_uvicorn_after_a_syntax_error_and_its_fix_keeps_the_data(tmp_path):
     with start("uvicorn", tmp_path) as server:
         wait_until(server.request, server.log.read_text)
