@@ -27,6 +27,7 @@ from jepsen_like.harness.scenario import Ask, Read, Scenario, Step, Watch
 from paxos.testing.state_machine_suite import stamp_for, stamps
 from paxos.testing.typed_requests import decode_result, encode_request, request_classes
 from statemachines import typed
+from statemachines.typed.index import find_indexes
 from statemachines.typed.names import DeclaredField, declared_fields, is_record
 from statemachines.typed.requests import decode_request
 
@@ -222,9 +223,15 @@ def _iter_items(state: Any) -> Iterator[tuple[str, Iterable[_KnownValue]]]:
     for field, words in _reusable_fields(state.__class__).items():
         value = getattr(state, field)
         if isinstance(value, Mapping):
-            # A key has no name of its own: that of ``users`` fits ``user`` and ``user_id``.
+            specs = [each for each in find_indexes(state.__class__) if each.field == field]
+            attributes = {each.path: each for spec in specs for each in spec.attributes}
             for index, (key, item) in enumerate(islice(value.items(), INITIAL_ITEMS_MAX)):
-                keys = _iter_values(key, "key", owner_words=words)
+                # A request names a record by its key or an indexed value, whatever it calls that.
+                # So those count as results do, and the key of ``users`` fits ``user_id`` fully.
+                keys = [
+                    *_iter_values(key, "key", owner_words=words),
+                    *_iter_values([each.read(item) for each in attributes.values()], "indexed"),
+                ]
                 yield f"{field}[{index}]", chain(keys, _iter_values(item, "value", words))
         else:
             items = _items(value) if isinstance(value, _COLLECTIONS) else [value]

@@ -1,7 +1,5 @@
 """Cluster tests of a typed state machine whose factory assigns initial data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -77,6 +75,31 @@ def test_requests_reuse_the_keys_of_the_initial_data():
     pool, template = ValuePool([machine]), encode_request(Buy("a"))
     filled = {decode_request(machine, pool.fill(template, seed)) for seed in range(50)}
     assert filled == {Buy("a"), Buy("lamp-17"), Buy("desk-4")}
+
+
+def test_requests_prefer_an_indexed_value_to_other_text():
+    @dataclass
+    class User:
+        email: str
+        notes: list[str]
+
+    @dataclass
+    class Site(typed.State):
+        users: dict[int, User] = field(default_factory=dict)
+        by_email = typed.Index("users", "email")
+
+    @dataclass(frozen=True)
+    class Find(typed.Query[Site, int]):
+        who: str
+
+        def answer(self, site):
+            return site.by_email.count(self.who)
+
+    machine = typed.Machine(Site, Find)
+    machine.state = Site({1: User("ann@example.org", [f"note {n}" for n in range(40)])})
+    pool, template = ValuePool([machine]), encode_request(Find("a"))
+    filled = [decode_request(machine, pool.fill(template, seed)) for seed in range(100)]
+    assert filled.count(Find("ann@example.org")) > 30
 
 
 @pytest.mark.slow
