@@ -20,7 +20,6 @@ from statemachines.common.key_index import LargeKeyIndex
 from statemachines.typed import stepwise
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index_spec import Attribute, IndexSpec
-from statemachines.typed.sort_keys import sort_key
 from statemachines.typed.stored import StoredForm
 from statemachines.typed.stored_keys import find_stored_key
 from statemachines.typed.table import Table
@@ -46,16 +45,20 @@ def order_of(entry: bytes) -> bytes:
     return entry[: -LENGTH_BYTES - int.from_bytes(entry[-LENGTH_BYTES:])]
 
 
+def encoded_key_of(entry: bytes) -> bytes:
+    """Return what the entries of one record have in common, and no other entry has."""
+    return entry[-LENGTH_BYTES - int.from_bytes(entry[-LENGTH_BYTES:]) : -LENGTH_BYTES]
+
+
 def key_of(entry: bytes, form: StoredForm) -> Any:
     """Return the dictionary's key that an entry belongs to."""
-    length = int.from_bytes(entry[-LENGTH_BYTES:])
-    plain = from_bytes(entry[-LENGTH_BYTES - length : -LENGTH_BYTES])
+    plain = from_bytes(encoded_key_of(entry))
     return plain if form.load is None else form.serializer.unpack(plain)
 
 
-def _entry_end(key: Any, form: StoredForm) -> bytes:
-    data = to_bytes(form.pack_key(key))
-    return sort_key(key) + data + len(data).to_bytes(LENGTH_BYTES)
+def _entry_end(key: Any, index: StoredIndex) -> bytes:
+    data = to_bytes(index.key_form.pack_key(key))
+    return index.spec.sort_key(key) + data + len(data).to_bytes(LENGTH_BYTES)
 
 
 class IndexEntries:
@@ -65,15 +68,19 @@ class IndexEntries:
         indexes: The indexes. Those with equal signatures share their entries.
         stored: The dictionary's stored items.
         trees: The entries that are already known for these items. The others are built.
+        level: The feature level whose order the entries have.
 
     Attributes:
-        indexes: The constructor argument, by specification.
+        indexes: By its declared specification, each index at that level.
     """
 
     def __init__(
-        self, indexes: Sequence[StoredIndex], stored: Mapping[Any, Any], trees: Trees
+        self, indexes: Sequence[StoredIndex], stored: Mapping[Any, Any], trees: Trees, level: int
     ) -> None:
-        self.indexes = {each.spec: each for each in indexes}
+        self.indexes = {
+            each.spec: each._replace(spec=each.spec.at_level(level)) for each in indexes
+        }
+        indexes = list(self.indexes.values())
         self._distinct = list({each.spec.signature: each for each in reversed(indexes)}.values())
         missing = [each for each in self._distinct if each.spec.signature not in trees]
         trees = _build(missing, stored) | trees
@@ -88,12 +95,13 @@ class IndexEntries:
         self.undo()
         return {signature: tree.copy() for signature, tree in self._trees.items()}
 
-    def read(self, spec: IndexSpec, items: Mapping[Any, Any]) -> LargeKeyIndex[bytes]:
-        """Return the entries of an index as the running call must see them."""
+    def read(self, index: StoredIndex, items: Mapping[Any, Any]) -> LargeKeyIndex[bytes]:
+        """Return the entries of one of ``indexes`` as the running call must see them."""
+        spec = index.spec
         tree = self._trees[spec.signature]
         if isinstance(items, Table) and items._access.is_writing:
             if spec.signature not in self._uncommitted:
-                changes = _UncommittedChanges(self.indexes[spec], tree, items)
+                changes = _UncommittedChanges(index, tree, items)
                 self._uncommitted[spec.signature] = changes
             self._uncommitted[spec.signature].show()
         return tree
@@ -128,9 +136,9 @@ def _make_entries(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> 
     if not stored:
         return [[] for _ in indexes]
     decoded: dict[StoredForm, tuple[list[Any], list[bytes], dict[Any, Any]]] = {}
-    for _, key_form, value_form in indexes:
-        if value_form not in decoded:
-            ends = [_entry_end(key, key_form) for key in stored]
+    for index in indexes:
+        if (value_form := index.value_form) not in decoded:
+            ends = [_entry_end(key, index) for key in stored]
             decoded[value_form] = list(value_form.load_all(stored.values())), ends, {}
     return [each.spec.make_entries(*decoded[each.value_form]) for each in indexes]
 
@@ -205,7 +213,7 @@ class _UncommittedChanges:
             key = find_stored_key(table._stored, key)
         else:
             key = self._index.key_form.copy_key(find_stored_key(table, key))
-        end = _entry_end(key, self._index.key_form)
+        end = _entry_end(key, self._index)
         return self._index.spec.make_entries([table[key]], [end], {})
 
     def _stored_entries(self, key: Any) -> list[bytes]:

@@ -4,23 +4,32 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import copy
 from enum import Enum
 from itertools import repeat
 from operator import attrgetter, methodcaller
 from types import NoneType
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 
+from paxos.core.config import FEATURE_RECORD_LOOKUPS
 from statemachines.typed.annotations import alternatives
 from statemachines.typed.arms import kinds_in
 from statemachines.typed.names import (
     declared_fields,
     is_named_tuple,
+    is_ordered,
     is_record,
     is_typed_dict,
     wire_name,
 )
 from statemachines.typed.serialization import classes_in, form_of, record_fields, unwrap_annotation
-from statemachines.typed.sort_keys import first_bytes, sort_key
+from statemachines.typed.sort_keys import (
+    SortKey,
+    first_bytes,
+    level_10_sort_key,
+    sort_key,
+    sorted_names,
+)
 
 _COLLECTION_TYPES = (list, set, frozenset, deque)
 
@@ -47,6 +56,8 @@ class Attribute:
         read: Returns the value of a record, or the list of its values.
         fields: The classes and the attribute names on the way.
         classes: The classes of the values.
+        has_ordered_records: Whether a value can contain a dataclass with ``order=True``.
+        custom_orders: The records in a value whose ``__lt__`` the index cannot follow.
         signature: Is equal for two attributes that sort the same stored records in the same way.
 
     Raises:
@@ -67,6 +78,9 @@ class Attribute:
             arms = self._enter_collections(arms, _iterate)
             _check_ordered(arms, path)
         self.classes = [cls for arm in arms for cls in _classes_of(arm)]
+        records = [c for arm in arms for c in classes_in(arm) if is_record(c)]
+        self.has_ordered_records = any(map(is_ordered, records))
+        self.custom_orders = [each for each in records if _has_custom_order(each)]
         self.is_many = any(step.is_many for step in self._steps)
         self.read: Callable[[Any], Any] = self._read_all if self.is_many else self._read_one
         if path and not (
@@ -167,6 +181,10 @@ class IndexSpec:
         field: The constructor argument.
         attributes: The attributes of the records.
         key: Describes the dictionary's keys, which order records with equal attributes.
+        many_position: The position of the attribute that is a collection, or -1.
+        sort_key: Encodes the values in its entries.
+        has_own_order: Whether some of its records sort otherwise than below feature level 11.
+        wire_name: That of the dictionary.
         signature: Is equal for two indexes that have the same entries for the same stored items.
 
     Raises:
@@ -189,8 +207,20 @@ class IndexSpec:
                 f"the index {self.label} would need an entry for each pair from {many[0]} and"
                 f" {many[1]}: declare one index for each"
             )
+        self.many_position = next((i for i, a in enumerate(self.attributes) if a.is_many), -1)
+        self.wire_name = declared.wire_name
+        self.sort_key: SortKey = sort_key
+        self.has_own_order = any(each.has_ordered_records for each in (*self.attributes, self.key))
         signatures = [each.signature for each in (*self.attributes, self.key)]
-        self.signature = (declared.wire_name, *signatures)
+        self.signature = (self.has_own_order, declared.wire_name, *signatures)
+        self._level_10 = old = copy(self)
+        old.sort_key = level_10_sort_key
+        old.has_own_order = False
+        old.signature = (False, declared.wire_name, *signatures)
+
+    def at_level(self, level: int) -> IndexSpec:
+        """Return this declared index with the order of a feature level."""
+        return self if level >= FEATURE_RECORD_LOOKUPS else self._level_10
 
     def make_entries(
         self, records: Sequence[Any], ends: Sequence[bytes], columns: dict[Any, list[Any]]
@@ -207,7 +237,7 @@ class IndexSpec:
         many = None
         for attribute in self.attributes:
             if attribute.signature not in columns:
-                encode = _encode_distinct if attribute.is_many else sort_key
+                encode = self._encode_distinct if attribute.is_many else self.sort_key
                 columns[attribute.signature] = list(map(encode, map(attribute.read, records)))
             if attribute.is_many:
                 many = columns[attribute.signature]
@@ -220,14 +250,13 @@ class IndexSpec:
         rows = zip(heads, many, tails, strict=False)
         return [head + key + tail for head, keys, tail in rows for key in keys]
 
+    def _encode_distinct(self, values: list[Any]) -> dict[bytes, None]:
+        return dict.fromkeys(map(self.sort_key, values))
+
 
 def _iterate(collection: Any) -> Iterator[Any]:
     """Yield the items in any order. The sets of the state would otherwise sort them."""
     return set.__iter__(collection) if isinstance(collection, set) else iter(collection)
-
-
-def _encode_distinct(values: list[Any]) -> dict[bytes, None]:
-    return dict.fromkeys(map(sort_key, values))
 
 
 def _find_dictionary(state: type, name: str) -> Any:
@@ -287,7 +316,14 @@ def _describe_order(arm: Any, subject: str) -> str:
     if "recursive" in kinds_in(schema):
         raise TypeError(f"{subject} has the recursive type {_name_of(arm)}: use an ID instead")
     members = [(each.name, sort_key(each)) for each in _members_in(arm)]
-    return repr([schema, members, [wire_name(each) for each in classes if is_record(each)]])
+    orders = [sorted_names(each) for each in classes if is_ordered(each)]
+    return repr([schema, members, [wire_name(each) for each in classes if is_record(each)], orders])
+
+
+def _has_custom_order(cls: type) -> bool:
+    owner = next(each for each in cls.__mro__ if "__lt__" in vars(each))
+    is_generated = getattr(vars(owner).get("__dataclass_params__"), "order", False)
+    return owner not in (object, tuple) and not is_generated
 
 
 def _members_in(annotation: Any) -> list[Enum]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import decimal
+import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial
@@ -193,6 +194,14 @@ class StateLayout:
                 raise TypeError(
                     f"the index {spec.label}: {field.attribute} is stored as a whole, so it cannot"
                     " have one: make it a dict, defaultdict or typed.SortedMap"
+                )
+            for each in (c for a in (*spec.attributes, spec.key) for c in a.custom_orders):
+                # Not an error, because the program may not depend on that order.
+                warnings.warn(
+                    f"the index {spec.label} sorts {each.__qualname__} by its fields, and never"
+                    " calls its __lt__: use @dataclass(order=True) instead, or index the fields to"
+                    " sort by",
+                    stacklevel=2,
                 )
             field.indexes.append(StoredIndex(spec, field.key_form, field.value_form))
 

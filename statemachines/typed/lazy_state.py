@@ -146,7 +146,8 @@ def read_only_copy(cell: Cell) -> Any:
     copy = kind.__new__(_read_only_class(kind, cell.field.path))
     copy.__init__(*arguments)
     if isinstance(cell, DictCell) and cell.field.indexes:  # or each lookup would sort the copy
-        copy._index_entries = IndexEntries(cell.field.indexes, {}, cell.copy_trees())
+        level = cell.table._access.level
+        copy._index_entries = IndexEntries(cell.field.indexes, {}, cell.copy_trees(), level)
     return copy
 
 

@@ -91,6 +91,11 @@ def is_frozen(cls: Any) -> bool:
     return is_named_tuple(cls) or bool(cls.__dataclass_params__.frozen)
 
 
+def is_ordered(cls: type) -> bool:
+    """Return whether a class is a dataclass with ``order=True``, or derives from one."""
+    return any(getattr(vars(c).get("__dataclass_params__"), "order", False) for c in cls.__mro__)
+
+
 @cache_by_class
 def field_names(cls: type) -> tuple[str, ...]:
     """Return the attribute names of a record's fields."""

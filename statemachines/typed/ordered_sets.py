@@ -1,8 +1,8 @@
 """The sets that a command gets from the state and from its request, which iterate in sorted order.
 
 The order of a built-in set follows its hashes and its history, which differ between replicas. That
-of these subclasses depends only on their items, so it is part of the replicated behavior and must
-never change. What their operators and methods return is ordered too.
+of these subclasses depends only on their items, so it is part of the replicated behavior, and can
+change only with a feature level. What their operators and methods return is ordered too.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from heapq import heappop, heappush
 from typing import Any
 from uuid import UUID
 
-from paxos.core.config import FEATURE_TYPED_RULES
+from paxos.core.config import FEATURE_RECORD_LOOKUPS, FEATURE_TYPED_RULES
+from statemachines.typed.access import visible_level
 from statemachines.typed.caching import cache_by_class
 from statemachines.typed.dates import Real, real_class
 from statemachines.typed.level import level_in_force
-from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.names import declared_fields, is_ordered, is_record, wire_name
 from statemachines.typed.reports import short_in_reports
+from statemachines.typed.sort_keys import sort_key
 from statemachines.typed.text_values import as_plain
 
 _SELF_ORDERING_TYPES = (str, int, bytes, UUID, Real.DATE, timedelta)
@@ -70,10 +72,15 @@ def _order_key(item: Any) -> tuple[Any, ...]:
         return "frozenset", sorted(map(_order_key, frozenset.__iter__(item)))
     if is_record(kind):
         fields = [(wire, _order_key(getattr(item, name))) for wire, name in _sorted_fields(kind)]
+        if _is_ordered(kind) and visible_level() >= FEATURE_RECORD_LOOKUPS:
+            return "record in order", sort_key(item), fields
         return "record", fields, wire_name(kind)
     if (plain := as_plain(item)) is not item:  # the ``repr`` of every secret is the same
         return "text", repr(getattr(plain, "content", plain)), kind.__name__
     return "other", repr(item)  # None, or something that a command has added and cannot store
+
+
+_is_ordered = cache_by_class(is_ordered)
 
 
 @cache_by_class

@@ -1,24 +1,27 @@
 """The lookups, counts and pages that ``Index`` and ``SortedMap`` share.
 
-Both keep *entries* in a ``KeyIndex``, one for each place in their order. A call becomes two
-*bounds*, which compare with entries, and those become two positions. Only the entries between the
-positions are read.
+Both keep sorted *entries*, one for each place in their order. A call becomes pairs of
+*bounds*, which compare with entries, and those become the positions of a ``Selection``. The answers
+are defined without entries, in the manual's page on indexes.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 from zlib import crc32
 
+from paxos.core.config import FEATURE_RECORD_LOOKUPS
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.key_index import KeyIndex
-from statemachines.typed.access import CURRENT_CALL
-from statemachines.typed.sort_keys import sort_key
+from statemachines.typed.access import CURRENT_CALL, visible_level
+from statemachines.typed.selection import Entries, Selection
+from statemachines.typed.sort_keys import level_10_sort_key
 from statemachines.typed.state import StateError
+from statemachines.typed.zones import ZoneError, pin_ambiguous
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -51,8 +54,11 @@ class Ranges(ABC, Generic[K, V]):
     The *attributes* are those of an ``Index``, or the parts of a ``SortedMap``'s keys. Positional
     arguments select the records whose first attributes have these values. Three options limit the
     attribute that follows them: ``start`` is included, ``stop`` is excluded, and ``prefix`` is the
-    beginning of a text. As a tuple, each of them covers several attributes. As in SQL, an open
-    range includes neither None nor NaN.
+    beginning of a text. As a tuple, each of them covers several attributes. As in SQL, a range
+    includes neither None nor NaN.
+
+    A record is selected once, even if several items of its collection match. To count or skip
+    records then takes linear time, unless a positional argument fixes the item.
     """
 
     def find(
@@ -88,22 +94,19 @@ class Ranges(ABC, Generic[K, V]):
         limit: int | None = None,
     ) -> list[K]:
         """Like ``find``, but return the keys of the records, which is faster."""
-        entries, first, end = self._select(values, start, stop, prefix)
-        first, end = _narrow(first, end, offset, limit, reverse)
-        keys: Iterator[K] = map(self._key_of, entries.between(first, end, reverse=reverse))
-        if (call := CURRENT_CALL.get()) and call.stop_points:
-            keys = call.stop_points.between(keys, end - first)
-        return list(keys)
+        selection = self._select(values, start, stop, prefix)
+        return list(map(self._key_of, selection.read(reverse, offset, limit)))
 
     def count(self, *values: Any, start: Any = None, stop: Any = None, prefix: Any = None) -> int:
         """Return the number of selected records."""
-        _, first, end = self._select(values, start, stop, prefix)
-        return end - first
+        return self._select(values, start, stop, prefix).count_records()
 
     def counts(self, *values: Any) -> dict[Any, int]:
         """Return the number of selected records for each value of the next attribute, in order."""
-        entries, position, end = self._select(values, None, None, None)
-        counts = {}
+        entries, ((position, end),), _ = self._select(values, None, None, None)
+        identify = self._identifier(len(values) + 1)
+        is_exact = visible_level() >= FEATURE_RECORD_LOOKUPS
+        counts: dict[Any, int] = {}
         call = CURRENT_CALL.get()
         while position < end:
             if call and call.stop_points:
@@ -111,7 +114,12 @@ class Ranges(ABC, Generic[K, V]):
             (entry,) = entries.between(position, position + 1)
             value = self._next_value(entry, values)
             following = entries.rank(self._bound_after((*values, value)))
-            counts[value] = following - position
+            count = Selection(entries, [(position, following)], identify).count_records()
+            if is_exact:
+                with suppress(ZoneError):  # only an instance without a store can have such a zone
+                    value = pin_ambiguous(value)  # or both times 02:30 in autumn would be one key
+                count += counts.get(value, 0)
+            counts[value] = count
             position = following
         return counts
 
@@ -137,16 +145,19 @@ class Ranges(ABC, Generic[K, V]):
         """
         if limit < 1:
             raise CommandFailed(f"the limit of a page must be at least 1, not {limit}")
-        entries, first, end = self._select(values, start, stop, prefix)
-        total = end - first
+        selection = self._select(values, start, stop, prefix)
+        seeds = self._cursor_seeds(values, prefix)
+        position = None
         if after:
-            before, through = self._locate(entries, self._decode_cursor(after, values))
-            first, end = (first, min(end, before)) if reverse else (max(first, through), end)
-        low, high = _narrow(first, end, offset, limit, reverse)
-        found = list(entries.between(low, high, reverse=reverse))
-        has_more = bool(found) and (low > first if reverse else high < end)
-        cursor = self._encode_cursor(self._cursor_data(found[-1]), values) if has_more else None
-        return Page([self._record_of(self._key_of(each)) for each in found], total, cursor)
+            before, through = self._locate(selection.entries, _decode_cursor(after, seeds))
+            position = before if reverse else through
+        found = list(selection.read(reverse, offset, limit + 1, position))
+        cursor = None
+        if len(found) > limit:
+            found.pop()
+            cursor = _encode_cursor(self._cursor_data(found[-1]), seeds[0])
+        records = [self._record_of(self._key_of(each)) for each in found]
+        return Page(records, selection.count_records(), cursor)
 
     def first(self, *values: Any) -> tuple[K, V] | None:
         """Return the first selected key and its record, or None if there is none."""
@@ -158,23 +169,36 @@ class Ranges(ABC, Generic[K, V]):
         keys = self.find_keys(*values, reverse=True, limit=1)
         return (keys[0], self._record_of(keys[0])) if keys else None
 
-    def _select(
-        self, values: Parts, start: Any, stop: Any, prefix: Any
-    ) -> tuple[KeyIndex[Any], int, int]:
-        """Return the entries, and the positions of the first selected one and after the last."""
+    def _select(self, values: Parts, start: Any, stop: Any, prefix: Any) -> Selection:
         entries = self._entries()
-        low, high = self._bounds(entries, values, start, stop, prefix)
-        first = 0 if low is None else entries.rank(low)
-        return entries, first, len(entries) if high is None else max(first, entries.rank(high))
+        spans = []
+        for low, high in self._intervals(entries, values, start, stop, prefix):
+            first = 0 if low is None else entries.rank(low)
+            spans.append((first, len(entries) if high is None else max(first, entries.rank(high))))
+        is_several = self._covers_several(values, prefix)
+        fixed_count = len(values) + (len(prefix) if is_several else 0)
+        return Selection(entries, spans, self._identifier(fixed_count))
+
+    def _covers_several(self, values: Parts, option: Any) -> bool:
+        """Whether a ``start``, ``stop`` or ``prefix`` has the values of several attributes."""
+        return type(option) is tuple and not self._holds_tuples(len(values))
+
+    def _parts_of(self, values: Parts, option: Any) -> Parts:
+        return tuple(option) if self._covers_several(values, option) else (option,)
+
+    def _intervals(
+        self, entries: Entries, values: Parts, start: Any, stop: Any, prefix: Any
+    ) -> list[tuple[Any, Any]]:
+        """Return the pairs of bounds that enclose the selected entries, in ascending order."""
+        return [self._bounds(entries, values, start, stop, prefix)]
 
     def _bounds(
-        self, entries: KeyIndex[Any], values: Parts, start: Any, stop: Any, prefix: Any
+        self, entries: Entries, values: Parts, start: Any, stop: Any, prefix: Any
     ) -> tuple[Any, Any]:
         """Return the least selected bound and the least one above the selection, or None."""
 
         def extend(option: Any) -> Parts:
-            is_several = type(option) is tuple and not self._holds_tuples(len(values))
-            return (*values, *option) if is_several else (*values, option)
+            return values + self._parts_of(values, option)
 
         if prefix is not None and not isinstance(prefix, str | bytes | tuple):
             raise StateError(f"prefix must be a string, bytes or a tuple, not {prefix!r}")
@@ -191,21 +215,23 @@ class Ranges(ABC, Generic[K, V]):
             high = bound if high is None or bound < high else high
         return low, high
 
-    def _encode_cursor(self, data: bytes, values: Parts) -> str:
-        checksum = crc32(sort_key(values) + data, self._cursor_seed()).to_bytes(_CHECKSUM_BYTES)
-        return urlsafe_b64encode(checksum + data).rstrip(b"=").decode()
+    def _cursor_seeds(self, values: Parts, prefix: Any) -> list[int]:
+        """Return the seeds of the checksums that a lookup accepts. It issues the first.
 
-    def _decode_cursor(self, cursor: str, values: Parts) -> bytes:
-        try:
-            data = urlsafe_b64decode(cursor + "==")[_CHECKSUM_BYTES:]
-        except ValueError:
-            data = b""
-        if not data or self._encode_cursor(data, values) != cursor:
-            raise invalid_cursor_error()
-        return data
+        They ignore ``start`` and ``stop``, which often move between two pages, as in ``stop=now``.
+        """
+        level_10_seed = crc32(level_10_sort_key(values), self._cursor_seed())
+        if visible_level() < FEATURE_RECORD_LOOKUPS:
+            return [level_10_seed]
+        seed = crc32(level_10_sort_key((prefix, self._cursor_scope())), level_10_seed)
+        return [seed, level_10_seed]  # a client may hold a cursor from before the upgrade
+
+    def _identifier(self, fixed_count: int) -> Callable[[Any], Any] | None:
+        """Return ``Selection.identify`` for a lookup that fixes so many attributes."""
+        return None
 
     @abstractmethod
-    def _entries(self) -> KeyIndex[Any]:
+    def _entries(self) -> Entries:
         """Return the entries, with all changes so far."""
 
     @abstractmethod
@@ -223,7 +249,7 @@ class Ranges(ABC, Generic[K, V]):
         """Return the value that follows ``values`` in an entry."""
 
     @abstractmethod
-    def _bound(self, entries: KeyIndex[Any], parts: Parts) -> Any:
+    def _bound(self, entries: Entries, parts: Parts) -> Any:
         """Return a bound just below the entries that begin with ``parts``."""
 
     @abstractmethod
@@ -234,11 +260,15 @@ class Ranges(ABC, Generic[K, V]):
     def _cursor_data(self, entry: Any) -> bytes: ...
 
     @abstractmethod
-    def _locate(self, entries: KeyIndex[Any], cursor_data: bytes) -> tuple[int, int]:
+    def _locate(self, entries: Entries, cursor_data: bytes) -> tuple[int, int]:
         """Return the number of entries before a cursor's, without and with that one."""
 
     def _cursor_seed(self) -> int:
         """Return a number that tells this collection's cursors from those of others."""
+        return 0
+
+    def _cursor_scope(self) -> int:
+        """Return a second such number, which only the cursors from feature level 11 on have."""
         return 0
 
 
@@ -247,12 +277,16 @@ def invalid_cursor_error() -> CommandFailed:
     return CommandFailed("the cursor is invalid: pass the `next` of the previous page, or None")
 
 
-def _narrow(first: int, end: int, offset: int, limit: int | None, reverse: bool) -> tuple[int, int]:
-    """Apply an offset and a limit to a range of positions."""
-    if offset < 0 or (limit is not None and limit < 0):
-        raise CommandFailed("the offset and the limit must not be negative")
-    size = max(end - first - offset, 0)
-    size = size if limit is None else min(size, limit)
-    return (
-        (end - offset - size, end - offset) if reverse else (first + offset, first + offset + size)
-    )
+def _encode_cursor(data: bytes, seed: int) -> str:
+    checksum = crc32(data, seed).to_bytes(_CHECKSUM_BYTES)
+    return urlsafe_b64encode(checksum + data).rstrip(b"=").decode()
+
+
+def _decode_cursor(cursor: str, seeds: list[int]) -> bytes:
+    try:
+        data = urlsafe_b64decode(cursor + "==")[_CHECKSUM_BYTES:]
+    except ValueError:
+        data = b""
+    if not data or all(_encode_cursor(data, seed) != cursor for seed in seeds):
+        raise invalid_cursor_error()
+    return data

@@ -5,12 +5,14 @@ raises an exception, and NaN has no place at all. With it, a value could fail a 
 those replicas that have an index. These keys order any two values, and comparing them is fast.
 
 Equal values have equal keys, such as 1, 1.0 and True. No key is the start of another, so
-concatenated keys sort as tuples do. Commands depend on this order, so it must never change.
+concatenated keys sort as tuples do. Commands depend on this order, so it can change only with
+a feature level.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import fields
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -20,10 +22,10 @@ from typing import Any
 from uuid import UUID
 
 from statemachines.typed.caching import cache_by_class
-from statemachines.typed.names import declared_fields, is_record, wire_name
+from statemachines.typed.names import declared_fields, is_ordered, is_record, wire_name
 
 # The first byte of a key. It orders values that Python cannot compare.
-_NONE, _NUMBER, TEXT, BYTES, _UUID, _DATE, _DURATION, _TUPLE, _NAME, _ADDRESS, _OTHER = (
+_NONE, _NUMBER, TEXT, BYTES, _UUID, _DATE, _DURATION, TUPLE, _NAME, _ADDRESS, _OTHER = (
     bytes([number]) for number in range(1, 12)
 )
 NAIVE_DATETIME, AWARE_DATETIME, NAIVE_TIME, AWARE_TIME = (bytes([each]) for each in range(12, 16))
@@ -42,9 +44,22 @@ _DAY_US = 86_400_000_000  # more than any UTC offset, so adding it keeps an inst
 _NAIVE_MIN, _AWARE_MIN = datetime(1, 1, 1), datetime(1, 1, 1, tzinfo=UTC)
 
 
+SortKey = Callable[[Any], bytes]
+
+
 def sort_key(value: Any) -> bytes:
     """Return the key of a value."""
     return _encoder_of(type(value))(value)
+
+
+def level_10_sort_key(value: Any) -> bytes:
+    """Return the key below feature level 11, which ignores ``order=True`` on a dataclass."""
+    encode = _encoder_of(type(value))
+    if encode is _encode_record:
+        return _encode_fields(value, _names_by_wire_name(value.__class__), level_10_sort_key)
+    if encode is _encode_tuple:
+        return _encode_tuple(value, level_10_sort_key)
+    return _encode_set(value, level_10_sort_key) if encode is _encode_set else encode(value)
 
 
 def comparable_keys(value: Any) -> tuple[bytes, bytes]:
@@ -121,8 +136,12 @@ def _encode_time(value: time) -> bytes:
     return first + _encode_datetime(datetime(1, 1, 2, *clock) - offset)
 
 
-def _encode_tuple(values: Any) -> bytes:
-    return _TUPLE + b"".join(map(sort_key, values)) + b"\0"
+def _encode_tuple(values: Any, key: SortKey = sort_key) -> bytes:
+    return TUPLE + b"".join(map(key, values)) + b"\0"
+
+
+def _encode_set(values: Any, key: SortKey = sort_key) -> bytes:
+    return _OTHER + b"".join(sorted(map(key, values))) + b"\0"
 
 
 def _encode_member(value: Enum) -> bytes:
@@ -131,23 +150,40 @@ def _encode_member(value: Enum) -> bytes:
     return _NAME + _encode_tuple(names) + _encode_text(wire_name(type(value)))
 
 
-def _encode_other(value: Any) -> bytes:
-    """Encode a record, which can be a dictionary's key, or a value that stands for a text."""
-    if not is_record(type(value)):
-        return _OTHER + _encode_text(str(value))
-    names, label = _describe_record(type(value))
-    return _OTHER + _encode_tuple([getattr(value, name) for name in names]) + label
+def _encode_as_text(value: Any) -> bytes:
+    return _OTHER + _encode_text(str(value))
 
 
-def _list_names(cls: type) -> tuple[list[str], bytes]:
-    """Return a record's attributes in order, and what tells it from records of other classes."""
-    # By wire name, because renaming or reordering the fields needs no new version.
-    fields = sorted((each.wire_name, each.name) for each in declared_fields(cls))
-    label = _encode_tuple([*(stored_name for stored_name, _ in fields), wire_name(cls)])
-    return [name for _, name in fields], label
+def _encode_record(value: Any) -> bytes:
+    return _encode_fields(value, sorted_names(value.__class__), sort_key)
 
 
-_describe_record: Callable[[type], tuple[list[str], bytes]] = cache_by_class(_list_names)
+def _encode_fields(record: Any, names: list[str], key: SortKey) -> bytes:
+    values = [getattr(record, name) for name in names]
+    return _OTHER + _encode_tuple(values, key) + _label_of(record.__class__)
+
+
+@cache_by_class
+def sorted_names(cls: Any) -> list[str]:
+    """Return the attributes by which the records of a class sort."""
+    if not is_ordered(cls):
+        return _names_by_wire_name(cls)
+    # Python ignores a field with ``compare=False``, so it can only break a tie.
+    return [each.name for each in sorted(fields(cls), key=lambda each: not each.compare)]
+
+
+@cache_by_class
+def _names_by_wire_name(cls: type) -> list[str]:
+    # Renaming or reordering the fields of a class that has no order must not change a result.
+    return [each.name for each in sorted(declared_fields(cls), key=lambda each: each.wire_name)]
+
+
+@cache_by_class
+def _label_of(cls: type) -> bytes:
+    """Return what tells a record from those of other classes."""
+    names = sorted(each.wire_name for each in declared_fields(cls))
+    return _encode_tuple([*names, wire_name(cls)])
+
 
 _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
     (NoneType, _NONE, lambda _: _NONE),
@@ -161,9 +197,9 @@ _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
     (date, _DATE, lambda value: _DATE + value.toordinal().to_bytes(4)),
     (time, NAIVE_TIME + AWARE_TIME, _encode_time),
     (timedelta, _DURATION, lambda value: _DURATION + _encode_integer(value // _MICROSECOND)),
-    (tuple, _TUPLE, _encode_tuple),
+    (tuple, TUPLE, _encode_tuple),
     (Enum, _NAME, _encode_member),
-    (frozenset, _OTHER, lambda value: _OTHER + b"".join(sorted(map(sort_key, value))) + b"\0"),
+    (frozenset, _OTHER, _encode_set),
     (
         IPv4Address | IPv6Address,
         _ADDRESS,
@@ -174,7 +210,8 @@ _CLASSES: list[tuple[Any, bytes, Callable[[Any], bytes]]] = [
 
 
 def _find_encoder(cls: type) -> Callable[[Any], bytes]:
-    return next((encode for base, _, encode in _CLASSES if issubclass(cls, base)), _encode_other)
+    other = _encode_record if is_record(cls) else _encode_as_text
+    return next((encode for base, _, encode in _CLASSES if issubclass(cls, base)), other)
 
 
 _encoder_of: Callable[[type], Callable[[Any], bytes]] = cache_by_class(_find_encoder)

@@ -23,6 +23,7 @@ from statemachines.typed.encoding import (
     SCALARS,
     Mismatch,
     from_stored,
+    packer,
     round_trip,
     to_bytes,
 )
@@ -104,6 +105,12 @@ class StoredForm:
         batches = iter(lambda: list(islice(rest, _BATCH_VALUES)), [])
         return chain.from_iterable(map(self.load_many, batches))
 
+    def encode_many(self, values: Iterable[Any]) -> list[Any]:
+        """Return the stored forms of a few values. This is faster than ``encode`` for each."""
+        if not self.is_encoded:
+            return list(map(self.encode, values))
+        return list(map(packer(), map(self.serializer.pack, values)))
+
     def copy_key(self, key: Any) -> Any:
         """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
         return self.value_of(self.encode(key))
@@ -163,7 +170,7 @@ def claim(value: object, path: str, owners: Owners) -> None:
 
 
 def _claim_all(value: Any, path: str, owners: Owners) -> None:
-    is_mutable, get_children = _structure_of(type(value))
+    is_mutable, get_children = structure_of(type(value))
     if is_mutable:
         claim(value, path, owners)
     for child in get_children(value):
@@ -185,7 +192,7 @@ def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
     return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
 
 
-_structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
+structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
 
 
 def _may_hide_state(cls: type) -> bool:

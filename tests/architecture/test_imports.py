@@ -92,6 +92,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_OBJECT_STATE",
             "paxos.core.config.FEATURE_TYPED_RULES",
             "paxos.core.config.FEATURE_QUOTAS",
+            "paxos.core.config.FEATURE_RECORD_LOOKUPS",
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.config.FEATURE_SEND",
             "paxos.core.config.FEATURE_TASK_ISOLATION",

@@ -36,10 +36,17 @@ TIMES = [
     datetime(1960, 1, 1),
     datetime(2026, 10, 25, 1, 30, tzinfo=UTC),
     datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1),  # the same instant, in a repeated hour
+    datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN),  # an hour earlier, and equal for Python
     datetime(2026, 10, 25, 2, 45, tzinfo=BERLIN),  # an earlier instant with a later wall time
     datetime(2026, 10, 24, 20, 30, 0, 1, tzinfo=timezone(timedelta(hours=-5))),
     datetime(1960, 1, 1, tzinfo=UTC),
 ]
+
+
+@dataclass(frozen=True, order=True)
+class Period:
+    year: int
+    month: int
 
 
 @dataclass
@@ -59,6 +66,8 @@ class Note:
     codes: tuple[int, ...] = (2, 2)
     replies: list[Reply] = field(default_factory=list)
     pinned: Reply | None = None
+    shelf: tuple[str, int | None] | None = None
+    label: int | str | None = None
 
 
 @dataclass
@@ -69,6 +78,8 @@ class Board(typed.State):
     groups: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     threads: SortedMap[tuple[str, int], Reply] = field(default_factory=SortedMap)
     names: SortedMap[str, int] = field(default_factory=SortedMap)
+    ledger: dict[Period, Reply] = field(default_factory=dict)
+    periods: set[Period] = field(default_factory=set)  # only for a comparison of two releases
 
 
 # By name: the field, and the expression for the values of each attribute.
@@ -81,6 +92,10 @@ INDEXES = {
     "by_code": ("notes", {"codes": "<int>", "title": "<text>"}),
     "by_replier": ("notes", {"replies.author": "<author>", "pinned.author": "<author>"}),
     "by_like": ("notes", {"replies.likes": "<int>"}),
+    "by_shelf": ("notes", {"shelf": "<shelf>", "label": "<label>"}),
+    "by_label": ("notes", {"label": "<label>", "shelf": "<shelf>"}),
+    "ledger_by_author": ("ledger", {"author": "<author>"}),
+    "ledger_by_like": ("ledger", {"likes": "<int>"}),
     "drafts_by_title": ("drafts", {"title": "<text>"}),
     "ranking": ("scores", {"": "<number>"}),
     "by_member": ("groups", {"": "<int>"}),
@@ -89,7 +104,8 @@ INDEXES = {
 
 
 def _reference(name, attributes):
-    return property(lambda state: ReferenceIndex(lambda: getattr(state, name), attributes))
+    pairs = [position for position, each in enumerate(attributes) if each == "shelf"]
+    return property(lambda state: ReferenceIndex(lambda: getattr(state, name), attributes, pairs))
 
 
 def _subclass(make_index):
@@ -104,6 +120,7 @@ Indexed = _subclass(lambda name, attributes: typed.Index(name, *attributes))
 Unindexed = _subclass(_reference)
 
 KEYS = {"notes": ["<key>"], "drafts": ["<key>"], "scores": ["<int>"], "groups": ["<key>"]}
+KEYS["ledger"] = ["<period>"]
 # By expression: the expression for the values of each attribute. The key is the last one.
 ORDERS = {
     f"s.{name}": [*attributes.values(), *KEYS.get(mapping, [])]
@@ -128,10 +145,21 @@ def _bounds(kinds):
             "prefix=<text>, start=<text>, ",
             "prefix=<text>, stop=<text>, ",
         ]
+    if kinds[:1] == ["<shelf>"]:  # a tuple is then one value
+        return [
+            *found,
+            "prefix=(<text>,), ",
+            "start=(<text>,), ",
+            "prefix=(<text>,), stop=<shelf>, ",
+        ]
     if len(kinds) > 1:
         one, two = f"({kinds[0]},)", f"({kinds[0]}, {kinds[1]})"
         found += [f"start={two}, ", f"stop={two}, ", f"start={one}, stop={two}, "]
         found += [f"prefix={one}, ", f"prefix={two}, "]
+        found += [f"prefix={one}, stop={two}, ", f"start={two}, stop={two}, "]
+    if len(kinds) > 2:
+        three = f"({', '.join(kinds[:3])})"
+        found += [f"start={three}, ", f"stop={three}, "]
     return found
 
 
@@ -145,6 +173,7 @@ def _lookups():
         for fixed in range(len(kinds) + 1):
             values = "".join(f"{kind}, " for kind in kinds[:fixed])
             weight = max(3 - fixed, 1)  # with more values, a lookup rarely finds anything
+            found["ends"].append(f"({index}.first({values}), {index}.last({values}))")
             if fixed < len(kinds):
                 found["counts"] += [f"{index}.counts({values})"] * weight
             for arguments in [values + each for each in _bounds(kinds[fixed:])] * weight:
@@ -176,11 +205,15 @@ EXPRESSIONS = _lookups() | {
         *("2**53 + 1", "2.0**53", "2**53", "-2**63", "2**64 - 1", "1e300", "5e-324"),
     ],
     "time": [f"TIMES[{index}]" for index in range(len(TIMES))],
+    "shelf": ["None", "('a', <author>)", "('a', <author>)", "(<text>, <author>)"],
+    "label": ["None", "<int>", "<int>", "'a'", "'b'"],
+    "period": ["Period(<int>, <int>)"],
     "slice": ["", "reverse=True", "limit=<int>", "offset=<int>", "<reverse slice>"],
     "reverse slice": ["reverse=<bool>, offset=<int>, limit=<int>"],
     "reply": ["Reply(<author>)", "Reply(<author>, [<int>, <int>])"],
     "new note": [
         "Note()",
+        "Note(tags=[<text>, <text>, <text>], when=<time>, shelf=<shelf>, label=<label>)",
         "Note(<text>, <number>, [<text>, <text>], <time>, {<int>, <int>})",
         "Note(score=<number>, tags=[], when=<time>, fans={<int>}, votes={<text>: 1})",
         "Note(<text>, codes=(<int>, <int>), replies=[<reply>, <reply>], pinned=<reply>)",
@@ -191,6 +224,7 @@ EXPRESSIONS = _lookups() | {
     "lookup": [
         *("<find>", "<find keys>", "<find keys>", "<count>", "show_counts(<counts>)", "[*<scan>]"),
         *("<pager>.read_all(<int>)", "(<index>.first(), <index>.last())", "[*<map>.items()]"),
+        *("<ends>", "len(<index>)"),
     ],
 }
 STATEMENTS = [
@@ -198,6 +232,7 @@ STATEMENTS = [
     *["s.notes[<key>] = <new note>"] * 6,
     *["s.scores[<int>] = <number>", "s.threads[<text>, <int>] = <reply>"] * 2,
     *["s.names[<text>] = <int>", "s.groups[<key>].append(<int>)", "s.drafts[<key>] = <new note>"],
+    *["s.ledger[<period>] = <reply>; s.ledger[<period>] = <reply>"] * 2,
     # changes in place, also of a record that an earlier lookup has already seen
     *["note = <note>"] * 3,
     "note = <note>; s.by_score.count(); note.score = <number>; out.append(s.by_score.find_keys())",
@@ -206,6 +241,7 @@ STATEMENTS = [
     "<note>.title = <text>",
     "<note>.score = <number>",
     "<note>.when = <time>",
+    "<note>.shelf = <shelf>; <note>.label = <label>",
     "<note>.tags.append(<text>)",
     "del <note>.tags[:1]",
     "<note>.fans ^= {<int>}",
@@ -266,13 +302,14 @@ class Pager:
 
     def __init__(self, index, *values, **options):
         self._page, self._cursor = functools.partial(index.page, *values, **options), None
+        self._kind = "map" if isinstance(index, SortedMap) else "index"
 
     def read(self, offset=0):
         page = self._page(after=self._cursor, offset=offset)
         self._cursor = page.next
         if isinstance(page.next, str):
             assert re.fullmatch(r"[\w.~-]+", page.next, re.ASCII), page.next
-            unspecified.append(page.next)
+            unspecified.append((self._kind, page.next))
         return repr((page.items, page.total, page.next is None))
 
     def read_all(self, offset):
@@ -284,7 +321,7 @@ class Pager:
 
 def show_counts(counts):
     """Describe counts, without showing which of equal values, such as 1 and True, is the key."""
-    unspecified.append(repr(counts))
+    unspecified.append(("counts", repr(counts)))
     ranked = [(rank(value), count) for value, count in counts.items()]
     return [([int(x) if x in (0, 1, 2**53) else x for x in order], n) for order, n in ranked]
 
@@ -301,7 +338,7 @@ def run_source(source, state, at=None):
 
 NAMES = {
     each.__name__: each
-    for each in (itertools, Note, Reply, SortedMap, CommandFailed, Pager, show_counts)
+    for each in (itertools, Note, Period, Reply, SortedMap, CommandFailed, Pager, show_counts)
 } | {"TIMES": TIMES}
 
 
@@ -347,6 +384,7 @@ def copy_into(cls, state):
         defaultdict(list, {key: each[:] for key, each in state.groups.items()}),
         SortedMap((key, reply(each)) for key, each in state.threads.items()),
         state.names.copy(),
+        {key: reply(each) for key, each in state.ledger.items()},
     )
 
 
@@ -382,6 +420,11 @@ def is_same(result, expected):
     return type(result) is type(expected) if isinstance(expected, Exception) else result == expected
 
 
+def unnamed(details):
+    """Cut the checksum off a map's cursors. It covers the field's name, which a plain map lacks."""
+    return [text[6:] if kind == "map" else text for kind, text in details]
+
+
 def check_command(command, is_valid, at, model, replicas):
     """Apply a command everywhere. Return its result and the model afterwards."""
     trial, data = copy_into(Unindexed, model), typed.request_bytes(command)
@@ -390,11 +433,14 @@ def check_command(command, is_valid, at, model, replicas):
     assert is_same(plain, expected), f"a plain instance: {plain!r}, not {expected!r}"
     if not is_valid and not isinstance(expected, Exception):
         expected = typed.StateError("a value has the wrong type")
+    all_details = []
     for name, replica in replicas.items():
         result, details = observe(replica.apply, data, at)
         assert is_same(result, expected), f"the {name} replica: {result!r}, not {expected!r}"
         if isinstance(replica.state, Indexed):
-            assert details == plain_details, f"the {name} replica: {details}, not {plain_details}"
+            all_details.append(details)
+            assert details == all_details[0], f"the {name} replica: {all_details}"
+            assert unnamed(details) == unnamed(plain_details), f"{details}, not {plain_details}"
     return expected, model if isinstance(expected, Exception) else trial
 
 

@@ -384,7 +384,7 @@ def new_machine():
 
 def main(check_state, first_seed, programs):
     # With these limits, a few items take the paths of a large state.
-    table.CHECKED_VALUES_MAX, long_reads._KEPT_VALUES_MIN = 2, 2
+    table.SHORT_READ_VALUES_MAX, long_reads._KEPT_VALUES_MIN = 2, 2
     key_index._BLOCK_KEYS_MAX = 4
     counts, digest = Counter(), hashlib.sha256()
     for seed in range(first_seed, first_seed + programs // PROGRAMS_PER_STATE):

@@ -1,108 +1,127 @@
-"""A specification of the methods of ``Index`` and ``SortedMap``, with ``sorted`` and filters.
+"""The manual's definition of a lookup in an ``Index`` or ``SortedMap``: a filter and a sort.
 
 It shares no code with them, and keeps nothing between two calls.
 """
 
 import itertools
+from dataclasses import is_dataclass
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from types import SimpleNamespace
 
 from paxos import typed
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+NONE, NUMBER, NAN, TEXT, NAIVE, AWARE, TUPLE, RECORD = range(8)
 
 
 def rank(value):
     """Return a sort key. Two values have the same one exactly if an index treats them as equal."""
     if value is None:
-        return (0,)
+        return (NONE,)
     if isinstance(value, datetime):
-        return (1, 0, value) if value.tzinfo is None else (1, 1, value - EPOCH)
-    return (1, value) if value == value else (2,)
+        return (NAIVE, value) if value.tzinfo is None else (AWARE, value - EPOCH)
+    if isinstance(value, tuple):
+        return (TUPLE, ranks(value))
+    if isinstance(value, str):
+        return (TEXT, value)
+    if is_dataclass(value):
+        return (RECORD, value)  # it has ``order=True``
+    return (NUMBER, value) if value == value else (NAN,)
 
 
-def parts(value):
-    return value if isinstance(value, tuple) else (value,)
+def ranks(values):
+    return tuple(map(rank, values))
 
 
-def ranks(value):
-    return tuple(map(rank, parts(value)))
+def compare(value, bound):
+    """Return "<", "=" or ">", or None if a range cannot decide on the value."""
+    if rank(value) == rank(bound):
+        return "="
+    if isinstance(value, tuple) and isinstance(bound, tuple):
+        signs = (sign for sign in map(compare, value, bound) if sign != "=")
+        return next(signs, "<" if len(value) < len(bound) else ">")
+    kinds = rank(value)[0], rank(bound)[0]
+    if bound is None or kinds[0] == kinds[1] or kinds == (NUMBER, NAN):
+        return "<" if rank(value) < rank(bound) else ">"
+    return None
+
+
+def is_pair(value):
+    """Whether a tuple has a fixed length, and so is one value. Here, those begin with a text."""
+    return isinstance(value, tuple) and bool(value) and isinstance(value[0], str)
 
 
 def values_at(value, path):
     """Return the values that a list of attribute names leads to."""
-    if isinstance(value, list | set | tuple | dict):
+    if isinstance(value, list | set | tuple | dict) and not is_pair(value):
         return [found for item in value for found in values_at(item, path)]
     return values_at(getattr(value, path[0]), path[1:]) if path and value is not None else [value]
 
 
-def is_in_open_range(value, end):
-    """Whether a value that is on the right side of the range's only end belongs to it."""
-    if end is None:
-        return True
-    if isinstance(value, datetime):
-        return (value.tzinfo is None) == (end.tzinfo is None)
-    return value is not None and (value == value or end != end)
-
-
-class Entry(NamedTuple):
-    order: tuple
-    values: tuple
-    key: Any
-
-
-def check_comparable(entries, values):
+def check_comparable(rows, values):
     """Refuse to look for a naive time among only aware ones, and the reverse."""
     for position, value in enumerate(values):
         if isinstance(value, datetime):
             leading = ranks(values[:position])
-            times = [each.values[position] for each in entries if each.order[:position] == leading]
+            times = [row[position] for row in rows if ranks(row[:position]) == leading]
             if {each.tzinfo is None for each in times if each} == {value.tzinfo is not None}:
                 raise typed.StateError("cannot compare")
 
 
 class ReferenceIndex:
-    """An index of a field. With ``attributes=None``, it is the key order of a ``SortedMap``."""
+    """An index of a field. With ``attributes=None``, it is the key order of a ``SortedMap``.
 
-    def __init__(self, get_mapping, attributes):
+    ``pair_positions`` names the attributes whose values are tuples.
+    """
+
+    def __init__(self, get_mapping, attributes, pair_positions=()):
         self._get_mapping, self._attributes = get_mapping, attributes
+        self._pair_positions = pair_positions
 
-    def _entries(self):
+    def _rows(self):
+        """Return the rows of each record, by its key."""
         if self._attributes is None:
-            return [Entry(ranks(key), parts(key), key) for key in self._get_mapping()]
+            return {key: [key if isinstance(key, tuple) else (key,)] for key in self._get_mapping()}
         paths = [each.split(".") for each in self._attributes] or [[]]
-        entries = {
-            (order := ranks(values) + ranks(key)): Entry(order, (*values, key), key)
+        return {
+            key: [*itertools.product(*[values_at(record, path) for path in paths], [key])]
             for key, record in self._get_mapping().items()
-            for values in itertools.product(*[values_at(record, path) for path in paths])
         }
-        return list(entries.values())
+
+    def _extend(self, values, option):
+        is_several = isinstance(option, tuple) and len(values) not in self._pair_positions
+        return values + (option if is_several else (option,))
+
+    def _matches(self, row, values, start, stop, prefix):
+        if ranks(row[: len(values)]) != ranks(values):
+            return False
+        for bound, signs in ((start, (">", "=")), (stop, ("<",))):
+            parts = self._extend(values, bound)
+            if bound is not None and compare(row[: len(parts)], parts) not in signs:
+                return False
+        if isinstance(prefix, str):
+            return isinstance(row[len(values)], str) and row[len(values)].startswith(prefix)
+        if prefix is not None:
+            rest = row[len(values)] if len(values) in self._pair_positions else row[len(values) :]
+            return rest is not None and ranks(rest[: len(prefix)]) == ranks(prefix)
+        return True
 
     def _select(self, values, start=None, stop=None, prefix=None, reverse=False, after=None):
-        fixed = len(values)
-
-        def following(entry, bound):
-            return entry.order[fixed : fixed + len(parts(bound))]
-
-        entries = self._entries()
+        """Return the place and key of each selected record, in order."""
+        rows = self._rows()
         for bound in (prefix, start, stop):
-            check_comparable(entries, values if bound is None else values + parts(bound))
-        found = [each for each in entries if each.order[:fixed] == ranks(values)]
-        if start is not None:
-            found = [each for each in found if following(each, start) >= ranks(start)]
-        if stop is not None:
-            found = [each for each in found if following(each, stop) < ranks(stop)]
-        if (start is None) != (stop is None):
-            end = parts(stop if start is None else start)[0]
-            found = [each for each in found if is_in_open_range(each.values[fixed], end)]
-        if isinstance(prefix, tuple):
-            found = [each for each in found if following(each, prefix) == ranks(prefix)]
-        elif prefix is not None:
-            texts = [each for each in found if isinstance(each.values[fixed], str)]
-            found = [each for each in texts if each.values[fixed].startswith(prefix)]
+            check_comparable([*itertools.chain(*rows.values())], self._extend(values, bound))
+        found = []
+        for key, own in rows.items():
+            places = [ranks(row) for row in own if self._matches(row, values, start, stop, prefix)]
+            if places:
+                found.append(SimpleNamespace(order=(max if reverse else min)(places), key=key))
         if after is not None:
             found = [e for e in found if (e.order < after if reverse else e.order > after)]
         return sorted(found, key=lambda each: each.order, reverse=reverse)
+
+    def __len__(self):
+        return self.count()
 
     def find_keys(self, *values, offset=0, limit=None, **options):
         return [each.key for each in self._select(values, **options)[offset:][:limit]]
@@ -114,8 +133,13 @@ class ReferenceIndex:
         return len(self._select(values, **bounds))
 
     def counts(self, *values):
-        groups = itertools.groupby(self._select(values), lambda each: each.order[len(values)])
-        return {group[0].values[len(values)]: len(group) for group in [[*g] for _, g in groups]}
+        self._select(values)  # it may refuse them
+        rows = itertools.chain(*self._rows().values())
+        following = [row[len(values)] for row in rows if ranks(row[: len(values)]) == ranks(values)]
+        distinct = sorted({rank(each): each for each in following}.items())
+        # Not a dictionary, for which the two times 02:30 of an autumn night are one key.
+        pairs = [(value, self.count(*values, value)) for _, value in distinct]
+        return SimpleNamespace(items=lambda: pairs)
 
     def page(self, *values, limit, after=None, offset=0, reverse=False, **bounds):
         rest = self._select(values, reverse=reverse, after=after, **bounds)[offset:]
@@ -140,8 +164,9 @@ class ReferenceIndex:
             after = found[0].order
             yield found[0].key
 
-    def first(self):
-        return next(self.scan(), None)
+    def first(self, *values):
+        return next(((key, self._get_mapping()[key]) for key in self.find_keys(*values)), None)
 
-    def last(self):
-        return next(self.scan(reverse=True), None)
+    def last(self, *values):
+        keys = self.find_keys(*values, reverse=True)
+        return next(((key, self._get_mapping()[key]) for key in keys), None)

@@ -122,6 +122,25 @@ def test_only_the_new_field_of_a_record_is_guarded(kind):
     assert machine.state.articles[1].is_draft is False  # outside a query
 
 
+@pytest.mark.parametrize("kind", ["mutable", "slots", "pydantic"])
+def test_long_query_is_refused_only_if_it_reads_the_new_field_itself(kind):
+    def with_many_articles(query):
+        machine, old = before_the_switch(query, kind), typed.Machine(OldBlog)
+        old.state = OldBlog({number: OldArticle("a") for number in range(500)})
+        machine.restore(old.snapshot())
+        return machine
+
+    query = query_of(lambda self, blog: str(sum(len(a.title) for a in blog.articles.values())))
+    assert ask(with_many_articles(query), query) == "500"
+    query = query_of(
+        lambda self, blog: (
+            str([a for a in blog.articles.values() if not a.title]) + str(blog.articles[1].is_draft)
+        )
+    )
+    with pytest.raises(RetryLater):
+        ask(with_many_articles(query), query)
+
+
 def test_query_that_takes_the_version_is_not_guarded():
     def answer(self, blog, *, version=1):
         return f"{version} {len(blog.by_title)}"

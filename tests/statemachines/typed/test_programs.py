@@ -1,12 +1,17 @@
 """Random programs have the effect that they have on an ordinary dataclass, or fail cleanly."""
 
+import hashlib
 import json
 import os
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
+
+from statemachines.common import key_index
+from tests.statemachines.typed import index_programs
 
 ROOT = Path(__file__).parents[3]
 
@@ -45,3 +50,11 @@ def test_indexes_match_a_reference_on_plain_instances_and_on_every_replica(progr
     assert counts == run("index_programs", programs, hash_seed=2)
     assert counts["applied"] > programs / 2
     assert counts["raised"] > programs / 10
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_indexes_match_a_reference_in_a_few_programs(seed, monkeypatch):
+    monkeypatch.setattr(key_index, "_BLOCK_KEYS_MAX", 4)
+    counts = Counter()
+    index_programs.check_state(seed, counts, hashlib.sha256())
+    assert counts["applied"]
