@@ -29,7 +29,15 @@ from paxos.core.acl import ACCESS
 from paxos.core.consensus.work_window import Work
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
-from paxos.core.messages import Malformed, OpenSession, Proved, Submit, UrgentSubmit, VersionEntry
+from paxos.core.messages import (
+    LeaderEntry,
+    Malformed,
+    OpenSession,
+    Proved,
+    SnapshotMark,
+    Submit,
+    UrgentSubmit,
+)
 from paxos.core.serving import versions
 from paxos.core.state_machine import request_name
 
@@ -202,7 +210,7 @@ def encode_sender(name: str) -> bytes:
     return packer.pack(check_text_length(name))
 
 
-def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | VersionEntry]:
+def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | LeaderEntry]:
     """Return the submissions of a decided batch, in order. Never raises.
 
     Every replica must get the same result, even for invalid input. A submission with an invalid
@@ -211,7 +219,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     """
     payloads, is_complete = _split_batch(commands)
     unpacker = new_unpacker(len(commands))
-    items: list[Submit | OpenSession | Malformed | Proved | VersionEntry] = []
+    items: list[Submit | OpenSession | Malformed | Proved | LeaderEntry] = []
     has_sender = False
     for payload in payloads:
         if type(payload) is str:
@@ -219,7 +227,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             has_sender = True
             continue
         if type(payload) is not bytes:
-            entry = _decode_version_entry(payload)
+            entry = _decode_leader_entry(payload)
             if entry is None:
                 is_complete = False
                 break
@@ -285,8 +293,10 @@ def _decode_submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSessi
     raise ProtocolError("not a submission")
 
 
-def _decode_version_entry(item: WireValue) -> VersionEntry | None:
-    """Decode an item of a batch that ``versions.encode_batch_item`` wrote, or return None."""
+def _decode_leader_entry(item: WireValue) -> LeaderEntry | None:
+    """Decode an item of a batch that is no client's frame, or return None."""
+    if item == ():
+        return SnapshotMark()
     try:
         return versions.decode_batch_item(*map(check_bytes, item)) if type(item) is tuple else None
     except DECODE_ERRORS:

@@ -707,6 +707,20 @@ class Rehearse(NamedTuple):
 VersionEntry = Activate | Rehearse
 
 
+@dataclass(frozen=True, slots=True)
+class SnapshotMark:
+    """The leader's entry that makes every replica take a snapshot after this slot."""
+
+    def __str__(self) -> str:
+        return "SnapshotMark"
+
+
+SNAPSHOT_MARK_ITEM = b"\x90"
+"""Its encoding in a batch, an empty array. A client's frame is always a byte string there."""
+
+LeaderEntry = VersionEntry | SnapshotMark
+
+
 @dataclass(slots=True)
 class Malformed:
     """A submission in a decided batch that cannot be decoded. No replica applies it."""

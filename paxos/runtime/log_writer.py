@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Protocol
 
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.effects import Persist, Send
 from paxos.core.messages import NO_LOG_END
 from paxos.storage.base import StorageFull
 from paxos.storage.rollback_detection import DetectsRollback
@@ -23,7 +24,6 @@ from paxos.storage.rollback_detection import DetectsRollback
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from paxos.core.effects import Persist, Send
     from paxos.core.ids import Slot
     from paxos.core.limits import Limits
     from paxos.storage.base import Storage
@@ -246,6 +246,19 @@ class LogWriter:
     def close(self) -> None:
         """Wait for any write in flight. Staged records and waiting messages are dropped."""
         self._syncer.close()
+
+    def write_last(self, records: Sequence[Record]) -> None:
+        """After ``close``, write the staged records and then these, as far as they fit. Blocking.
+
+        Raises:
+            StorageError: This write has failed, or the one that was in flight.
+        """
+        if self._is_syncing:
+            self._poll_sync_completion([])
+        self.stage(Persist(tuple(records), ()))
+        if not self._needs_retry and (batch := self._take_next_batch()):
+            self._storage.append(batch)
+            self._storage.sync()
 
     def _release_messages(self, released: list[Send]) -> None:
         for persist in self._in_flight:

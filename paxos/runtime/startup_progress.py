@@ -15,11 +15,17 @@ INTERVAL_S = 3.0
 
 
 class StartupProgress:
-    """Follows a replica as it starts from ``recovered``, whose snapshot this object wraps."""
+    """Follows a replica as it starts from ``recovered``, whose snapshot this object wraps.
+
+    Attributes:
+        replay_s: The time from the first replayed slot to the latest.
+    """
 
     def __init__(self, recovered: Recovered, log: NodeLog) -> None:
         self._log = log
         self._next_report_at = time.monotonic() + INTERVAL_S
+        self.replay_s = 0.0
+        self._replay_started_at: float | None = None
         self._first_slot = 0
         self._last_slot = max(recovered.held, default=0)
         if recovered.snapshot is not None:
@@ -39,6 +45,9 @@ class StartupProgress:
 
     def on_replayed(self, slot: Slot) -> None:
         """Record that a slot of the log was applied."""
+        if self._replay_started_at is None:
+            self._replay_started_at = time.monotonic()
+        self.replay_s = time.monotonic() - self._replay_started_at
         self._report(
             "replaying the log", slot - self._first_slot, self._last_slot - self._first_slot
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from paxos import codec
 from paxos.codec import snapshot
 from paxos.core.config import Governing
+from paxos.core.messages import SNAPSHOT_MARK_ITEM, Malformed, SnapshotMark
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from tests.codec.examples import LEVEL_10, LEVEL_11, MESSAGES_11, RECORDS_11
 
@@ -29,3 +30,10 @@ def test_vote_on_results_keeps_its_bytes():
         "3a96009200c4009200c40000c000",
     ]
     assert tuple(map(codec.decode_peer, frames)) == MESSAGES_11
+
+
+def test_snapshot_mark_is_an_empty_array_that_no_client_frame_can_be():
+    assert SNAPSHOT_MARK_ITEM == b"\x90"
+    assert codec.unpack_batch(b"\x90") == [SnapshotMark()]
+    assert str(SnapshotMark()) == "SnapshotMark"
+    assert codec.unpack_batch(b"\xc4\x01\x90") == [Malformed(0, 0)]

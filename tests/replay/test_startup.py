@@ -21,6 +21,7 @@ from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
 from paxos.replay.record import RESULTS_FILE_NAME, RESULTS_GLOB, read_record
 from paxos.runtime import startup_progress
+from paxos.runtime.node import Node
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
@@ -82,7 +83,22 @@ def test_restart_replays_a_transactional_state_once_and_shows_progress(
     assert list(dict.fromkeys(steps)) == ["restoring the snapshot", "replaying the log"]
 
 
-def test_last_command_is_checked_even_if_not_marked_decided(tmp_path):
+@pytest.mark.parametrize("was_killed", [False, True])
+def test_state_is_copied_for_the_last_slots_only_after_a_kill(
+    tmp_path, monkeypatch, state, was_killed
+):
+    if was_killed:
+        monkeypatch.setattr(Node, "_record_last_decisions", lambda _: None)
+    made = shop.create_cluster(tmp_path)
+    shop.write(made)
+    copies, fork = [], typed.Machine._fork
+    monkeypatch.setattr(typed.Machine, "_fork", lambda m: copies.append(m) or fork(m))
+    assert shop.read_stock(made) == 2
+    assert bool(copies) == (was_killed or state is shop.Shop)
+
+
+def test_last_command_is_checked_even_if_not_marked_decided(tmp_path, monkeypatch):
+    monkeypatch.setattr(Node, "_record_last_decisions", lambda _: None)  # as after a kill
     made = shop.create_cluster(tmp_path)
     shop.write(made, commands=shop.HISTORY[:2])
     assert "Reserve(sku='a', count=1) was 4" in refusal(made, shop.edited)

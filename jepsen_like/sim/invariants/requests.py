@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from paxos.codec import unpack_batch
 from paxos.core.consensus.value import Value
 from paxos.core.ids import CLOSE_REQUEST, Slot
-from paxos.core.messages import OpenSession, Proved, Submit, VersionEntry
+from paxos.core.messages import LeaderEntry, OpenSession, Proved, Submit
 
 
 def describe_request(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
@@ -43,7 +43,7 @@ def find_evicted_session_use(chosen: Mapping[Slot, Value], limit: int) -> str:
                         f"was evicted in slot {slot}, when session {session_count} was opened"
                     )
                 active[session_count] = None
-            elif isinstance(submission, Proved | VersionEntry):
+            elif isinstance(submission, Proved | LeaderEntry):
                 continue
             elif submission.session in active:
                 del active[submission.session]

@@ -19,8 +19,8 @@ from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
 
 CLOSED_CLIENTS: ClientId = 0
-"""The queue of requests that close sessions. Their connections end at once, and a connection's own
-queue is then dropped. The runtime numbers connections from 1."""
+"""The queue of snapshot marks, and of requests that close sessions. The connections of those end at
+once, and a connection's own queue is then dropped. The runtime numbers connections from 1."""
 
 
 class SubmissionHandler:

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from paxos.core.ids import RequestName, SessionId, Slot, Voter
-from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit, VersionEntry
+from paxos.core.messages import GaveResults, LeaderEntry, Malformed, OpenSession, Proved, Submit
 from paxos.core.serving.executor import Submissions
 from paxos.core.serving.results import count_machine_effects
 
@@ -67,7 +67,7 @@ class _ResultExchange:
 
     slot: Slot
     results: list[bytes]
-    submissions: list[Submit | OpenSession | Malformed | Proved | VersionEntry]
+    submissions: list[Submit | OpenSession | Malformed | Proved | LeaderEntry]
     position: int = 0  # of the first differing result, once known
     messages_sent: int = 0  # messages sent
     results_sent: int = 0  # messages sent with this node's result

@@ -34,7 +34,7 @@ class CompactionScheduler:
     A snapshot is due when the cumulative log size passes a multiple of ``snapshot_log_bytes``, or
     when the slot number passes a multiple of ``snapshot_entries``. Both intervals are doubled until
     the last snapshot is within ``WRITE_AMPLIFICATION_MAX`` times the byte interval.
-    All these inputs are replicated.
+    All these inputs are replicated. ``replay_budget`` adds snapshots if the commands are slow.
 
     Args:
         limits: The snapshot intervals.

@@ -11,7 +11,13 @@ have in their own snapshots. A witness never serves snapshots.
 
 from __future__ import annotations
 
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULT_DIFF, FEATURE_VERSIONS, Part
+from paxos.core.config import (
+    FEATURE_MEMBERSHIP,
+    FEATURE_RESULT_DIFF,
+    FEATURE_SNAPSHOT_MARK,
+    FEATURE_VERSIONS,
+    Part,
+)
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.records import Recovered
 from paxos.core.effects import Effect, Reply, SaveSnapshot, Send, ServeSnapshot
@@ -27,6 +33,7 @@ from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
     NO_DIGEST,
+    SNAPSHOT_MARK_ITEM,
     AdminAnswer,
     GaveResults,
     Heartbeat,
@@ -47,6 +54,8 @@ from paxos.core.serving.executor import Executor, Submissions
 from paxos.core.serving.host import CodeHost
 from paxos.core.serving.snapshots.compaction import CompactionScheduler, quorum_snapshot_slot
 from paxos.core.serving.snapshots.fetcher import CHUNK_TIMEOUT_FACTOR, SnapshotFetcher
+from paxos.core.serving.snapshots.replay_budget import ReplayBudget
+from paxos.core.serving.submissions import CLOSED_CLIENTS
 from paxos.core.snapshot import Snapshot, SnapshotHead
 
 PENDING_REQUESTS_MAX = 64
@@ -76,6 +85,7 @@ class SnapshotCoordinator:
         recovered: The state recovered from storage. The constructor installs its snapshot.
 
     Attributes:
+        replay_budget: Limits the time that the slots after the latest snapshot take to apply.
         host: Speaks for the node while it captures a requested snapshot.
         votes: If set, only confirmed states are saved. A peer that installs a snapshot takes over
             its results, and this node could no longer compute them again with other code.
@@ -126,6 +136,7 @@ class SnapshotCoordinator:
                 if self._is_executor:
                     name, log_bytes = stored_name, snapshot.head.log_bytes
         self._compaction = CompactionScheduler(limits, name, log_bytes)
+        self.replay_budget = ReplayBudget(limits, self._compaction.covered_slot)
         if not self._is_executor:
             self._compaction.mark_covered(recovered.compacted_through)
         self._fetcher = SnapshotFetcher(CHUNK_TIMEOUT_FACTOR * timing.election_timeout_s)
@@ -201,11 +212,31 @@ class SnapshotCoordinator:
             return
         # After an activation, replicas compare their states at once, and peers can catch up without
         # the code that came before it.
-        version_changed = self._executor.versions.changed_at == slot
-        if self._compaction.is_due(slot, self._executor.log_bytes, version_changed) and (
+        executor = self._executor
+        is_forced = slot in (executor.versions.changed_at, executor.marked_slot)
+        if self._compaction.is_due(slot, executor.log_bytes, is_forced) and (
             self.votes is None or self._captured_snapshot is None  # or none might ever be confirmed
         ):
-            self._captured_snapshot = self._executor.snapshot(self._configurations.recorded(slot))
+            self._captured_snapshot = executor.snapshot(self._configurations.recorded(slot))
+
+    def limit_replay(self, applying_s: float) -> None:
+        """On the leader, propose a snapshot if the slots since the last one have taken too long.
+
+        Args:
+            applying_s: The time that this process has spent applying slots since its start.
+        """
+        compaction, proposer = self._compaction, self._agreement.proposer
+        saving_slot, latest = compaction.in_flight_snapshot_slot, compaction.latest
+        slot, size = max(saving_slot, compaction.covered_slot), latest.size if latest else 0
+        feature = self._configurations.at(self._learner.decided_through + 1).feature
+        if (
+            self.replay_budget.is_spent(applying_s, slot, size)
+            and proposer.leading
+            and not saving_slot  # this node would skip the mark
+            and feature >= FEATURE_SNAPSHOT_MARK
+            and proposer.submit(CLOSED_CLIENTS, SNAPSHOT_MARK_ITEM)
+        ):
+            self.replay_budget.renew(applying_s)
 
     def flush(self, out: list[Effect]) -> None:
         """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
