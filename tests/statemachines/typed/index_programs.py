@@ -233,6 +233,8 @@ STATEMENTS = [
     *["s.scores[<int>] = <number>", "s.threads[<text>, <int>] = <reply>"] * 2,
     *["s.names[<text>] = <int>", "s.groups[<key>].append(<int>)", "s.drafts[<key>] = <new note>"],
     *["s.ledger[<period>] = <reply>; s.ledger[<period>] = <reply>"] * 2,
+    "s.notes[<key>] = Note(when=TIMES[4], fans={1}); s.notes[<key>] = Note(when=TIMES[5], fans={1})"
+    "; out.append(show_counts(s.by_time.counts()))",
     # changes in place, also of a record that an earlier lookup has already seen
     *["note = <note>"] * 3,
     "note = <note>; s.by_score.count(); note.score = <number>; out.append(s.by_score.find_keys())",
