@@ -202,7 +202,7 @@ async def _open_directory(
         except ConfigurationInvalid as error:
             is_alone = len(settings.placement.peers) == len(directory.file.entries) == 1
             if node is None and is_alone and is_caused_by_edit(error):
-                error.args = (f"{error}.\n{_DEVELOPMENT_HINT}",)
+                error.args = (f"{error}. {_DEVELOPMENT_HINT}",)
             raise
         except WentBack as error:
             # The caller's block may raise the error of another node.
