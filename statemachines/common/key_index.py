@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import accumulate, chain, islice
-from typing import Any, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 Key = TypeVar("Key", str, bytes, int, tuple[int, int], tuple[int, str])
 
@@ -34,19 +34,15 @@ class KeyIndex(Generic[Key]):
     """
 
     def __init__(self, keys: Iterable[Key] = ()) -> None:
-        self._block_keys_max = _BLOCK_KEYS_MAX
-        self._load(keys, list)
-
-    def _load(self, keys: Iterable[Key], make_block: Any) -> None:
         # Each block is sorted and non-empty, and the blocks are in ascending order.
         self._blocks: list[list[Key]] = []
         rest = iter(keys)
-        while block := make_block(islice(rest, self._block_keys_max // 2)):
+        while block := list(islice(rest, _BLOCK_KEYS_MAX // 2)):
             self._blocks.append(block)
         # The last key of each block.
         self._last_keys: list[Key] = [block[-1] for block in self._blocks]
         # Per block: whether it must be copied before a change, because a capture may still read it.
-        self._is_block_shared = [make_block is not list] * len(self._blocks)
+        self._is_block_shared = [False] * len(self._blocks)
         self._count = sum(map(len, self._blocks))
         # A Fenwick tree of the blocks' lengths, for positions: item i is the number of keys in
         # ``_blocks[i & (i - 1) : i]``. It is None until it is needed, and again when a block is
@@ -60,7 +56,7 @@ class KeyIndex(Generic[Key]):
         """Add a key that is not in the set."""
         if not self._blocks or key > self._last_keys[-1]:
             # Ascending keys, as from an import or a counter, fill each block completely.
-            if self._blocks and len(self._blocks[-1]) < self._block_keys_max:
+            if self._blocks and len(self._blocks[-1]) < _BLOCK_KEYS_MAX:
                 self._writable_block(-1).append(key)
                 self._last_keys[-1] = key
                 if self._sums is not None:
@@ -75,7 +71,7 @@ class KeyIndex(Generic[Key]):
         self._count += 1  # only now, because a comparison may raise
         if self._sums is not None:
             _add_to_sums(self._sums, index, 1)
-        if len(block) > self._block_keys_max:
+        if len(block) > _BLOCK_KEYS_MAX:
             self._sums = None
             middle = len(block) // 2
             self._blocks.insert(index + 1, block[middle:])
@@ -225,35 +221,3 @@ def _add_to_sums(sums: list[int], index: int, change: int) -> None:
     while index < len(sums):
         sums[index] += change
         index += index & -index
-
-
-class LargeKeyIndex(KeyIndex[Key]):
-    """A set of millions of keys, whose blocks are tuples between changes.
-
-    The garbage collector visits every item of every list, so lists of ten million keys would stop
-    the process for most of a second each time. It ignores a tuple that holds only strings or
-    numbers. Tuples also let an iteration of ``between`` continue after a change. The price is that
-    each change copies its block, so the blocks are smaller.
-    """
-
-    def __init__(self, keys: Iterable[Key] = ()) -> None:
-        self._block_keys_max = _BLOCK_KEYS_MAX // 2
-        self._load(keys, tuple)
-
-    def replace(self, old: Sequence[Key], new: Sequence[Key]) -> None:
-        """Remove keys that are in the set, and add others. A key may be in both sequences."""
-        old_keys, new_keys = dict.fromkeys(old), dict.fromkeys(new)
-        removed = [key for key in old if key not in new_keys]
-        added = [key for key in new if key not in old_keys]
-        for key in removed:
-            self.remove(key)
-        for key in added:
-            self.add(key)
-        # A block that has changed is that of a changed key, or was split off from one.
-        for key in chain(removed, added):
-            position = bisect_left(self._last_keys, key)
-            for index, step in ((position, 1), (position - 1, -1)):
-                while 0 <= index < len(self._blocks) and not self._is_block_shared[index]:
-                    self._blocks[index] = tuple(self._blocks[index])  # type: ignore[call-overload]
-                    self._is_block_shared[index] = True
-                    index += step

@@ -1,9 +1,12 @@
 """The entries of the declared indexes of one dictionary of a running state.
 
-An entry is the sort key of each attribute, that of the dictionary's key, that key encoded, and the
-length of the encoding. Between calls, the entries are a function of the stored items alone: a
-commit and a restore compute them with the same code, from decoded records. So a running replica
-and a restored one have the same entries, and nothing here can fail a command that uses no index.
+An entry is the sort key of each attribute, that of the dictionary's key, and an end from which that
+key can be read. A short string or a positive integer is read from its sort key, so the end is only
+the length of that. For other keys, the end is the key encoded, the length of that, and a zero byte.
+
+Between calls, the entries are a function of the stored items alone: a commit and a restore compute
+them with the same code, from decoded records. So a running replica and a restored one have the same
+entries, and nothing here can fail a command that uses no index.
 
 A command that reads an index first puts its own changes into it. They are taken out again when the
 command ends, whether or not it commits.
@@ -16,18 +19,20 @@ from itertools import compress, islice
 from operator import is_not
 from typing import Any, NamedTuple
 
-from statemachines.common.key_index import LargeKeyIndex
 from statemachines.typed import stepwise
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.index_spec import Attribute, IndexSpec
+from statemachines.typed.packed_index import PackedIndex, Piece, sort_into_pieces
+from statemachines.typed.sort_keys import decode_simple_key, is_simple_key, sort_key
 from statemachines.typed.stored import StoredForm
 from statemachines.typed.stored_keys import find_stored_key
 from statemachines.typed.table import Table
 
-Trees = dict[Any, LargeKeyIndex[bytes]]
+Trees = dict[Any, PackedIndex]
 """The entries of each index, by its signature."""
 
-LENGTH_BYTES = 4
+_LENGTH_BYTES = 4
+_TRAILER_BYTES = _LENGTH_BYTES + 1  # with the zero byte
 
 _BATCH_ITEMS = 100  # decoded at a time; more would start the garbage collector
 
@@ -42,23 +47,37 @@ class StoredIndex(NamedTuple):
 
 def order_of(entry: bytes) -> bytes:
     """Return the sort keys at the start of an entry."""
-    return entry[: -LENGTH_BYTES - int.from_bytes(entry[-LENGTH_BYTES:])]
+    return entry[: -1 if entry[-1] else -_TRAILER_BYTES - int.from_bytes(entry[-_TRAILER_BYTES:-1])]
 
 
 def encoded_key_of(entry: bytes) -> bytes:
     """Return what the entries of one record have in common, and no other entry has."""
-    return entry[-LENGTH_BYTES - int.from_bytes(entry[-LENGTH_BYTES:]) : -LENGTH_BYTES]
+    if length := entry[-1]:
+        return entry[-1 - length : -1]
+    return entry[-_TRAILER_BYTES - int.from_bytes(entry[-_TRAILER_BYTES:-1]) : -_TRAILER_BYTES]
 
 
 def key_of(entry: bytes, form: StoredForm) -> Any:
     """Return the dictionary's key that an entry belongs to."""
+    if length := entry[-1]:
+        return decode_simple_key(entry[-1 - length : -1])
     plain = from_bytes(encoded_key_of(entry))
     return plain if form.load is None else form.serializer.unpack(plain)
 
 
+def make_end(encoded_key: bytes) -> bytes:
+    """Return the end of an entry, for which ``encoded_key_of`` returns the argument."""
+    return encoded_key + len(encoded_key).to_bytes(_LENGTH_BYTES) + b"\0"
+
+
 def _entry_end(key: Any, index: StoredIndex) -> bytes:
-    data = to_bytes(index.key_form.pack_key(key))
-    return index.spec.sort_key(key) + data + len(data).to_bytes(LENGTH_BYTES)
+    """Return the part of an entry that follows the attributes."""
+    form = index.key_form
+    # In a union, keys of two classes can have one sort key. Their encodings then order them.
+    is_simple = form.serializer.schema in ("str", "int") and is_simple_key(key)
+    if is_simple and len(order := sort_key(key)) < 256:
+        return order + len(order).to_bytes()
+    return index.spec.sort_key(key) + make_end(to_bytes(form.pack_key(key)))
 
 
 class IndexEntries:
@@ -95,7 +114,7 @@ class IndexEntries:
         self.undo()
         return {signature: tree.copy() for signature, tree in self._trees.items()}
 
-    def read(self, index: StoredIndex, items: Mapping[Any, Any]) -> LargeKeyIndex[bytes]:
+    def read(self, index: StoredIndex, items: Mapping[Any, Any]) -> PackedIndex:
         """Return the entries of one of ``indexes`` as the running call must see them."""
         spec = index.spec
         tree = self._trees[spec.signature]
@@ -144,19 +163,20 @@ def _make_entries(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> 
 
 
 def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
-    # The runs are tuples, which the garbage collector visits only once.
-    runs: list[list[Sequence[bytes]]] = [[] for _ in indexes]
+    pieces: list[list[Piece]] = [[] for _ in indexes]
     unsorted: list[list[bytes]] = [[] for _ in indexes]
     items = iter(stored.items())
     while indexes and (batch := dict(islice(items, _BATCH_ITEMS))):
-        for done, rest, entries in zip(runs, unsorted, _make_entries(indexes, batch), strict=True):
+        made = _make_entries(indexes, batch)
+        for done, rest, entries in zip(pieces, unsorted, made, strict=True):
             rest.extend(entries)
             if len(rest) >= stepwise.RUN_ITEMS:
-                done.append(tuple(sorted(rest)))
-                rest.clear()
+                done.extend(sort_into_pieces(rest))
+    for done, rest in zip(pieces, unsorted, strict=True):
+        done.extend(sort_into_pieces(rest))
     return {
-        index.spec.signature: LargeKeyIndex(stepwise.merge([*done, sorted(rest)]))
-        for index, done, rest in zip(indexes, runs, unsorted, strict=True)
+        index.spec.signature: PackedIndex.from_pieces(done)
+        for index, done in zip(indexes, pieces, strict=True)
     }
 
 
@@ -168,7 +188,7 @@ class _UncommittedChanges:
     those that it saw last.
     """
 
-    def __init__(self, index: StoredIndex, tree: LargeKeyIndex[bytes], table: Table) -> None:
+    def __init__(self, index: StoredIndex, tree: PackedIndex, table: Table) -> None:
         self._index = index
         self._tree = tree
         self._table = table

@@ -80,6 +80,18 @@ def successor(start: bytes) -> bytes | None:
     return start[:-1] + bytes([start[-1] + 1]) if start else None
 
 
+def is_simple_key(value: Any) -> bool:
+    """Whether ``decode_simple_key`` returns the value for its sort key."""
+    return (type(value) is str and "\0" not in value) or (type(value) is int and 0 < value < 10**19)
+
+
+def decode_simple_key(key: bytes) -> str | int:
+    """Return the value of a sort key; see ``is_simple_key``."""
+    if key[0] == TEXT[0]:
+        return key[1:-2].decode("utf-8", "surrogatepass")
+    return int(key[3:-1].ljust(key[2] - 127, b"0"))  # the exponent restores trailing zeros
+
+
 def _encode_exponent(exponent: int) -> bytes:
     if -100 < exponent < 100:
         return bytes([128 + exponent])

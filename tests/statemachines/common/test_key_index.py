@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from statemachines.common import key_index
-from statemachines.common.key_index import KeyIndex, LargeKeyIndex
+from statemachines.common.key_index import KeyIndex
 
 
 def test_key_index_scans_its_initial_keys_in_order() -> None:
@@ -121,21 +121,18 @@ def test_key_index_counts_the_smaller_keys_across_blocks() -> None:
     changes=st.lists(st.sets(st.integers(0, 60), max_size=12), max_size=20),
     window=st.tuples(st.integers(0, 60), st.integers(0, 60)),
 )
-def test_large_key_index_has_positions_and_leaves_copies_and_iterators_unchanged(
-    before, changes, window
-):
+def test_key_index_has_positions_and_leaves_copies_unchanged(before, changes, window):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_index, "_BLOCK_KEYS_MAX", 8)
-        index, twin, earlier = LargeKeyIndex(sorted(before)), set(before), []
-    for toggled in changes:
-        keys = sorted(twin)
-        first, end = sorted(index.rank(each) for each in window)
-        assert (first, end) == tuple(sorted(sum(key < each for key in keys) for each in window))
-        assert list(index.between(first, end, reverse=True)) == keys[first:end][::-1]
-        earlier += [(index.between(first, end), keys[first:end])]
-        if len(keys) % 2:
-            earlier += [(index.copy().scan(), keys)]
-        index.replace(list(twin & toggled), list(toggled - twin))
-        twin ^= toggled
-        assert all(type(block) is tuple for block in index._blocks)
+        index, twin, earlier = KeyIndex(sorted(before)), set(before), []
+        for toggled in changes:
+            keys = sorted(twin)
+            first, end = sorted(index.rank(each) for each in window)
+            assert [first, end] == sorted(sum(key < each for key in keys) for each in window)
+            assert list(index.between(first, end, reverse=True)) == keys[first:end][::-1]
+            if len(keys) % 2:
+                earlier += [(index.copy().scan(), keys)]
+            for key in toggled:
+                (index.remove if key in twin else index.add)(key)
+            twin ^= toggled
     assert all(list(iterator) == keys for iterator, keys in earlier)

@@ -14,7 +14,7 @@ from benchmarks.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater
-from statemachines.typed import index_entries, stepwise
+from statemachines.typed import index_entries, packed_index, stepwise
 from tests.statemachines.typed.test_objects import Replica
 from tests.statemachines.typed.test_pending_fields import ask, query_of, switch
 
@@ -299,13 +299,14 @@ def test_garbage_collector_does_not_visit_the_entries():
     replica = shop_with(1000)
     replica.write(lambda s: s.orders.update({-i: Order("new") for i in range(1, 600)}))
     gc.collect()
+    gc.collect()  # each collection untracks one level of nested tuples
     trees = replica.machine._store._cells["orders"].table._index_entries._trees.values()
-    assert not any(gc.is_tracked(block) for tree in trees for block in tree._blocks)
+    assert not any(gc.is_tracked(group) for tree in trees for group in tree.groups)
 
 
 def test_entries_that_are_sorted_in_many_runs_are_complete_and_in_order(monkeypatch):
     monkeypatch.setattr(stepwise, "RUN_ITEMS", 150)
-    monkeypatch.setattr(stepwise, "_SAMPLE_DISTANCE", 7)
+    monkeypatch.setattr(packed_index, "_PIECE_ENTRIES", 7)
     state, plain = shop_with(1000).machine.state, Shop(make_orders(1000))
     assert state.by_email.find_keys() == plain.by_email.find_keys()
     assert state.by_tag.find_keys() == plain.by_tag.find_keys()
