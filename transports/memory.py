@@ -143,7 +143,8 @@ class Direction:
         frames = self._received_frames
         self._received_frames = []
         self._received_bytes = 0
-        self._deliver()
+        if self._unsent_frames:
+            self._deliver()
         return frames
 
     def stop(self) -> None:

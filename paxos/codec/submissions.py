@@ -217,8 +217,10 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     body becomes ``Malformed`` and does not affect the others. Invalid framing ends the batch with
     one ``Malformed(0, 0)``.
     """
-    payloads, is_complete = _split_batch(commands)
-    unpacker = new_unpacker(len(commands))
+    unpacker = new_unpacker(len(commands))  # reused, because each one clears 40 KB of memory
+    payloads, is_complete = _split_batch(commands, unpacker)
+    if not is_complete:
+        unpacker = new_unpacker(len(commands))
     items: list[Submit | OpenSession | Malformed | Proved | LeaderEntry] = []
     has_sender = False
     for payload in payloads:
@@ -268,9 +270,11 @@ def scan_request_numbers(session_bytes: bytes, commands: bytes) -> list[RequestN
     return numbers
 
 
-def _split_batch(commands: bytes) -> tuple[list[WireValue], bool]:
-    """Return a batch's objects up to the first invalid one, and whether all were valid."""
-    unpacker = new_unpacker(len(commands))
+def _split_batch(commands: bytes, unpacker: Unpacker) -> tuple[list[WireValue], bool]:
+    """Return a batch's objects up to the first invalid one, and whether all were valid.
+
+    The Unpacker must be empty, and is left empty if they were.
+    """
     unpacker.feed(commands)
     payloads: list[WireValue] = []
     try:

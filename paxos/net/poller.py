@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 YIELD_INTERVAL_S = 0.005
 """With ``patience_s`` set, a busy poller yields to other tasks at this interval."""
 
+_POSTPONE_WITHIN_S = 0.002
+"""A timer that would wake this soon for an outdated deadline is moved, which costs less."""
+
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 
@@ -63,10 +66,11 @@ class _DeadlineTimer:
         self._cancel_scope = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run)
 
-    def set(self, deadline: float) -> None:
+    def set(self, deadline: float, now: float) -> None:
         """Fire at ``deadline``, replacing any previous deadline."""
         self._deadline = deadline
-        if deadline < self._sleep_scope.deadline:  # comparing is cheaper than assigning
+        wake_at = self._sleep_scope.deadline  # comparing is cheaper than assigning
+        if deadline < wake_at or wake_at < now + _POSTPONE_WITHIN_S < deadline:
             self._sleep_scope.deadline = deadline
 
     def stop(self) -> None:
@@ -205,7 +209,7 @@ class Poller:
             if self._timer is None and deadline < math.inf:
                 self._timer = _DeadlineTimer(self.wake)
             if self._timer is not None:
-                self._timer.set(deadline)
+                self._timer.set(deadline, now)
             await trio.lowlevel.wait_readable(self._selector.fileno())
             self._is_sleeping, self._yielded_at = False, self.now()
             self._poll_selector(ready)

@@ -35,12 +35,14 @@ CONFIG_CHANGE_BYTES_MAX = 96 * 1024
 WRITE_OVERHEAD_BYTES = 16 * 1024
 """Upper bound on the bytes that a write adds for its header and block padding."""
 
+_RECORDS_WITH_VALUES = (AcceptedRecord, DecidedRecord)
+
 
 def record_bytes(records: Sequence[Record]) -> int:
     """Return an upper bound for the bytes that ``records`` take on disk."""
     total = RECORD_OVERHEAD_BYTES * len(records)
     for record in records:
-        if isinstance(record, AcceptedRecord | DecidedRecord):
+        if isinstance(record, _RECORDS_WITH_VALUES):
             total += len(record.value.commands)
             if record.value.change is not None:
                 total += CONFIG_CHANGE_BYTES_MAX
@@ -279,7 +281,9 @@ class LogWriter:
         """Mark as many staged entries as fit on disk as outstanding, and return their records."""
         records: list[Record] = []
         total = 0
-        while self._staged_writes and self._has_space(total + self._staged_writes[0][1]):
+        # A barrier has no records, and fits even on a full disk.
+        room = max(0, self._storage.room_bytes - WRITE_OVERHEAD_BYTES)
+        while self._staged_writes and total + self._staged_writes[0][1] <= room:
             persist, size = self._staged_writes.popleft()
             total += size
             records.extend(persist.records)

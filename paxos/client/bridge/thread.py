@@ -354,11 +354,14 @@ class ClientThread:
         if self._nursery is None:
             self._reject_queued()
             return
-        client, queue, wait_queue = self.client, self._queue, self._wait_queue
+        queue, wait_queue = self._queue, self._wait_queue
+        if not (queue or self._canceled_requests or wait_queue.pending or wait_queue.batch_size):
+            return  # the iteration only delivers results
+        client = self.client
         if wait_queue.pending and trio.current_time() < wait_queue.deadline:
             if len(queue) < BATCH_SIZE:
                 return
-        else:
+        elif wait_queue.pending or wait_queue.batch_size:
             for _ in range(2):
                 if 0 < len(queue) < wait_queue.batch_size:
                     # The last caller woke this thread before queuing its next request. Yield the
@@ -368,10 +371,9 @@ class ClientThread:
         # Read the cancellations before the requests. A request is queued before it is cancelled, so
         # every cancelled request has been started by the time it is cancelled below. A request that
         # is started and cancelled in one iteration is never sent.
-        canceled = [self._canceled_requests.popleft() for _ in range(len(self._canceled_requests))]
+        canceled = _take_all(self._canceled_requests) if self._canceled_requests else ()
         # Take only the current requests: a caller served by the embedded node may queue more.
-        batch = [queue.popleft() for _ in range(len(queue))]
-        for target, group in groupby(batch, _get_target):
+        for target, group in groupby(_take_all(queue), _get_target):
             if target is not None:
                 begin(client, target, cast("list[SingleRequest]", list(group)))
                 continue
@@ -390,6 +392,11 @@ class ClientThread:
             await call.run(client)
         finally:
             self._running_calls.remove(call)
+
+
+def _take_all(queue: deque[Request]) -> list[Request]:
+    """Remove and return the current requests of a queue to which other threads may append."""
+    return [queue.popleft() for _ in range(len(queue))]
 
 
 _threads: set[ClientThread] = set()

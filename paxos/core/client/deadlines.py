@@ -46,6 +46,8 @@ class DeadlineQueue:
         """Remove and return the unfinished tokens whose deadline has passed, earliest first."""
         heap, unfinished = self._heap, self._unfinished
         expired: list[int] = []
+        if not unfinished:
+            heap.clear()
         while heap:
             deadline, _, tokens = heap[0]
             start, stop = tokens

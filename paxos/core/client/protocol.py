@@ -104,6 +104,8 @@ _get_sent_requests = attrgetter("sent")
 
 _get_token = attrgetter("token")
 
+_get_slot = attrgetter("slot")
+
 
 def _decode_failure(slot: Slot, data: bytes) -> Failed:
     return Failed(slot, _decode_text(data))
@@ -475,14 +477,15 @@ class Client:
             return min(due, self._dial_at) if self._outstanding_requests else due
         if self._state is _ConnectionState.UP:
             # _run_due_work() has already reset any expired pause to -inf.
-            for pause in (self._submit_paused_until, self._query_paused_until):
-                if pause != -math.inf:
-                    due = min(due, pause)
-        response_deadline = self._response_deadline()
-        idle_deadline = self._idle_deadline(response_deadline)
-        if idle_deadline < self._stall_grace.until:
-            idle_deadline = self._stall_grace.until
-        return min(due, idle_deadline, self._next_probe_time(response_deadline))
+            if -math.inf < self._submit_paused_until < due:
+                due = self._submit_paused_until
+            if -math.inf < self._query_paused_until < due:
+                due = self._query_paused_until
+        idle_deadline = self._response_deadline()
+        if self._queries.watches:
+            due = min(due, self._next_probe_time(idle_deadline))
+            idle_deadline = self._idle_deadline(idle_deadline)
+        return min(due, max(idle_deadline, self._stall_grace.until))
 
     # --- responses ---
 
@@ -523,7 +526,7 @@ class Client:
                 self._handle_rejected(request, status, _decode_text(data), expired, out)
         session.window_bytes -= completed_bytes
         self._window.on_results(now, completed, completed_bytes, outstanding_requests)
-        self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in results]])
+        self._seen_through = max([self._seen_through, *map(_get_slot, results)])
         if expired:
             # The leader may have split a Submit, so earlier parts can be here already.
             self._unsent_requests = dict(sorted((expired | self._unsent_requests).items()))
@@ -704,19 +707,14 @@ class Client:
     def _response_deadline(self) -> float:
         """Return when the response timeout expires, or infinity if no response is due."""
         idle_since = self._idle_since
-        if self._state is _ConnectionState.CONNECTING:
+        if self._state is _ConnectionState.UP:
+            if self._queries.reads:
+                return idle_since + self._response_timeout_s
+            if self._is_opening_session or any(map(_get_sent_requests, self._sessions.values())):
+                return max(idle_since, self._submit_paused_until) + self._response_timeout_s
+        elif self._state is _ConnectionState.CONNECTING:
             return idle_since + self._options.silence_timeout_s
-        if self._state is _ConnectionState.UP and self._queries.reads:
-            return idle_since + self._response_timeout_s
-        if self._state is _ConnectionState.UP and (
-            self._is_opening_session or self._has_pending_results()
-        ):
-            return max(idle_since, self._submit_paused_until) + self._response_timeout_s
         return math.inf
-
-    def _has_pending_results(self) -> bool:
-        """Whether a numbered request has not ended."""
-        return any(map(_get_sent_requests, self._sessions.values()))
 
     def _idle_deadline(self, response_deadline: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
@@ -795,7 +793,7 @@ class Client:
             if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
                 self._idle_since, self._probed_at = now, math.inf
-            elif now >= self._next_probe_time(self._response_deadline()):
+            elif not has_no_watches and now >= self._next_probe_time(self._response_deadline()):
                 self._probed_at = now
                 out.append(Transmit(KEEPALIVE))
         elif (
@@ -887,7 +885,8 @@ class Client:
                 self._queries.send(self._first_unflushed_token, sent_at, feature, out)
         if now >= self._submit_paused_until:
             self._submit_paused_until = -math.inf
-            self._send_requests(now, out)
+            if self._unsent_requests or self._needs_resend:
+                self._send_requests(now, out)
         if self._urgent_tokens and self._session is not None:
             self._send_urgent(self._session, out)
 

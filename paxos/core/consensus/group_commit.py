@@ -68,9 +68,11 @@ class GroupCommit:
         if now >= self._arrival_deadline:
             self._expected_clients.clear()
         if now >= self._paused_until and self.slot_latency_s < WAIT_MAX_S:
-            for decided_at, recent_clients in self._recent_decisions:
-                if now < decided_at + BUSY_WINDOW_S:
-                    self._expected_clients |= {*clients}.intersection(recent_clients)
+            for client in clients:
+                for decided_at, recent_clients in reversed(self._recent_decisions):
+                    if client in recent_clients and now < decided_at + BUSY_WINDOW_S:
+                        self._expected_clients.add(client)
+                        break
             self._expected_clients.difference_update(queued_clients)
             self._arrival_deadline = now + 2 * self.slot_latency_s + WAIT_MAX_S
 
