@@ -45,7 +45,9 @@ def make_default_adder(schema: Schema, prefix: str = DEFAULT_VALUE_MARKER) -> Co
         # Not now, because the default of a recursive record may need the function that this builds.
         completed = cache(lambda: [(n, key, c(from_bytes(data))) for n, key, c, data in defaults])
 
-        def add(plain: dict[str, Any]) -> Any:
+        def add(plain: Any) -> Any:
+            if type(plain) is not dict:
+                return plain
             result = plain | {
                 name: convert(plain[name]) for name, convert in nested_converters if name in plain
             }
@@ -72,7 +74,9 @@ def make_default_resolver(schema: Schema, keep_set_fields: bool = False) -> Conv
         is_flat = all(convert is _identity and default is None for _, convert, default in fields)
         flat_keys = {DEFAULT_VALUE_MARKER, *by_name} if is_flat else None
 
-        def resolve(plain: dict[Any, Any]) -> Any:
+        def resolve(plain: Any) -> Any:
+            if type(plain) is not dict:
+                return plain
             if plain.keys() == flat_keys:
                 resolved = plain.copy()
                 del resolved[DEFAULT_VALUE_MARKER]
@@ -110,7 +114,7 @@ def _compile(
             (name, inner(each), None if default is None else bytes.fromhex(default))
             for name, (each, default) in content.items()
         ]
-        return _restrict_to_type(dict, compile_record(fields))
+        return compile_record(fields)
     if kind == "recursive" and "fields" in kinds_in(schema):
         key = json.dumps(schema), compile_record, validate_input
         return lambda plain: call_with_stack(_compile_recursive_converter(*key), plain)

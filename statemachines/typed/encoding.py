@@ -140,6 +140,16 @@ def from_stored(values: Sequence[bytes]) -> tuple[Any, ...]:
     return decoded
 
 
+def from_stored_value(data: bytes) -> Any:
+    """Like ``from_stored``, for one value."""
+    try:
+        return unpackb(
+            data, use_list=False, ext_hook=_unpack_stored_extension, unicode_errors="surrogatepass"
+        )
+    except _DECODING_ERRORS:
+        raise Mismatch("the bytes are not a valid encoding") from None
+
+
 def concatenation_from_bytes(data: bytes, count: int) -> tuple[Any, ...]:
     """Decode ``count`` concatenated outputs of ``to_bytes``."""
     values: tuple[Any, ...] = from_bytes(_ARRAY_32_HEADER + count.to_bytes(4) + data)
@@ -210,8 +220,6 @@ def _unpack_time(kind: Callable[..., Any], date_fields: tuple[int, ...], data: b
 
 def _pack_datetime(value: datetime) -> bytes:
     zone = value.tzinfo
-    if zone is UTC and not value.fold:  # as from ``at.now``
-        return _UTC_DATETIME_STRUCT.pack(*_get_datetime_fields(value))
     data = _pack_date(value) + _pack_time(value)
     if zone is None or zone is UTC or level_in_force() < FEATURE_TYPED_RULES:
         return data
@@ -219,6 +227,9 @@ def _pack_datetime(value: datetime) -> bytes:
 
 
 def _unpack_datetime(data: bytes) -> Any:
+    if data[11:] == _UTC_SUFFIX:
+        fields: tuple[Any, ...] = (*_UTC_DATETIME_STRUCT.unpack(data), UTC)
+        return Real.DATETIME(*fields)
     if len(data) > _AWARE_DATETIME_BYTES and level_in_force() >= FEATURE_TYPED_RULES:
         label = data[_AWARE_DATETIME_BYTES:].decode(errors="surrogatepass")
         return attach_zone(_unpack_datetime(data[:_AWARE_DATETIME_BYTES]), label)
@@ -270,6 +281,9 @@ def may_have_aware_datetime(data: bytes) -> bool:
 
 
 def _pack_extension(value: Any) -> ExtType:
+    if type(value) is Real.DATETIME and value.tzinfo is UTC and not value.fold:  # as ``at.now``
+        data = _UTC_DATETIME_STRUCT.pack(*_get_datetime_fields(value))
+        return tuple.__new__(ExtType, (_DATETIME_CODE, data))
     if type(value) not in _EXTENSION_CODECS and type(value := real_value(value)) not in SCALARS:
         raise Mismatch(f"{value!r} cannot be replicated")
     code, encode, _ = _EXTENSION_CODECS[type(value)]

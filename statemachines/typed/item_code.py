@@ -18,7 +18,7 @@ from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.layout import StateField
 from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert
 from statemachines.typed.state import StateError
-from statemachines.typed.stored import Owners, inline_copy
+from statemachines.typed.stored import Owners, claim_all, inline_copy
 from statemachines.typed.stored_keys import pack_stored_key
 from statemachines.typed.table import Table
 
@@ -42,8 +42,10 @@ try:
             stored_key, position = key, 0
         value = peek(table, key)
         if {can_change}:
-            stored = store(value, owners)
-            if not is_assigned and is_same(old[key], stored):
+            stored = encode(value)
+            claim_all(value, path, owners)
+            check_size(stored, "one of its values")
+            if not (is_assigned or {has_other_scalars}) and is_same(old[key], stored):
                 continue
         elif is_assigned:
             stored = {encode}
@@ -63,16 +65,18 @@ if len(old) - len(removed) + added_count != len(table):
 return changes, checksum
 """
 
+_HAS_OTHER_SCALARS = "key in table._scalars and table._scalars[key] != read_scalars(value)"
+
 
 def generate_encode_changes(
-    field: StateField, copy_key: Convert, store: Callable[[Any, Owners], Any]
+    field: StateField, copy_key: Convert, check_size: Callable[[Any, str], None]
 ) -> EncodeChanges:
     """Return the function for one dictionary field.
 
     Args:
         field: The field.
         copy_key: Validates a new key, and returns it as it is stored.
-        store: Does the same for a mutable value, and records it in the ``Owners``.
+        check_size: Warns if the stored form of a mutable value is large.
     """
     keys = field.key_form
     values = field.value_form
@@ -84,7 +88,9 @@ def generate_encode_changes(
         seed=field.checksum_seed,
         copy_key=copy_key,
         pack_key=partial(pack_stored_key, keys.pack_key),
-        store=store,
+        claim_all=claim_all,
+        check_size=check_size,
+        read_scalars=values.read_scalars,
         encode=values.encode,
         is_same=values.is_same,
         peek=dict.get,  # does not decode a value
@@ -100,6 +106,7 @@ def generate_encode_changes(
         copy_key=inline_copy(keys.serializer.schema, "key", "copy_key"),
         encode=inline_copy(values.serializer.schema, "value", "encode"),
         can_change=values.can_change,
+        has_other_scalars=values.read_scalars is not None and _HAS_OTHER_SCALARS,
     )
     code.add(*source.splitlines())
     return code.define()

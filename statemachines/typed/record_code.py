@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from inspect import getattr_static
+from itertools import takewhile
 from keyword import iskeyword
 from types import NoneType
 from typing import Any, NamedTuple
@@ -71,20 +72,29 @@ def generate_pack(cls: type, fields: Sequence[RecordField]) -> Convert:
     code = FunctionSource("pack", "record", cls.__qualname__, cls=cls, Mismatch=Mismatch)
     # ``type`` would differ for the state itself.
     code.add("if record.__class__ is not cls:")
-    code.add("    raise Mismatch(f'{record!r} is not {cls.__name__}')", "packed = {}")
-    for field in fields:
+    code.add("    raise Mismatch(f'{record!r} is not {cls.__name__}')")
+
+    def add_field(field: RecordField, targets: str, lines: list[str]) -> None:
         read = f"record.{field.name}"
         if not _is_plain_name(field.name):
             read = f"getattr(record, {code.refer_to(field.name)})"
-        code.add(f"plain = item = {read}", "try:")
-        code.add(*_convert(code, "plain", field.serializer.pack), depth=2)
-        store = f"packed[{code.refer_to(field.wire_name)}] = plain"
-        if field.default_bytes is not None:
-            store = f"if {_differs_from_default(code, field)}: {store}"
-        code.add(store, depth=2)
+        code.add(f"{targets} = {read}", "try:")
+        code.add(*lines, depth=2)
         label = code.refer_to(f"{cls.__name__}.{field.name}")
         code.add("except Mismatch as error:")
         code.add(f"    raise Mismatch(f'{{{label}}}: {{error}}') from None")
+
+    # The fields before the first default are always written, so one display builds their map.
+    leading = list(takewhile(lambda field: field.default_bytes is None, fields))
+    for i, field in enumerate(leading):
+        add_field(field, f"v{i}", _convert(code, f"v{i}", field.serializer.pack))
+    items = ", ".join(f"{code.refer_to(field.wire_name)}: v{i}" for i, field in enumerate(leading))
+    code.add(f"packed = {{{items}}}")
+    for field in fields[len(leading) :]:
+        store = f"packed[{code.refer_to(field.wire_name)}] = plain"
+        if field.default_bytes is not None:
+            store = f"if {_differs_from_default(code, field)}: {store}"
+        add_field(field, "plain = item", [*_convert(code, "plain", field.serializer.pack), store])
     code.add("return packed")
     return code.define()
 

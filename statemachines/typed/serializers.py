@@ -183,7 +183,16 @@ def _convert_each(converters: Sequence[Convert]) -> Convert:
             return tuple(map(call, converters, value))
         raise Mismatch(f"{value!r} is not a tuple of {len(converters)} items")
 
-    return convert_each
+    if not all(map(plain_types, converters)):
+        return convert_each
+    usual_types = [plain_types(each)[0] for each in converters]
+
+    def convert_scalars(value: Any) -> Any:
+        if type(value) is tuple and [*map(type, value)] == usual_types:
+            return (*value,)  # no two values share a tuple
+        return convert_each(value)
+
+    return convert_scalars
 
 
 def fixed_tuple_serializer(items: Sequence[Serializer]) -> Serializer:

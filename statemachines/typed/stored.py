@@ -13,7 +13,7 @@ from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
 from operator import attrgetter, methodcaller
-from typing import Any, cast
+from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
@@ -23,14 +23,16 @@ from statemachines.typed.encoding import (
     SCALARS,
     Mismatch,
     from_stored,
+    from_stored_value,
     packer,
     round_trip,
     to_bytes,
 )
 from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.level import level_in_force
-from statemachines.typed.names import field_names, is_frozen, is_record
+from statemachines.typed.names import declared_fields, is_frozen, is_record
 from statemachines.typed.records import Decoding
+from statemachines.typed.scalar_fields import has_only_types, make_scalar_reader
 from statemachines.typed.serialization import classes_in, form_of
 from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.zones import ZoneError, pin_ambiguous
@@ -61,6 +63,7 @@ class StoredForm:
         classes: The classes that a value can contain.
         can_change: Whether code can change a value without replacing it.
         pack_key: Returns the plain data of a committed key, for a snapshot.
+        read_scalars: See ``scalar_fields.make_scalar_reader``.
     """
 
     def __init__(self, annotation: Any, *, is_key: bool = False) -> None:
@@ -78,15 +81,19 @@ class StoredForm:
         unpack = serializer.unpack
         self.load: Convert | None = unpack if serializer.mutable else None
         self.encode: Convert = _make_copier(serializer.schema, serializer)
+        self.read_scalars = None
+        if self.can_change:
+            self.read_scalars = make_scalar_reader(annotation, self.classes, serializer.schema)
         if self.is_encoded:
-            self.load = lambda data: unpack(from_stored((data,))[0])
-            self.encode = lambda value: to_bytes(serializer.pack(value))
+            pack = serializer.pack
+            self.load = lambda data: unpack(from_stored_value(data))
+            self.encode = lambda value: to_bytes(pack(value))
 
     def store(self, value: Any, path: str, owners: Owners) -> Any:
         """Return the stored form of a value of the field ``path``, or raise ``Mismatch``."""
         stored = self.encode(value)
         if self.can_change:
-            _claim_all(value, path, owners)
+            claim_all(value, path, owners)
         return stored
 
     def value_of(self, stored: Any) -> Any:
@@ -169,26 +176,30 @@ def claim(value: object, path: str, owners: Owners) -> None:
     owners[key] = value, path
 
 
-def _claim_all(value: Any, path: str, owners: Owners) -> None:
+def claim_all(value: Any, path: str, owners: Owners) -> None:
+    """Like ``claim``, for each mutable object in a value that matches its annotation."""
     is_mutable, get_children = structure_of(type(value))
     if is_mutable:
         claim(value, path, owners)
     for child in get_children(value):
         if type(child) not in SCALARS:
-            _claim_all(child, path, owners)
+            claim_all(child, path, owners)
 
 
 def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
-    """Return whether a class is mutable, and a function that returns what a value contains."""
+    """Return whether a class is mutable, and a function that returns what a value contains.
+
+    That omits the fields of a record that are annotated as scalars.
+    """
     if issubclass(cls, tuple | list | deque):
         return not issubclass(cls, tuple), iter
     if issubclass(cls, Mapping):
         return True, methodcaller("values")
     if is_record(cls) and not issubclass(cls, Enum):
-        names = field_names(cast("Any", cls))
-        # With fewer than two names, ``attrgetter`` would not return a tuple.
-        get = attrgetter(*names) if len(names) > 1 else lambda v: [getattr(v, n) for n in names]
-        return not is_frozen(cls), get
+        names = [f.name for f in declared_fields(cls) if not has_only_types(f.annotation, SCALARS)]
+        if len(names) == 1:  # ``attrgetter`` would not return a tuple
+            return not is_frozen(cls), lambda value: (getattr(value, names[0]),)
+        return not is_frozen(cls), attrgetter(*names) if names else lambda _: ()
     return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
 
 

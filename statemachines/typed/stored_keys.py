@@ -7,7 +7,6 @@ as a ``StrEnum`` for a string. Index entries and checksums need the stored one.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 from statemachines.typed.encoding import Mismatch
@@ -15,6 +14,8 @@ from statemachines.typed.encoding import Mismatch
 
 class _KeyProbe:
     """Finds the same item as ``key``, and takes on the key that the dictionary has for it."""
+
+    __slots__ = ("key",)
 
     def __init__(self, key: Any) -> None:
         self.key = key
@@ -33,9 +34,10 @@ class _KeyProbe:
         Python asks the stored key first. So the probe misses a record whose own ``__eq__`` fails or
         returns False for other classes, instead of ``NotImplemented``.
         """
-        with suppress(AttributeError, TypeError, AssertionError):
+        try:
             return self in items
-        return False
+        except (AttributeError, TypeError, AssertionError):
+            return False
 
 
 def find_stored_key(items: Mapping[Any, Any], key: Any) -> Any:

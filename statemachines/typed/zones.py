@@ -27,6 +27,7 @@ _FIXED = "F"  # the name of a fixed offset follows
 _KEY_PATTERN = re.compile(r"[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
 _SEPARATOR = "\0"
 _FIRST_INDEX = ord("0")
+_COMMON_SCALARS = (int, str)  # not worth a call
 
 
 class ZoneError(ValueError):
@@ -164,7 +165,7 @@ def _map_aware(convert: Callable[[datetime, timedelta], datetime], plain: Any) -
         return plain
     items = []
     for each in plain.values() if kind is dict else plain:
-        items.append(_map_aware(convert, each))
+        items.append(each if type(each) in _COMMON_SCALARS else _map_aware(convert, each))
     return dict(zip(plain, items, strict=True)) if kind is dict else kind(items)
 
 
