@@ -118,13 +118,14 @@ fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj and SQLite, and under overload; update docs/performance.md (one to two hours).
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.
 	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
 		status=$$?; PATH="$(abspath $(BENCHED))/bin:$$PATH" \
 		$(BENCHED)/bin/python -m benchmarks.peers --wide-area --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.embedded --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.conduit --page || status=$$?; \
+		$(BENCHED)/bin/python -m benchmarks.tpcc --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload && exit $$status
 

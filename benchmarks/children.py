@@ -37,8 +37,10 @@ class Children:
         """The IDs of the running processes, in the order in which they were started."""
         return [process.pid for process in self._running]
 
-    def serve(self, name: str, command: Sequence[str]) -> subprocess.Popen[str]:
-        """Start a server, with its output in ``NAME.log``."""
+    def serve(
+        self, name: str, command: Sequence[str], user: str | None = None
+    ) -> subprocess.Popen[str]:
+        """Start a server, with its output in ``NAME.log``. Only root can pass ``user``."""
         with (self.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
                 command,
@@ -47,6 +49,7 @@ class Children:
                 stdout=log,
                 stderr=log,
                 text=True,
+                user=user,
             )
         self._running.append(process)
         return process

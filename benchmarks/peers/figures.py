@@ -22,6 +22,7 @@ PEERS = ("etcd", "ZooKeeper", "NATS")
 FLOOR = "floor"
 SQLITE = "SQLite"
 PYSYNCOBJ = ("PySyncObj, batched", "PySyncObj, unbatched")
+POSTGRESQL = ("PostgreSQL, prepared statements", "PostgreSQL, stored functions")
 
 
 def rate(operation: str, in_flight: int) -> str:

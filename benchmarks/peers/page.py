@@ -20,6 +20,7 @@ from benchmarks.peers.figures import (
     OURS,
     PAUSE,
     PEERS,
+    POSTGRESQL,
     PYSYNCOBJ,
     RATES,
     RESTART,
@@ -119,6 +120,21 @@ def embedded_section(record: Record) -> str:
         for row in map(embedded_rate, EMBEDDED_LEVELS)
     ]
     heads = ["", *systems, "ratio to the better PySyncObj"]
+    return f"{measured_on(record)}\n\n{table(heads, cells)}"
+
+
+def tpcc_section(record: Record) -> str:
+    """Return the table that compares TPC-C with PostgreSQL, with its conditions."""
+    samples, systems = record["samples"], (OURS, *POSTGRESQL)
+    cells = [
+        [
+            row,
+            *(number(figure(samples, each, row)) for each in systems),
+            *(times(ratio(samples, row, [each])) for each in POSTGRESQL),
+        ]
+        for row in dict.fromkeys(row for figures in samples.values() for row in figures)
+    ]
+    heads = ["unofficial TPC-C", *systems, "ratio to statements", "ratio to functions"]
     return f"{measured_on(record)}\n\n{table(heads, cells)}"
 
 
@@ -313,6 +329,8 @@ def parts(benchmark: str, record: Record) -> dict[str, str]:
         return {PAGE_NAME: embedded_section(record), README_NAME: embedded_headlines(record)}
     if benchmark == "conduit":
         return {PAGE_NAME: conduit_section(record), README_NAME: conduit_headlines(record)}
+    if benchmark == "tpcc":
+        return {PAGE_NAME: tpcc_section(record)}
     if benchmark == "large_state":
         return {PAGE_NAME: large_state_section(record)}
     if benchmark == WIDE_AREA:

@@ -45,7 +45,7 @@ def run_rounds(
         "failures": {},
         "samples": {name: {} for name in names},
     }
-    began, busy, own = time.monotonic(), busy_s(), own_s()
+    began, other_cores = time.monotonic(), watch_other_processes()
     for number in range(rounds):
         first = number % max(len(names), 1)
         for name in (*names[first:], *names[:first]):
@@ -58,9 +58,22 @@ def run_rounds(
                     for row, value in results.items():
                         record["samples"][name].setdefault(row, []).append(round(value, 4))
                         log_progress(f"  {row}: {value:,.5g}")
-    others_s = busy_s() - busy - (own_s() - own)
-    record["other_cores"] = round(max(0.0, others_s) / (time.monotonic() - began), 2)
+    record["other_cores"] = other_cores()
     return record
+
+
+def watch_other_processes() -> Callable[[], float]:
+    """Return a function that tells how many cores other processes have used since, on average.
+
+    A child of this process counts as another process until it has ended.
+    """
+    began, busy, own = time.monotonic(), busy_s(), own_s()
+
+    def other_cores() -> float:
+        others_s = busy_s() - busy - (own_s() - own)
+        return round(max(0.0, others_s) / (time.monotonic() - began), 2)
+
+    return other_cores
 
 
 @contextmanager

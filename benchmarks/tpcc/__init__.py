@@ -1,0 +1,1 @@
+"""An unofficial TPC-C on three embedded replicas, and on PostgreSQL with two standbys."""
