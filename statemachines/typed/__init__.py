@@ -34,6 +34,7 @@ from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
 from statemachines.typed.ranges import Page
+from statemachines.typed.record_migration import convert_each
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
 from statemachines.typed.schema import defaults_used, schema_of
 from statemachines.typed.sending import (
@@ -80,6 +81,7 @@ __all__ = [
     "StateError",
     "SubmitIncomplete",
     "Watch",
+    "convert_each",
     "field",
     "request_bytes",
 ]

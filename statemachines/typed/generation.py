@@ -28,6 +28,7 @@ from statemachines.typed.layout import StateLayout
 from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.level import level_in_force
 from statemachines.typed.plain_store import PlainStore
+from statemachines.typed.record_migration import ConversionCache
 from statemachines.typed.requests import get_codec, index_requests, result_annotation
 from statemachines.typed.schema import Schema, schema_of
 from statemachines.typed.serialization import form_of
@@ -243,13 +244,16 @@ class Generation:
         """Whether ``version`` takes over the items of a transactional state as they are."""
         return self.layout.is_transactional and version not in self._migrations
 
-    def migrate_store(self, store: Store, at: Stamp, has_objects: bool) -> Store:
+    def migrate_store(
+        self, store: Store, at: Stamp, has_objects: bool, conversions: ConversionCache
+    ) -> Store:
         """Return the store for ``at.version``. That of the version before stays unchanged.
 
         Args:
             store: The store of the version before.
             at: The stamp of the migration.
             has_objects: Whether the cluster has switched to ``ObjectStore``.
+            conversions: The records that earlier rehearsals have converted.
         """
         layout = self.layout
         # An earlier version of these classes may have been deployed without ``State``.
@@ -263,7 +267,9 @@ class Generation:
             request = STOP_REQUEST.get()
             stops = None if request is None else StopPoints(request, lambda: True)
             return store.dry_run(
-                lambda state: kind(layout, self._migrate(migration, state, at, stops))
+                lambda state: conversions.make_store(
+                    kind, layout, self._migrate(migration, state, at, stops), at.version
+                )
             )
         if store.layout.cls is layout.cls:
             return convert_store(store, kind)
