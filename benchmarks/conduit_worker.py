@@ -17,7 +17,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from statistics import median
@@ -30,6 +30,7 @@ from benchmarks import conduit_data as data
 from benchmarks.conduit_sqlite import Sqlite
 from benchmarks.machine import rss_mib
 from benchmarks.peers.figures import OURS, SQLITE
+from benchmarks.restarts.machines import Seed, unindexed
 from examples.conduit import conduit
 from paxos import typed
 from paxos.service import GC_THRESHOLDS
@@ -41,39 +42,12 @@ USERS_DELETED = 2  # per turn, so that even the smallest blog stays nearly the s
 TAG = "tag5"  # of one article in 18
 
 
-@dataclass
-class Unindexed(typed.State):
-    """The fields of ``Conduit``. Both classes have the same snapshots."""
-
-    users: dict[int, conduit.User] = field(default_factory=dict)
-    articles: dict[str, conduit.Article] = field(default_factory=dict)
-    last_id: int = 0
-
-
-@dataclass(frozen=True)
-class Seed(typed.Command[Unindexed, None]):
-    """Generates its articles, which saves encoding and decoding them as a request."""
-
-    first: int
-    articles: int
-
-    def apply(self, db: Unindexed, at: paxos.Stamp) -> None:
-        if not self.first:
-            db.users = {each.id: each for each in data.users(self.articles)}
-            db.last_id = len(db.users) + self.articles
-        db.articles.update((each.slug, each) for each in data.batch(self.first, self.articles))
-
-
 @dataclass(frozen=True)
 class Search(typed.Query[conduit.Conduit, int]):
     text: str
 
     def answer(self, db: conduit.Conduit) -> int:
         return sum(self.text in each.body for each in db.articles.values())
-
-
-def unindexed_machine() -> typed.Machine[Unindexed]:
-    return typed.Machine(Unindexed, Seed, check_determinism=False)
 
 
 class Ours:
@@ -172,7 +146,7 @@ def check_same_pages(ours: Ours, sqlite: Sqlite, articles: int) -> None:
 
 
 def seed(articles: int, snapshot: Path) -> None:
-    machine = unindexed_machine()
+    machine = unindexed()
     for first in range(0, articles, data.BATCH):
         machine.apply(typed.request_bytes(Seed(first, articles)), paxos.Stamp(1, 0, 0))
     with snapshot.open("wb") as file:
@@ -223,7 +197,7 @@ def main(role: str, articles: int, snapshot: Path) -> None:
         seed(articles, snapshot)
         report({})
     elif role == "restore":
-        report(restore(unindexed_machine(), snapshot, " without indexes"))
+        report(restore(unindexed(), snapshot, " without indexes"))
     else:
         serve(articles, snapshot)
 

@@ -139,7 +139,7 @@ def tpcc_section(record: Record) -> str:
 
 
 def conduit_section(record: Record) -> str:
-    """Return the table that compares the Conduit example with SQLite, with its conditions."""
+    """Return a table of the Conduit example, with a column for each case, and its conditions."""
     samples = record["samples"]
     rows = dict.fromkeys(row for figures in samples.values() for row in figures)
     cells = [[row, *(number(figure(samples, each, row), "") for each in samples)] for row in rows]
@@ -331,6 +331,8 @@ def parts(benchmark: str, record: Record) -> dict[str, str]:
         return {PAGE_NAME: conduit_section(record), README_NAME: conduit_headlines(record)}
     if benchmark == "tpcc":
         return {PAGE_NAME: tpcc_section(record)}
+    if benchmark == "restarts":
+        return {PAGE_NAME: conduit_section(record)}
     if benchmark == "large_state":
         return {PAGE_NAME: large_state_section(record)}
     if benchmark == WIDE_AREA:

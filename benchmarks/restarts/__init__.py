@@ -1,0 +1,1 @@
+"""Restarts, a join and a migration of a large Conduit blog on three nodes."""

@@ -1,0 +1,189 @@
+"""Restarts, a join and a migration of a large Conduit blog on three nodes.
+
+``python -m benchmarks.restarts [--articles N ...] [--release WHEEL] [--page]``. The method is in
+``docs/performance.md``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import tempfile
+import threading
+import time
+import zipfile
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from importlib import metadata
+from itertools import count, pairwise
+from pathlib import Path
+
+from benchmarks import conduit_data as data
+from benchmarks.children import ClusterFailed, children
+from benchmarks.cluster import wait_until
+from benchmarks.peers import page
+from benchmarks.peers.figures import OURS
+from benchmarks.peers.rounds import Results, run_rounds
+from benchmarks.restarts.blog import TIMEOUT_S, Blog
+from benchmarks.restarts.machines import Audit, Seed, Tag
+from examples.conduit.conduit import SetFavorite
+from paxos import typed
+
+SIZES = (100_000, 1_000_000)
+RELEASE_MIGRATION_MAX = 100_000
+"""An earlier release keeps all migrated records decoded, which needs too much memory above this."""
+
+FAVORITES_BATCH = 64
+MEASURED_SNAPSHOTS = 2
+WRITE_INTERVAL_S = 0.02
+
+
+@cache
+def make_backup(articles: int, code: Path, directory: Path) -> Path:
+    """Fill a blog on one node, which is faster than on three."""
+    backup = directory / f"{articles}.backup"
+    with children("restarts", None) as owned:
+        blog = Blog(owned, code)
+        blog.create("init", replicas=1)
+        blog.deploy("unindexed", (1,))
+        with blog.open_client() as client:
+            for first in range(0, articles, data.BATCH):
+                typed.BlockingClient(client, "blog").submit(Seed(first, articles))
+        blog.paxos("backup", str(backup), f"--config={blog.config}", f"--timeout={TIMEOUT_S}")
+    return backup
+
+
+def restart_from_fresh_snapshot(blog: Blog) -> tuple[float, float]:
+    """Return the seconds of a follower's restart, and its memory afterwards."""
+    blog.take_snapshots()
+    blog.kill(node := blog.follower())
+    return blog.start(node), blog.memory_mib(node)
+
+
+def restart_before_snapshot(blog: Blog, articles: int) -> Results:
+    """Add favorites at the full rate, and kill a follower just before a snapshot is complete."""
+    written, is_done, rng = 0, threading.Event(), random.Random(1)
+
+    def write() -> None:
+        nonlocal written
+        with blog.open_client() as client:
+            while not is_done.is_set():
+                written += typed.BlockingClient(client, "blog").submit_many(
+                    SetFavorite(rng.randint(1, data.user_count(articles)), data.slug(number), True)
+                    for number in rng.sample(range(articles), FAVORITES_BATCH)
+                )
+
+    node, starts = blog.follower(), []
+    samples: list[tuple[float, int, bool]] = []  # the time, the writes, and whether it is saving
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        try:
+            while not writing.done():
+                status = blog.status(node)
+                saving = status["saving"]
+                if saving and not (samples and samples[-1][2]):
+                    starts.append(len(samples))
+                samples.append((time.monotonic(), written, bool(saving)))
+                is_late = saving and saving["bytes"] >= 0.8 * status["snapshot"]["size"]
+                if len(starts) > MEASURED_SNAPSHOTS + (not is_late):
+                    blog.kill(node)
+                    break
+                time.sleep(0.1)
+        finally:
+            is_done.set()
+        writing.result()
+    # Whole cycles, from the start of one snapshot to that of another.
+    steps = list(pairwise(samples[starts[0] : starts[-1] + 1]))
+    between = [(a, b) for a, b in steps if not (a[2] or b[2])]
+    rate, undisturbed = (
+        sum(b[1] - a[1] for a, b in each) / sum(b[0] - a[0] for a, b in each)
+        for each in (steps, between)
+    )
+    for other in {1, 2, 3} - {node}:
+        wait_until(TIMEOUT_S, lambda n=other: not blog.status(n)["saving"], "end of the snapshot")
+    return {
+        "write rate / rate between snapshots": rate / undisturbed,
+        "worst restart, s": blog.start(node),
+    }
+
+
+def migrate(blog: Blog, articles: int) -> float:
+    """Migrate every article beside a steady writer. Return the longest wait of a write."""
+    config = f"--config={blog.config}"
+    blog.take_snapshots()
+    blog.paxos("upgrade", "--hold", config)
+    blog.deploy("migrated")
+    longest_s = 0.0
+    with blog.open_client() as raw, ThreadPoolExecutor(1) as pool:
+        client = typed.BlockingClient(raw, "blog")
+        client.submit(Tag(0))
+        release = pool.submit(blog.paxos, "upgrade", "--release", config)
+        for number in count(1):
+            began = time.monotonic()
+            version = client.submit(Tag(number))
+            longest_s = max(longest_s, time.monotonic() - began)
+            if version == 2 or number + 1 == articles:
+                break
+            time.sleep(WRITE_INTERVAL_S)
+        release.result()
+        changes = number + 1
+        if (found := client.read(Audit(changes))) != (articles, changes, changes):
+            raise ClusterFailed(f"{articles} articles and {changes} changes, but found {found}")
+    return longest_s
+
+
+def measure(code: Path, articles: int, backup: Path) -> Iterator[Results]:
+    """Run one release with one size of blog."""
+    is_current = code == page.ROOT
+    with children("restarts", None) as owned:
+        blog = Blog(owned, code)
+        blog.create("restore", str(backup))
+        blog.deploy("unindexed")
+        blog.paxos("upgrade", f"--config={blog.config}")
+        yield {"restart without indexes, s": restart_from_fresh_snapshot(blog)[0]}
+        blog.deploy("indexed")
+        seconds, memory_mib = restart_from_fresh_snapshot(blog)
+        yield {"restart from a fresh snapshot, s": seconds, "memory after it, MiB": memory_mib}
+        if is_current:
+            yield restart_before_snapshot(blog, articles)
+        if is_current or articles <= RELEASE_MIGRATION_MAX:
+            yield {"longest wait during a migration, s": migrate(blog, articles)}
+        if is_current:
+            blog.take_snapshots()
+            yield {"join, s": blog.join()}
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--articles", type=int, nargs="+", default=SIZES)
+    parser.add_argument("--release", type=Path, metavar="WHEEL", help="compare with this release")
+    parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
+    options = parser.parse_args(arguments)
+    with tempfile.TemporaryDirectory() as name:
+        directory, code = Path(name), {metadata.version(OURS): page.ROOT}
+        if options.release:
+            with zipfile.ZipFile(options.release) as wheel:
+                wheel.extractall(directory / "release")
+            code[options.release.name.split("-")[1]] = directory / "release"
+        oldest = list(code.values())[-1]  # every later release restores its backup
+        cases = {f"{v}, {n:,}": (code[v], n) for n in options.articles for v in code}
+        record = run_rounds(
+            list(cases),
+            lambda case: measure(*cases[case], make_backup(cases[case][1], oldest, directory)),
+            1,
+            0,
+            None,
+        )
+    record["versions"] = {OURS: " and ".join(code)}
+    print(page.conduit_section(record))
+    if options.page:
+        page.write("restarts", record)
+    if record["failures"]:
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()
