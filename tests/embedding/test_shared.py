@@ -16,6 +16,7 @@ import trio
 
 import paxos
 from paxos import typed
+from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.embedding import hosting
 from paxos.runtime import watchdog
 from paxos.storage.base import DirectoryInUse, StorageFailed
@@ -260,7 +261,7 @@ def test_instance_and_cluster_file_are_refused(options):
     with pytest.raises(paxos.ConfigurationInvalid, match="pass the class or function"):
         paxos.blocking.open_node(**options | {"machines": {"m": Fragile()}})
     assert not options["data"].exists()
-    file = paxos.cluster.bootstrap_cluster(options["data"], replicas=1, machines={})
+    file = paxos.cluster.bootstrap_cluster(options["data"], replicas=1, machines=DEFAULT_MACHINES)
     with pytest.raises(paxos.ConfigurationInvalid, match="needs data, url and peers"):
         paxos.blocking.open_node(file, 1, shared=True)
 
