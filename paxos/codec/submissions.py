@@ -299,7 +299,7 @@ def _decode_submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSessi
 
 def _decode_leader_entry(item: WireValue) -> LeaderEntry | None:
     """Decode an item of a batch that is no client's frame, or return None."""
-    if item == ():
+    if item == (1,):
         return SnapshotMark()
     try:
         return versions.decode_batch_item(*map(check_bytes, item)) if type(item) is tuple else None

@@ -715,8 +715,8 @@ class SnapshotMark:
         return "SnapshotMark"
 
 
-SNAPSHOT_MARK_ITEM = b"\x90"
-"""Its encoding in a batch, an empty array. A client's frame is always a byte string there."""
+SNAPSHOT_MARK_ITEM = b"\x91\x01"
+"""Its encoding in a batch, the array ``[1]``. A client's frame is always a byte string there."""
 
 LeaderEntry = VersionEntry | SnapshotMark
 

@@ -32,8 +32,8 @@ def test_vote_on_results_keeps_its_bytes():
     assert tuple(map(codec.decode_peer, frames)) == MESSAGES_11
 
 
-def test_snapshot_mark_is_an_empty_array_that_no_client_frame_can_be():
-    assert SNAPSHOT_MARK_ITEM == b"\x90"
-    assert codec.unpack_batch(b"\x90") == [SnapshotMark()]
+def test_snapshot_mark_is_an_array_that_no_client_frame_can_be():
+    assert SNAPSHOT_MARK_ITEM == b"\x91\x01"
+    assert codec.unpack_batch(b"\x91\x01") == [SnapshotMark()]
     assert str(SnapshotMark()) == "SnapshotMark"
-    assert codec.unpack_batch(b"\xc4\x01\x90") == [Malformed(0, 0)]
+    assert codec.unpack_batch(b"\xc4\x02\x91\x01") == [Malformed(0, 0)]
