@@ -75,7 +75,7 @@ def restart_before_snapshot(blog: Blog, articles: int) -> Results:
                     for number in rng.sample(range(articles), FAVORITES_BATCH)
                 )
 
-    node, starts = blog.follower(), []
+    node, starts, slot = blog.follower(), [], 0
     samples: list[tuple[float, int, bool]] = []  # the time, the writes, and whether it is saving
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(write)
@@ -83,9 +83,10 @@ def restart_before_snapshot(blog: Blog, articles: int) -> Results:
             while not writing.done():
                 status = blog.status(node)
                 saving = status["saving"]
-                if saving and not (samples and samples[-1][2]):
-                    starts.append(len(samples))
                 samples.append((time.monotonic(), written, bool(saving)))
+                slot, previous = (saving or status["snapshot"])["through"], slot
+                if slot != previous and len(samples) > 1:
+                    starts.append(len(samples) - 1)
                 is_late = saving and saving["bytes"] >= 0.8 * status["snapshot"]["size"]
                 if len(starts) > MEASURED_SNAPSHOTS + (not is_late):
                     blog.kill(node)
