@@ -44,6 +44,20 @@ class SnapshotHead(NamedTuple):
     calendar: int | None = None
 
 
+class SnapshotCache(NamedTuple):
+    """Data that state machines derive from a snapshot, such as indexes, to restore it faster.
+
+    It is local to one node, and may be lost at any time.
+
+    Attributes:
+        unsaved: The chunks that the node should store, by state machine. A restore adds to it.
+        read: Returns the chunks that were stored for a state machine, or only the first ones.
+    """
+
+    unsaved: dict[str, Iterable[bytes]]
+    read: Callable[[str], Iterable[bytes]] | None = None
+
+
 class Snapshot(NamedTuple):
     """A snapshot that is in memory or is being streamed from or to disk.
 
@@ -53,3 +67,4 @@ class Snapshot(NamedTuple):
 
     head: SnapshotHead
     parts: Callable[[], Iterable[SnapshotPart]]
+    cache: SnapshotCache | None = None

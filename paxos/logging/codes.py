@@ -37,6 +37,8 @@ CODES: Final = {
     "damage mended": "corruption_repaired",
     "peer went back": "peer_rolled_back",
     "could not be noted in the log": "rollback_not_recorded",
+    "index cache not used": "index_cache_not_used",
+    "index cache not saved": "index_cache_not_saved",
     "snapshot begins": "snapshot_started",
     "snapshot asked for is gone": "snapshot_not_found",
     "fetched snapshot spoilt": "fetched_snapshot_corrupt",

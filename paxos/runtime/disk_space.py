@@ -14,6 +14,7 @@ import trio
 from paxos.logging.setup import logger
 from paxos.runtime.heap import trim_heap
 from paxos.storage.base import StorageFull
+from paxos.storage.snapshot_cache import HasSnapshotCaches
 
 if TYPE_CHECKING:
     from paxos.core.ids import NodeId
@@ -46,6 +47,7 @@ class DiskSpaceManager:
         on_change: Callable[[], None],
     ) -> None:
         self._storage = storage
+        self._caches = storage.snapshot_caches if isinstance(storage, HasSnapshotCaches) else None
         self._writer = writer
         self._min_free_bytes = min_free_bytes
         self._retry_interval_s = retry_interval_s
@@ -82,7 +84,7 @@ class DiskSpaceManager:
             self._reserve_requested = trio.Event()
             reason = None
             try:
-                await trio.to_thread.run_sync(self._storage.reserve)
+                await trio.to_thread.run_sync(self._reserve)
             except StorageFull as error:
                 reason = str(error)
             available_bytes = self._storage.room_bytes
@@ -102,6 +104,17 @@ class DiskSpaceManager:
                 await self._reserve_requested.wait()
             else:
                 await trio.sleep(self._retry_interval_s)
+
+    def _reserve(self) -> None:
+        """Reserve space, and take that of the snapshot's caches if it is needed. Blocking."""
+        if self._caches is not None:
+            self._caches.give_way()
+        try:
+            self._storage.reserve()
+        except StorageFull:  # a quota does not show in the free space
+            if self._caches is None or not self._caches.clear():
+                raise
+            self._storage.reserve()
 
     def _set_disk_full(self, full: bool, reason: str) -> None:
         if full and not self.full:

@@ -31,8 +31,8 @@ class StartupProgress:
         if recovered.snapshot is not None:
             name, snapshot = recovered.snapshot
             self._first_slot = name.through
-            snapshot_with_progress = Snapshot(
-                snapshot.head, lambda: self._iter_parts(snapshot, name.size)
+            snapshot_with_progress = snapshot._replace(
+                parts=lambda: self._iter_parts(snapshot, name.size)
             )
             recovered.snapshot = name, snapshot_with_progress
 

@@ -18,6 +18,7 @@ from paxos.core.messages import SnapshotName
 from paxos.storage.base import Damage, Identity
 from paxos.storage.disk import Disk, RealDisk
 from paxos.storage.read_only import read_directory
+from paxos.storage.snapshot_cache import find_caches
 from paxos.storage.snapshots import snapshot_file_size
 
 
@@ -52,7 +53,7 @@ class Inspection:
             after the snapshot.
         promised: The highest ballot promised.
         issued: The highest ballot issued.
-        disk_bytes: The total size of the log and snapshot files.
+        disk_bytes: The total size of the log, the snapshots and their caches.
         in_use_by: The ID of the live process named in the lock file. If set, the last batch may
             still be in flight.
         torn: One line per incomplete last batch that recovery would discard.
@@ -97,7 +98,8 @@ def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
         DataDamaged: The identity file is corrupt, or the database is unreadable.
         StorageError: The data is in the format of another version.
     """
-    stored = read_directory(directory, disk=RealDisk() if disk is None else disk)
+    disk = RealDisk() if disk is None else disk
+    stored = read_directory(directory, disk=disk)
     loaded = stored.loaded
     recovered = replay(loaded.records)
     entries = recovered.held
@@ -127,7 +129,8 @@ def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
         promised=recovered.promised,
         issued=recovered.issued,
         disk_bytes=stored.log_bytes
-        + sum(snapshot_file_size(each.size) for each in stored.snapshots),
+        + sum(snapshot_file_size(each.size) for each in stored.snapshots)
+        + sum(find_caches(disk, directory).values()),
         in_use_by=stored.in_use_by,
         torn=stored.torn,
         damage=loaded.damage,

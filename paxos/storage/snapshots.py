@@ -20,8 +20,9 @@ import struct
 import threading
 import zlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn, TypeVar
 
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
@@ -38,6 +39,9 @@ from paxos.storage.segment_format import (
     encode_header_block,
     verify_header,
 )
+from paxos.storage.snapshot_cache import SnapshotCaches
+
+_T = TypeVar("_T")
 
 SNAPSHOT_BLOCK_BYTES = 64 * 1024
 BLOCK_PAYLOAD_BYTES = SNAPSHOT_BLOCK_BYTES - 4
@@ -265,6 +269,7 @@ class SnapshotFiles:
         self._temp_file_count = 0
         self._disk_bytes = 0  # total size, including unfinished files
         self.purged_through: Slot = 0
+        self.caches = SnapshotCaches(disk, directory)
 
     @property
     def names(self) -> tuple[SnapshotName, ...]:
@@ -274,8 +279,8 @@ class SnapshotFiles:
 
     @property
     def disk_bytes(self) -> int:
-        """The total size of all snapshot files, including unfinished ones."""
-        return self._disk_bytes
+        """The total size of all snapshot files, including unfinished ones and caches."""
+        return self._disk_bytes + self.caches.disk_bytes
 
     def find(self) -> list[str]:
         """Scan the directory at startup. Return one line per corrupt snapshot.
@@ -288,7 +293,22 @@ class SnapshotFiles:
         self._obsolete_files = scan.obsolete_files
         self._disk_bytes = scan.disk_bytes
         self.purged_through = read_marker(self._disk, self._directory)
+        self._delete_older_caches()
+        self.caches.give_way()
         return scan.findings
+
+    def _delete_older_caches(self) -> None:
+        self.caches.follow(self._valid_snapshots[-1].name if self._valid_snapshots else None)
+
+    def claim_space(self, write: Callable[[], _T]) -> _T:
+        """Make a write that is safe to repeat. If space is short, delete the caches for it."""
+        self.caches.give_way()
+        try:
+            return write()
+        except OSError as error:  # a quota does not show in the free space
+            if error.errno not in DISK_FULL_ERRNOS or not self.caches.clear():
+                raise
+        return write()
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Read part of a durable snapshot. If it is corrupt, drop it from ``names``.
@@ -330,6 +350,7 @@ class SnapshotFiles:
         try:
             with self._lock:
                 self._valid_snapshots = [s for s in self._valid_snapshots if s.name.through >= slot]
+                self._delete_older_caches()
             for file_name in self._disk.names(self._directory):
                 if (match := _ANY_FILE_PATTERN.match(file_name)) and int(match[1]) < slot:
                     with self._lock:
@@ -354,7 +375,7 @@ class SnapshotFiles:
             temp_name = f"snapshot-{through:019d}-{self._temp_file_count}{TEMPORARY_SUFFIX}"
         temp_path = self._directory / temp_name
         try:
-            file = self._disk.create(temp_path)
+            file = self.claim_space(partial(self._disk.create, temp_path))
         except OSError as error:
             self.raise_storage_error("starting a snapshot", error)
         return SnapshotFile(self, file, temp_path, through)
@@ -362,6 +383,7 @@ class SnapshotFiles:
     def raise_storage_error(self, operation: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
         if error.errno in DISK_FULL_ERRNOS:
+            self.caches.clear()
             raise StorageFull(
                 f"{self._directory}: not enough disk space for a snapshot; free up space on this"
                 " disk"
@@ -410,6 +432,7 @@ class SnapshotFiles:
             if self._obsolete_files:
                 self._disk.sync_directory(self._directory)
             self._obsolete_files.clear()
+            self._delete_older_caches()
 
     def _remove(self, path: Path) -> None:
         try:
@@ -518,14 +541,14 @@ class SnapshotFile:
             self._unsynced_bytes += written
             self._files.adjust_disk_bytes(written)
 
-    @staticmethod
-    def _write_all(file: File, buffers: list[bytes], offset: int) -> int:
+    def _write_all(self, file: File, buffers: list[bytes], offset: int) -> int:
         length = sum(map(len, buffers))
-        written = file.write(buffers, offset)
+        written = self._files.claim_space(partial(file.write, buffers, offset))
         if written < length:
             rest = b"".join(buffers)
             while written < length:
-                count = file.write((rest[written:],), offset + written)
+                write_rest = partial(file.write, (rest[written:],), offset + written)
+                count = self._files.claim_space(write_rest)
                 if count == 0:
                     raise OSError(errno.EIO, "the write made no progress")
                 written += count
@@ -546,6 +569,11 @@ class SnapshotFilesMixin:
     def snapshots(self) -> tuple[SnapshotName, ...]:
         """The durable snapshots that are not known to be corrupt, oldest first."""
         return self._snapshots.names
+
+    @property
+    def snapshot_caches(self) -> SnapshotCaches:
+        """See ``HasSnapshotCaches``."""
+        return self._snapshots.caches
 
     def begin_snapshot(self, through: Slot) -> SnapshotFile:
         """Start a snapshot file in the data directory.

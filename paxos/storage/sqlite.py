@@ -718,6 +718,7 @@ class SqliteStorage(SnapshotFilesMixin):
 
     def _disk_full_error(self) -> StorageFull:
         self._available_bytes = 0
+        self.snapshot_caches.clear()  # so that the next attempt may succeed
         return StorageFull(
             f"{self._directory}: not enough disk space for a batch; free up space on this disk"
         )

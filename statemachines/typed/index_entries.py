@@ -45,6 +45,12 @@ class StoredIndex(NamedTuple):
     value_form: StoredForm
 
 
+def distinct_indexes(indexes: Sequence[StoredIndex], level: int) -> list[StoredIndex]:
+    """Return the first index with each signature, in the order of a feature level."""
+    at_level = [each._replace(spec=each.spec.at_level(level)) for each in indexes]
+    return list({each.spec.signature: each for each in reversed(at_level)}.values())
+
+
 def order_of(entry: bytes) -> bytes:
     """Return the sort keys at the start of an entry."""
     return entry[: -1 if entry[-1] else -_TRAILER_BYTES - int.from_bytes(entry[-_TRAILER_BYTES:-1])]
@@ -99,13 +105,12 @@ class IndexEntries:
         self.indexes = {
             each.spec: each._replace(spec=each.spec.at_level(level)) for each in indexes
         }
-        indexes = list(self.indexes.values())
-        self._distinct = list({each.spec.signature: each for each in reversed(indexes)}.values())
+        self._distinct = distinct_indexes(indexes, level)
         missing = [each for each in self._distinct if each.spec.signature not in trees]
         trees = _build(missing, stored) | trees
         # The entries of each index, by signature. They match the committed items, except for the
         # changes in ``_uncommitted``.
-        self._trees = {each.spec.signature: trees[each.spec.signature] for each in indexes}
+        self._trees = {each.spec.signature: trees[each.spec.signature] for each in self._distinct}
         # By signature, the running command's changes that a tree shows. It is empty between calls.
         self._uncommitted: dict[Any, _UncommittedChanges] = {}
 

@@ -6,9 +6,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy
 from enum import Enum
-from itertools import repeat
+from inspect import getattr_static
+from itertools import repeat, takewhile
 from operator import attrgetter, methodcaller
-from types import NoneType
+from types import FunctionType, MemberDescriptorType, NoneType
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 
 from paxos.core.config import FEATURE_RECORD_LOOKUPS
@@ -16,6 +17,7 @@ from statemachines.typed.annotations import alternatives
 from statemachines.typed.arms import kinds_in
 from statemachines.typed.names import (
     declared_fields,
+    field_names,
     is_named_tuple,
     is_ordered,
     is_record,
@@ -26,6 +28,7 @@ from statemachines.typed.serialization import classes_in, form_of, record_fields
 from statemachines.typed.sort_keys import (
     SortKey,
     first_bytes,
+    is_sorted_as_text,
     level_10_sort_key,
     sort_key,
     sorted_names,
@@ -57,6 +60,7 @@ class Attribute:
         fields: The classes and the attribute names on the way.
         classes: The classes of the values.
         has_ordered_records: Whether a value can contain a dataclass with ``order=True``.
+        sorts_parsed_text: Whether a value can contain a path or a URL, whose text a parser decides.
         custom_orders: The records in a value whose ``__lt__`` the index cannot follow.
         signature: Is equal for two attributes that sort the same stored records in the same way.
 
@@ -81,6 +85,7 @@ class Attribute:
         records = [c for arm in arms for c in classes_in(arm) if is_record(c)]
         self.has_ordered_records = any(map(is_ordered, records))
         self.custom_orders = [each for each in records if _has_custom_order(each)]
+        self.sorts_parsed_text = any(is_sorted_as_text(c) for arm in arms for c in classes_in(arm))
         self.is_many = any(step.is_many for step in self._steps)
         self.read: Callable[[Any], Any] = self._read_all if self.is_many else self._read_one
         if path and not (
@@ -184,6 +189,8 @@ class IndexSpec:
         many_position: The position of the attribute that is a collection, or -1.
         sort_key: Encodes the values in its entries.
         has_own_order: Whether some of its records sort otherwise than below feature level 11.
+        sorts_parsed_text: Whether one of its attributes or the key does; see ``Attribute``.
+        decoding_runs_user_code: Whether a field of a decoded record can differ from the stored one.
         wire_name: That of the dictionary.
         signature: Is equal for two indexes that have the same entries for the same stored items.
 
@@ -211,6 +218,8 @@ class IndexSpec:
         self.wire_name = declared.wire_name
         self.sort_key: SortKey = sort_key
         self.has_own_order = any(each.has_ordered_records for each in (*self.attributes, self.key))
+        self.sorts_parsed_text = any(a.sorts_parsed_text for a in (*self.attributes, self.key))
+        self.decoding_runs_user_code = any(map(_intercepts_fields, classes_in(declared.annotation)))
         signatures = [each.signature for each in (*self.attributes, self.key)]
         self.signature = (self.has_own_order, declared.wire_name, *signatures)
         self._level_10 = old = copy(self)
@@ -318,6 +327,22 @@ def _describe_order(arm: Any, subject: str) -> str:
     members = [(each.name, sort_key(each)) for each in _members_in(arm)]
     orders = [sorted_names(each) for each in classes if is_ordered(each)]
     return repr([schema, members, [wire_name(each) for each in classes if is_record(each)], orders])
+
+
+def _intercepts_fields(cls: Any) -> bool:
+    """Whether a record class has code that runs when a field is stored or read."""
+    if not is_record(cls) or issubclass(cls, Enum):
+        return False
+    if isinstance(cls.__getattribute__, FunctionType) or type(cls).__call__ is not type.__call__:
+        return True
+    if is_named_tuple(cls):  # only a subclass can override anything
+        subclasses = takewhile(lambda each: "_fields" not in vars(each), cls.__mro__)
+        return any(name in vars(each) for each in subclasses for name in cls._fields)
+    members = [type(getattr_static(cls, name, None)) for name in field_names(cls)]
+    return cls.__new__ is not object.__new__ or any(
+        each is not MemberDescriptorType and (hasattr(each, "__get__") or hasattr(each, "__set__"))
+        for each in members
+    )
 
 
 def _has_custom_order(cls: type) -> bool:

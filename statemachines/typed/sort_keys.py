@@ -74,6 +74,11 @@ def first_bytes(cls: type) -> bytes:
     return next((first for base, first, _ in _CLASSES if issubclass(cls, base)), _OTHER)
 
 
+def is_sorted_as_text(cls: type) -> bool:
+    """Whether the keys of a class are those of ``str(value)``, as for a path or a URL."""
+    return _encoder_of(cls) is _encode_as_text
+
+
 def successor(start: bytes) -> bytes | None:
     """Return the least byte string above all that begin with ``start``, or None if none is."""
     start = start.rstrip(b"\xff")

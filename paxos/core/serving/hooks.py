@@ -33,6 +33,7 @@ from typing import Any
 from paxos.core.config import FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, InvariantBroken, MachineIncompatible, PaxosError
 from paxos.core.serving.interrupts import find_interrupt
+from paxos.core.snapshot import SnapshotCache
 from paxos.core.state_machine import UNCOMPARED_PREFIX, CommandFailed, Numbered, Stamp, StateMachine
 
 
@@ -188,6 +189,17 @@ def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
     return _validate_chunks(chunks)
 
 
+def capture_caches(machines: Mapping[str, StateMachine]) -> SnapshotCache:
+    """Capture what speeds up the restore of a snapshot that is taken now."""
+    # The hook is not inherited, because a subclass may have overridden ``snapshot``.
+    captured = {
+        name: capture(machine)
+        for name, machine in machines.items()
+        if (capture := vars(type(machine)).get("_capture_cache"))
+    }
+    return SnapshotCache({name: each for name, each in captured.items() if each is not None})
+
+
 def compared_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Return the chunks that a digest of a state covers."""
     return filterfalse(methodcaller("startswith", UNCOMPARED_PREFIX), chunks)
@@ -223,7 +235,9 @@ def _raising_iterator(error: Exception) -> Iterator[bytes]:
     raise error
 
 
-def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
+def restore(
+    name: str, machine: StateMachine, chunks: Iterable[bytes], cache: SnapshotCache | None = None
+) -> None:
     """Restore a state machine. An error from reading ``chunks`` is raised even if it is caught.
 
     Raises:
@@ -240,8 +254,12 @@ def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
             read_errors.append(error)
             raise
 
+    restore_with_cache = vars(type(machine)).get("_restore_with_cache")
     try:
-        _check_hook_is_sync("restore", machine.restore(source()))  # type: ignore[func-returns-value]
+        if restore_with_cache is None or cache is None or cache.read is None:
+            _check_hook_is_sync("restore", machine.restore(source()))  # type: ignore[func-returns-value]
+        elif (rebuilt := restore_with_cache(machine, source(), cache.read(name))) is not None:
+            cache.unsaved[name] = rebuilt
     except BaseException as error:
         raise_if_fatal(error)
         if not read_errors:

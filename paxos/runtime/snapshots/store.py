@@ -30,9 +30,10 @@ from paxos.core.events import (
 )
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.snapshot import Snapshot, SnapshotPart
+from paxos.core.snapshot import Snapshot, SnapshotCache, SnapshotPart
 from paxos.logging.setup import logger
 from paxos.runtime.redaction import SNAPSHOT_ERROR_PREFIX
+from paxos.runtime.snapshots.caches import open_cache, save_cache
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ def open_stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
     def read_at(offset: int, length: int) -> bytes:
         return storage.read_snapshot(name, offset, length)
 
-    return snapshot_format.read(name.size, read_at)
+    return snapshot_format.read(name.size, read_at)._replace(cache=open_cache(storage, name))
 
 
 class SnapshotSaver:
@@ -101,6 +102,7 @@ class SnapshotSaver:
         self._emit = emit
         self._log = logger(node=node)
         self._pending: Snapshot | None = None
+        self._pending_cache: tuple[SnapshotName, SnapshotCache] | None = None
         self._wakeup = trio.Event()
         self._bytes_done = 0
         self.last_error = ""
@@ -120,6 +122,12 @@ class SnapshotSaver:
         self._bytes_done = 0
         self._wakeup.set()
 
+    def save_cache(self, name: SnapshotName, snapshot: Snapshot) -> None:
+        """Start saving what the restore of a stored snapshot has added to its cache."""
+        if snapshot.cache is not None and snapshot.cache.unsaved:
+            self._pending_cache = name, snapshot.cache
+            self._wakeup.set()
+
     async def run(self) -> None:
         """Save the requested snapshots until canceled.
 
@@ -129,10 +137,13 @@ class SnapshotSaver:
         while True:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
-            assert self._pending is not None
-            event = await self._save(self._pending)
-            self._pending = None
-            self._emit(event)
+            if self._pending_cache is not None:
+                (name, cache), self._pending_cache = self._pending_cache, None
+                await save_cache(self._storage, name, cache)
+            if self._pending is not None:
+                event = await self._save(self._pending)
+                self._pending = None
+                self._emit(event)
 
     async def _save(self, snapshot: Snapshot) -> Event:
         through = snapshot.head.through
@@ -159,6 +170,8 @@ class SnapshotSaver:
         self.last_error = ""
         elapsed_s = round(trio.current_time() - started_at, 3)
         self._log.info("snapshot saved", through=through, size=name.size, took_s=elapsed_s)
+        # Before the event, so that a restart right after ``paxos snapshot`` finds the cache.
+        await save_cache(self._storage, name, snapshot.cache)
         return SnapshotSaved(name)
 
     async def _serialize_next_chunk(self, pieces: Iterator[bytes]) -> bytes | None:
@@ -359,7 +372,7 @@ class SnapshotFetcher:
         if executor is None:
             return None
         try:
-            await trio.to_thread.run_sync(executor.restore, Snapshot(snapshot.head, parts))
+            await trio.to_thread.run_sync(executor.restore, snapshot._replace(parts=parts))
         except (PaxosError, LookupError) as error:
             # If the replica still needs this snapshot, it restores it and stops with this error.
             self._log.warning("the fetched snapshot could not be restored", why=str(error))

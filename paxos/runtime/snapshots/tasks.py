@@ -26,6 +26,7 @@ from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, 
 if TYPE_CHECKING:
     from paxos.core.limits import Limits
     from paxos.core.serving.executor import Executor
+    from paxos.core.snapshot import Snapshot
     from paxos.runtime.connections import ConnectionManager
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
@@ -87,6 +88,10 @@ class SnapshotTasks:
     def save(self, effect: SaveSnapshot) -> None:
         """Start saving a snapshot."""
         self._saver.save(effect.snapshot)
+
+    def save_cache(self, name: SnapshotName, snapshot: Snapshot) -> None:
+        """After the restore of a stored snapshot, save the indexes that had to be built."""
+        self._saver.save_cache(name, snapshot)
 
     def store(self, effect: StoreChunk) -> None:
         """Store a downloaded chunk."""
