@@ -21,11 +21,12 @@ pytestmark = [
     pytest.mark.skipif(not hasattr(select, "epoll"), reason="the scheduler needs epoll"),
 ]
 
-GROWTH_MAX = 0.03
+NOISE = 0.001
+"""How much two counts of the same code may differ: trio orders equal deadlines by address."""
 
 SLOWDOWN = """
 def _apply_slowly(*arguments, apply=Machine.apply):
-    for _ in range(150):
+    for _ in range(15):
         pass
     return apply(*arguments)
 
@@ -60,7 +61,7 @@ def find_regressions(released, costs):
     return [
         describe(writers, before, costs[writers])
         for writers, before in released.items()
-        if costs[writers].total() > before.total() * (1 + GROWTH_MAX)
+        if costs[writers].total() > before.total() * (1 + NOISE)
     ]
 
 
@@ -70,7 +71,7 @@ def released(unpacked):
 
 
 @pytest.mark.gate
-def test_embedded_typed_write_costs_little_more_than_in_the_latest_release(released):
+def test_embedded_typed_write_costs_no_more_than_in_the_latest_release(released):
     costs = measure(ROOT)
     for writers, before in released.items():
         print(describe(writers, before, costs[writers]))
@@ -86,5 +87,4 @@ def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, t
     for writers, before in released.items():
         changes = (costs[writers] - before) + (before - costs[writers])
         del changes["statemachines.typed.machine"]
-        # Not zero, because trio orders equal deadlines by memory address.
-        assert changes.total() < before.total() / 1000
+        assert changes.total() < before.total() * NOISE
