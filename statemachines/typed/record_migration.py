@@ -8,10 +8,10 @@ replay, converts all records and gets the same state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from decimal import getcontext
-from itertools import compress, filterfalse, repeat
+from itertools import compress, repeat
 from operator import is_not
 from types import FunctionType
 from typing import Any, NamedTuple, NoReturn, TypeVar, cast, get_args
@@ -25,7 +25,7 @@ from statemachines.typed.level import level_in_force
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.store import ObjectStore
-from statemachines.typed.stored import StoredForm
+from statemachines.typed.stored import StoredForm, identity
 from statemachines.typed.table import Table
 
 K = TypeVar("K")
@@ -168,16 +168,19 @@ class ConversionCache:
         known = self.results.get(name)
         if known is None:
             new = stepwise.join(_convert_part(target, conversion, p) for p in stepwise.split(items))
-            entries = IndexEntries(target.indexes, new, {})
+            entries = IndexEntries(target.indexes, new, {}, level_in_force())
         else:
             differs = map(is_not, items.values(), map(known.old.get, items, repeat(_MISSING)))
-            changes = dict(
-                _convert_part(target, conversion, dict(compress(items.items(), differs)))
-            )
-            entries = IndexEntries(target.indexes, known.new, _copy_trees(known.trees))
+            changed = dict(compress(items.items(), differs))
+            removed: dict[Any, None] = {}
             if target.indexes:
-                removed = dict.fromkeys(filterfalse(items.__contains__, known.old))
-                entries.commit(known.new, changes, removed)
+                # An entry holds its key, and equal keys can differ, as 1.0 and 1.00 do.
+                removed = dict.fromkeys(_other_objects(known.old, items))
+                changed = {key: items[key] for key in (*changed, *_other_objects(items, known.old))}
+            changes = dict(_convert_part(target, conversion, changed))
+            trees = _copy_trees(known.trees)
+            entries = IndexEntries(target.indexes, known.new, trees, level_in_force())
+            entries.commit(known.new, changes, removed)
             new = stepwise.join(
                 zip(part, map(known.new.get, part), strict=True) for part in stepwise.split(items)
             )
@@ -198,6 +201,12 @@ def _convert_part(
             yield key, target.value_form.store(converted, target.path, {})
         except Mismatch as error:
             raise StateError(f"{target.path}[{key!r}]: {error}") from None
+
+
+def _other_objects(keys: Collection[Any], known: Collection[Any]) -> Iterator[Any]:
+    """Yield the keys that are not the very objects in ``known``."""
+    identities = set(map(identity, known))
+    return (key for key in keys if identity(key) not in identities)
 
 
 def _copy_trees(trees: Trees) -> Trees:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from decimal import Decimal
 
 import pytest
 from hypothesis import given
@@ -89,10 +90,9 @@ def in_place(convert):
 
 
 class Replica:
-    def __init__(self, migrate):
-        self.machine = typed.Machine(
-            Blog, Edit, Lookups, version=2, migrate=migrate, check_determinism=False
-        )
+    def __init__(self, migrate, *classes):
+        classes = classes or (Blog, Edit, Lookups)
+        self.machine = typed.Machine(*classes, version=2, migrate=migrate, check_determinism=False)
         self.schema = self.machine.common_schema(1, [self.machine.describe()], b"", True, 11)
         self.machine.adopt(1, self.schema)
         self.slot = 0
@@ -156,6 +156,37 @@ def test_switch_converts_only_the_changed_records_and_frees_the_results():
     replica.switch()
     assert len(CONVERTED) == 2
     assert not replica.machine._conversions.results
+
+
+@dataclass
+class Prices(typed.State):
+    posts: dict[Decimal, Post] = field(default_factory=dict)
+    by_title = typed.Index("posts", "title")
+
+
+@dataclass(frozen=True)
+class Replace(typed.Command[Prices, list[str]]):
+    key: str
+
+    def apply(self, prices, at):
+        found = list(map(str, prices.by_title.find_keys()))
+        prices.posts[Decimal(self.key)] = prices.posts.pop(Decimal(self.key), Post("a"))
+        return found
+
+
+def test_index_follows_a_key_that_is_replaced_by_an_equal_one():
+    def migrate(prices, at):
+        prices.posts = typed.convert_each(prices.posts, upgrade)
+
+    def put(key):
+        return from_bytes(replica.machine.apply(typed.request_bytes(Replace(key)), replica.stamp()))
+
+    replica = Replica(migrate, Prices, Replace)
+    put("1.0")
+    replica.rehearse()
+    put("1.00")
+    replica.switch()
+    assert [list(put("1")), list(put("1"))] == [["1.00"], ["1"]]
 
 
 def test_plain_dictionary_is_converted_at_once():
