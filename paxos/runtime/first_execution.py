@@ -12,19 +12,24 @@ from __future__ import annotations
 
 import inspect
 import logging
+import traceback
 from collections.abc import MutableMapping
-from traceback import walk_stack
+from contextlib import suppress
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from paxos.core.ids import Slot
 from paxos.core.serving.executor import Executor
+from statemachines.typed.access import CURRENT_CALL
 from statemachines.typed.repetition import check_repeatable
 
 if TYPE_CHECKING:
     from paxos.core.replica import Replica
 
 _APPLY_CODE, _TRIAL_CODE = Executor.apply.__code__, check_repeatable.__code__
+
+_SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 
 _trackers: WeakValueDictionary[int, ProposalTracker] = WeakValueDictionary()
 """The tracker of each running node, by the ``id`` of its executor. Any other executor replays."""
@@ -53,7 +58,7 @@ class ProposalTracker:
 
 def is_repeated_execution() -> bool:
     """Whether the caller is within a command or timer, and this is not its first run."""
-    for frame, _ in walk_stack(inspect.currentframe()):
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_code is _TRIAL_CODE:
             return True
         if frame.f_code is _APPLY_CODE:
@@ -68,7 +73,8 @@ class CommandLogger(logging.LoggerAdapter[logging.Logger]):
 
     It passes a record on only on the leader that has proposed the command. It drops those of
     followers, restarts, catch-up, restores and trial runs. Elsewhere, as in a query or a request
-    handler, it passes on every record. None of its methods tells the caller which is the case.
+    handler, it passes on every record. None of its methods tells the caller which is the case,
+    and none raises: an error in a call or a handler is printed to standard error.
 
     Args:
         logger: The logger that gets the records. It is not changed.
@@ -90,6 +96,22 @@ class CommandLogger(logging.LoggerAdapter[logging.Logger]):
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         """Like ``logging.Logger.log``. The other methods, such as ``exception``, call this one."""
-        if self.isEnabledFor(level) and not is_repeated_execution():
-            kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # name the caller, not this line
-            super().log(level, msg, *args, **kwargs)
+        try:
+            # Formatting can change an object, such as a ``defaultdict``, so every replica does it.
+            if not _SCALARS.issuperset(map(type, (msg, *args))):
+                msg, args = logging.LogRecord("", level, "", 0, msg, args, None).getMessage(), ()
+            if extra := kwargs.get("extra"):
+                kwargs["extra"] = {
+                    k: v if type(v) in _SCALARS else repr(v) for k, v in extra.items()
+                }
+            if self.isEnabledFor(level) and not is_repeated_execution():
+                kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # the caller, not this line
+                # A handler may inspect the command's variables, and must not be able to fail it.
+                context = copy_context()
+                context.run(CURRENT_CALL.set, None)
+                context.run(super().log, level, msg, *args, **kwargs)
+        except MemoryError:
+            raise
+        except Exception:  # noqa: BLE001 - it would fail the command on this replica alone
+            with suppress(OSError, ValueError):  # standard error may be closed
+                traceback.print_exc()  # as a handler reports its own errors

@@ -6,7 +6,8 @@ import json
 import logging
 import subprocess
 import sys
-from dataclasses import dataclass
+from collections import defaultdict
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -97,3 +98,30 @@ def test_query_that_logs_can_still_move_to_a_thread():
 def test_logger_name_instead_of_a_logger_is_refused():
     with pytest.raises(TypeError, match="getLogger"):
         paxos.CommandLogger("shop")
+
+
+@dataclass
+class Visits(typed.State):
+    counts: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+
+@dataclass(frozen=True)
+class LogCarelessly(typed.Command[Visits, list[str]]):
+    def apply(self, visits, at):
+        visits.counts["bob"] += 1
+        log.warning("reserved key", extra={"name": "ann"})
+        log.warning("unknown argument", user="ann")
+        log.warning("too few: %s %s", visits.counts)
+        log.warning("%(ann)d visits", visits.counts)
+        return list(visits.counts)
+
+
+def test_careless_log_calls_have_the_same_effect_on_every_replica(caplog, capsys):
+    machines = {"m": lambda: typed.Machine(Visits, LogCarelessly)}
+    with paxos.blocking.open_local(machines) as client:
+        for _ in range(2):  # replicas that differed would hold the second
+            assert typed.BlockingClient(client, "m").submit(LogCarelessly()) == ["bob", "ann"]
+    assert [each.getMessage() for each in caplog.records if each.name == "greeter"] == [
+        "0 visits"
+    ] * 2
+    assert "Attempt to overwrite 'name'" in capsys.readouterr().err
