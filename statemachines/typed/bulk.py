@@ -83,18 +83,20 @@ class BulkSubmission:
 
     def finish_batch(self, outcomes: Sequence[object]) -> None:
         """Report the result or the exception of each command, and start the next batch."""
-        failures = []
-        for command, outcome in zip(self.commands, outcomes, strict=True):
-            if isinstance(outcome, Exception):  # a result is data, so it is never an exception
-                failures.append((command, outcome))
-            else:
-                self.succeeded += 1
-                if self._on_result is not None:
+        pairs = list(zip(self.commands, outcomes, strict=True))
+        # A result is data, so it is never an exception.
+        failures = [(command, each) for command, each in pairs if isinstance(each, Exception)]
+        self.succeeded += len(pairs) - len(failures)
+        try:
+            for command, outcome in pairs:
+                if self._on_result is not None and not isinstance(outcome, Exception):
                     self._on_result(command, outcome)
+        except Exception as error:  # noqa: BLE001 - raised below, unless it would hide a failure
+            self._input_error = error
         if failures:
             incomplete = SubmitIncomplete(self.succeeded, failures)
             if self._input_error is not None:
-                incomplete.add_note(f"Reading the next command failed too: {self._input_error!r}")
+                incomplete.add_note(f"The iterable or on_result failed too: {self._input_error!r}")
             raise incomplete from failures[0][1]
         if self._input_error is not None:
             self._input_error.add_note(f"submit_many has applied {self.succeeded} earlier commands")

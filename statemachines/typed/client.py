@@ -335,7 +335,7 @@ class Client(_ClientBase):
             commands: Any iterable or async iterable.
             timeout: The timeout of each batch, in seconds. None uses the connection's default.
             on_result: Called with each command that succeeds and its result, in order. If it
-                raises, the rest of that batch is applied but not reported.
+                raises, no further result is reported, and no further batch is taken.
 
         Raises:
             SubmitIncomplete: A command did not succeed, so no further batch was taken.
@@ -363,13 +363,13 @@ class Client(_ClientBase):
         return False
 
     async def _submit_batch(self, bulk: BulkSubmission, timeout: float | None) -> list[object]:
-        if self._can_batch:
-            outcomes = await self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
-            return self._decode_batch(bulk, outcomes)
         try:
-            return [await self.submit(each, timeout=timeout) for each in bulk.commands]
-        except (PaxosError, AnswerInvalid) as error:
-            return [error]  # the batch has one command
+            if not self._can_batch:  # the batch has one command
+                return [await self.submit(each, timeout=timeout) for each in bulk.commands]
+            outcomes = await self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
+        except (PaxosError, AnswerInvalid) as error:  # such as that of a closed client
+            return [error] * len(bulk.commands)
+        return self._decode_batch(bulk, outcomes)
 
     async def send(self, command: Command[Any, R], *, timeout: float | None = None) -> Receipt[R]:
         """Store a command at an edge, which uploads it exactly once and in order.
@@ -507,13 +507,13 @@ class BlockingClient(_ClientBase):
         return bulk.succeeded
 
     def _submit_batch(self, bulk: BulkSubmission, timeout: float | None) -> list[object]:
-        if self._can_batch:
-            outcomes = self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
-            return self._decode_batch(bulk, outcomes)
         try:
-            return [self.submit(each, timeout=timeout) for each in bulk.commands]
-        except (PaxosError, AnswerInvalid) as error:
-            return [error]  # the batch has one command
+            if not self._can_batch:  # the batch has one command
+                return [self.submit(each, timeout=timeout) for each in bulk.commands]
+            outcomes = self._client.submit_many(self._machine, bulk.payloads, timeout=timeout)
+        except (PaxosError, AnswerInvalid) as error:  # such as that of a closed client
+            return [error] * len(bulk.commands)
+        return self._decode_batch(bulk, outcomes)
 
     def send(self, command: Command[Any, R], *, timeout: float | None = None) -> BlockingReceipt[R]:
         """Store a command at an edge, which uploads it exactly once; see ``Client.send``."""

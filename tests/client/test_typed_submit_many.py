@@ -145,6 +145,21 @@ def test_bad_input_is_raised_after_the_commands_before_it(numbers, make_last, ex
     assert numbers.read(Seen()) == [0, 1, 2]
 
 
+def test_callback_that_raises_hides_no_failure_of_its_batch(numbers):
+    with pytest.raises(typed.SubmitIncomplete) as caught:
+        numbers.submit_many([Add(1), Add(-1), Add(2)], on_result=lambda *_: 1 / 0)
+    assert (caught.value.succeeded, len(caught.value.failures)) == (2, 1)
+    assert "ZeroDivisionError" in caught.value.__notes__[0]
+
+
+def test_closed_client_lists_the_commands_that_were_taken():
+    with paxos.blocking.open_local(MACHINES, replicas=1) as client:
+        numbers = typed.BlockingClient(client, "numbers")
+    with pytest.raises(typed.SubmitIncomplete) as caught:
+        numbers.submit_many([Add(1), Add(2)])
+    assert [command for command, _ in caught.value.failures] == [Add(1), Add(2)]
+
+
 def test_mistaken_arguments_submit_nothing(numbers):
     async def on_result(command, result):
         pass
