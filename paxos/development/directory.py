@@ -99,12 +99,24 @@ class DevelopmentDirectory:
 
     def move_aside(self) -> Path:
         """Move the saved state to a new subdirectory, and return that."""
+        name = self._make_subdirectory()
+        self._files.rename(STATE_FILE, f"{name}/{STATE_FILE}")
+        return self.path / name
+
+    def copy_aside(self) -> Path:
+        """Copy the saved state to a new subdirectory, and return that."""
+        path = self.path / self._make_subdirectory()
+        with self._wrap_errors(), create_private_file(path / STATE_FILE) as file:
+            file.write((self.path / STATE_FILE).read_bytes())
+            flush_and_fsync(file)
+        return path
+
+    def _make_subdirectory(self) -> str:
         name = next(each for n in count(1) if not self._files.exists(each := f"aside-{n}"))
         with self._wrap_errors():
             (self.path / name).mkdir()
         self._files.write(f"{name}/{STAMP_FILE}", _STAMP_TEXT)
-        self._files.rename(STATE_FILE, f"{name}/{STATE_FILE}")
-        return self.path / name
+        return name
 
     @contextmanager
     def _wrap_errors(self) -> Iterator[None]:

@@ -126,6 +126,7 @@ class _StateKeeper:
             except SnapshotInvalid as error:
                 self._unusable_reason = f"the saved state cannot be read: {error}"
         migrated_to = {**state.notes.migrated_to, **last_migrations(machines)}
+        self._was_migrated = any(migrated_to[n] > old for n, old in state.notes.migrated_to.items())
         state = replace(state, notes=replace(state.notes, migrated_to=migrated_to))
         used = {*SYSTEM_SECTIONS, ROSTER_NAME, *machines}
         self.state = state.select(used)
@@ -177,6 +178,8 @@ class _StateKeeper:
         if self._unusable_reason:
             path = self._directory.move_aside()
             log.error("state moved aside", why=self._unusable_reason, to=str(path))
+        elif self._was_migrated:  # a save may have caught the migration half written
+            log.info("state migrated", previous=str(self._directory.copy_aside()))
         for name in self._removed_machines:
             hint = "its state is kept until the code has a state machine of that name again"
             log.error("state machine removed", machine=name, hint=hint)

@@ -1,6 +1,7 @@
 """What becomes of the state after an edit."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -123,6 +124,8 @@ def test_migration_runs_once_and_cannot_be_lowered(project, caplog):
     assert cents(project.orders(*MIGRATION)) == [1800]
     assert project.orders() == []
     assert "was migrated to version 2" in caplog.text
+    shutil.copy(project.data / "aside-1/state.snapshot", project.data)  # from before the migration
+    assert cents(project.orders()) == [900]
 
 
 def test_migration_from_previous_classes_keeps_a_renamed_field(project):
