@@ -14,23 +14,24 @@ flight continue, and each command still takes effect once. The rules:
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 
 import trio
 
 from paxos import peer_node
-from paxos.clocks import monotonic
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, load
 from paxos.cluster.machines import MachineInvalid, call_factory
 from paxos.directory_pin import DirectoryPin
 from paxos.embedding.node_client import attach_client, peer_entries
-from paxos.embedding.shared import SILENCE_MAX_S, SharedNode
+from paxos.embedding.shared import SharedNode
 from paxos.embedding.workers import Serving, WorkerFiles, digest
+from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.formation.files import wrap_storage_errors
 from paxos.formation.settings import NodeSettings
@@ -62,6 +63,10 @@ FREQUENT_WINDOW_S = 600.0
 _RELOADER_VARIABLES = ("WERKZEUG_RUN_MAIN", "RUN_MAIN")
 """The reloaders of Flask and Django set these in the process that serves."""
 
+_RELOADED = "-reloaded"
+
+_TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
 _SERVE_ADVICE = "run the replica with `paxos serve`, and use open_client in the workers"
 
 
@@ -85,36 +90,52 @@ class SharedOpener:
         self._options = options
         self._on_wait = on_wait
         self._pid = os.getpid()
-        self._node: SharedNode | None = None
+        self._open: tuple[SharedNode, WorkerFiles] | None = None  # for forked children
 
     @asynccontextmanager
     async def __call__(self) -> AsyncIterator[SharedNode]:
         """Yield the node once the replica runs this process's code, or newer code."""
         settings, node = self._settings, SharedNode(self._options.transport_for)
-        inherited = None if self._pid == os.getpid() else self._node
         if settings.dev:
             ignore_pauses()  # now, because the client exists before a takeover
         with ExitStack() as stack, unwrap_groups():
             stack.callback(node.close)
-            code = "" if inherited else _identify_code(self._options)
-            with wrap_storage_errors(settings.data):
-                if not inherited:
-                    RealDisk().make_directory(settings.data)
-                files = stack.enter_context(closing(WorkerFiles(settings.data)))
-                worker = _Worker(node, files, settings, self._options, self._on_wait)
-                stack.callback(worker.leave)
-                if inherited:
-                    worker.inherit(inherited)
-                else:
-                    worker.join(code)
-                    self._node = node
+            run = self._join(node, stack) if self._pid == os.getpid() else self._inherit(node)
             async with trio.open_nursery() as nursery:
-                await nursery.start(node.lifecycle.guard, worker.run)
+                await nursery.start(node.lifecycle.guard, run)
                 others = peer_entries(settings.placement, node.id)
                 # Inside, because a closing client may need a takeover to release its locks.
                 async with attach_client(node, node.file, others, self._options):
                     yield node
                 nursery.cancel_scope.cancel()
+
+    def _join(self, node: SharedNode, stack: ExitStack) -> Callable[..., Awaitable[None]]:
+        settings, code = self._settings, _identify_code(self._options)
+        with wrap_storage_errors(settings.data):
+            RealDisk().make_directory(settings.data)
+            files = stack.enter_context(closing(WorkerFiles(settings.data)))
+            worker = _Worker(node, files, settings, self._options, self._on_wait)
+            stack.callback(worker.leave)
+            worker.join(code)
+        self._open = node, files
+        stack.callback(setattr, self, "_open", None)
+        return worker.run
+
+    def _inherit(self, node: SharedNode) -> Callable[..., Awaitable[None]]:
+        """Take over what the parent process knew, so that a request need not wait for a host."""
+        if self._open is None:
+            raise RequestRefused("the node is closed")
+        parent, files = self._open
+        node.id, node.part, node.url, node.file = parent.id, parent.part, parent.url, parent.file
+
+        async def follow_heartbeat(*, task_status: trio.TaskStatus[None]) -> None:
+            node.on_heartbeat(files.read_heartbeat())
+            task_status.started()
+            while True:
+                await trio.sleep(HEARTBEAT_INTERVAL_S)
+                node.on_heartbeat(files.read_heartbeat())
+
+        return follow_heartbeat
 
 
 def _identify_code(options: StartOptions) -> str:
@@ -129,6 +150,7 @@ def _identify_code(options: StartOptions) -> str:
 def _compared_settings(settings: NodeSettings) -> dict[str, object]:
     """Return the settings that must not depend on which process happens to be the host."""
     return {
+        "user": os.geteuid(),  # the others could not read its files
         "url": settings.placement.url,
         "peers": settings.placement.peers,
         "cluster": settings.placement.cluster,
@@ -162,7 +184,6 @@ class _Worker:
         self._membership = ExitStack()
         self._code = ""  # empty unless this process may host
         self._serving: Serving | None = None  # None until the node is open
-        self._heartbeat = -1
         self._report_open: Callable[[], None] = lambda: None
 
     def join(self, code: str) -> None:
@@ -170,7 +191,7 @@ class _Worker:
         if self._settings.dev:
             # A reloader's child counts as newer code than its parent, which would miss an edit of
             # a query, and would stop at the child's breakpoints. A later process joins the child.
-            reloaded = digest((code, "reloaded"))
+            reloaded = code + _RELOADED
             is_child = any(os.environ.get(name) == "true" for name in _RELOADER_VARIABLES)
             if is_child or self._files.newest_code() == reloaded:
                 code = reloaded
@@ -182,21 +203,13 @@ class _Worker:
         self._code = ""
         self._membership.close()
 
-    def inherit(self, parent: SharedNode) -> None:
-        """Take over what the parent process knew, so that a request need not wait for a host."""
-        node = self._node
-        node.id, node.part, node.url, node.file = parent.id, parent.part, parent.url, parent.file
-        self._serving = Serving("", node.file.cluster, node.id, node.part)
-
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Host whenever it is this process's turn. Report the start once the node is open."""
         self._report_open = task_status.started
-        if self._serving is not None:
-            self._read_heartbeat()
-            task_status.started()
         report_at = trio.current_time() + WAIT_REPORT_S
         while True:
-            with wrap_storage_errors(self._settings.data):
+            may_host = False
+            with self._polling():
                 may_host = self._poll()
             if may_host:
                 try:
@@ -216,7 +229,7 @@ class _Worker:
     def _poll(self) -> bool:
         """Update the node from the files. Return whether this process has become the host."""
         self._read_heartbeat()
-        if not self._code and self._serving is not None:
+        if not self._code:
             return False
         if not self._pin.is_in_place:
             raise StorageFailed(
@@ -228,14 +241,25 @@ class _Worker:
             return True
         if newest_code != self._code and self._settings.dev and self._serving is not None:
             self.leave()
+            if not newest_code.endswith(_RELOADED):  # a reloader's parent serves no requests
+                why = "a process with newer code has taken over the development node"
+                self._log.error("outdated code", why=why, hint="restart this process")
         elif (serving := self._files.find_serving()) is not None and serving.code == newest_code:
             self._use(serving)
         return False
 
     def _read_heartbeat(self) -> None:
-        if (heartbeat := self._files.read_heartbeat()) != self._heartbeat:
-            self._heartbeat = heartbeat
-            self._node.healthy_until = monotonic() + SILENCE_MAX_S if heartbeat else -math.inf
+        self._node.on_heartbeat(self._files.read_heartbeat())
+
+    @contextmanager
+    def _polling(self) -> Iterator[None]:
+        """End a poll early if a burst of connections has left the process no file descriptor."""
+        with wrap_storage_errors(self._settings.data):
+            try:
+                yield
+            except OSError as error:
+                if error.errno not in _TRANSIENT_ERRNOS or self._serving is None:
+                    raise
 
     def _use(self, serving: Serving) -> None:
         """Make the node describe a replica that has started, in this process or another."""
@@ -296,8 +320,10 @@ class _Worker:
                 await replica.lifecycle.wait_for_leadership_change(lifecycle.is_leader)
 
     def _is_outdated(self) -> bool:
-        with wrap_storage_errors(self._settings.data):
-            return self._files.newest_code() not in ("", self._code)
+        newest_code = ""
+        with self._polling():
+            newest_code = self._files.newest_code()
+        return newest_code not in ("", self._code)
 
     def _warn_of_cost(self, handover_s: float) -> None:
         starts = self._files.count_start(FREQUENT_WINDOW_S)

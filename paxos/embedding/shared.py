@@ -51,7 +51,6 @@ class SharedNode:
         url: The URL that the replica listens on.
         file: The directory's cluster file, with this process's overrides.
         replica: The replica while this process runs it, or else None.
-        healthy_until: When the health check fails, unless the host's heartbeat postpones it.
         lifecycle: Whether this handle is open, has failed, or hosts the leader.
     """
 
@@ -64,9 +63,16 @@ class SharedNode:
     def __init__(self, transport_for: TransportFor) -> None:
         self._transport_for = transport_for
         self.replica: Node | None = None
-        self.healthy_until = -math.inf
+        self._heartbeat = 0
+        self._healthy_until = -math.inf
         self.lifecycle = Lifecycle()
         self._closed = trio.Event()
+
+    def on_heartbeat(self, heartbeat: int) -> None:
+        """Take the result of ``WorkerFiles.read_heartbeat``."""
+        if heartbeat != self._heartbeat:
+            self._heartbeat = heartbeat
+            self._healthy_until = monotonic() + SILENCE_MAX_S if heartbeat else -math.inf
 
     def close(self) -> None:
         """Record that this process has left, and wake the tasks that wait for the node."""
@@ -85,7 +91,7 @@ class SharedNode:
         replica = self.replica
         if replica is not None and replica.lifecycle.is_running:
             return replica.is_running
-        return monotonic() < self.healthy_until
+        return monotonic() < self._healthy_until
 
     @property
     def failure(self) -> BaseException | None:

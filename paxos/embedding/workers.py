@@ -65,16 +65,23 @@ def digest(value: object) -> str:
 class WorkerFiles:
     """One process's use of the files. Its methods raise ``OSError`` if the directory is unusable.
 
-    A forked child drops the descriptors, so it holds none of its parent's locks.
+    A forked child holds none of its parent's locks, and may only call ``read_heartbeat``.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._host_lock = open_descriptor(directory / HOST_LOCK, _FLAGS | os.O_CREAT, 0o600)
+        try:
+            # A forked child keeps this one. It may have become a user that cannot open the file.
+            self._heartbeat = os.open(directory / HOST_LOCK, os.O_RDONLY)
+        except OSError:
+            close_descriptor(self._host_lock)
+            raise
 
     def close(self) -> None:
         """Close the host's lock file."""
         close_descriptor(self._host_lock)
+        os.close(self._heartbeat)
 
     # --- members ----------------------------------------------------------------------------------
 
@@ -162,7 +169,7 @@ class WorkerFiles:
 
     def read_heartbeat(self) -> int:
         """Return a value that changes with each heartbeat, or 0 if the replica hangs."""
-        return os.fstat(self._host_lock).st_mtime_ns
+        return os.fstat(self._heartbeat).st_mtime_ns
 
     def count_start(self, window_s: float) -> int:
         """Record that the host starts the replica. Return how many starts are that recent."""

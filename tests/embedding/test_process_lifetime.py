@@ -214,13 +214,14 @@ def test_threads_of_a_forked_child_all_get_answers_while_the_client_reopens(
 def test_forked_child_of_a_shared_node_is_a_client_and_never_hosts(run_program: Run) -> None:
     run_program("""
         import time
-        from paxos.embedding import hosting
+        from paxos.embedding import shared
 
-        hosting.SILENCE_MAX_S = 3
+        shared.SILENCE_MAX_S = 3
         node = paxos.blocking.open_node(**node_options, shared=True)
         node.wait_leader()
         reader, writer = os.pipe()
         if (child := os.fork()) == 0:
+            os.rename("node/workers.lock", "lock")  # as unreadable as after a change of user
             node.client.config.put("k", 1)
             assert (node.id, node.is_running, node.is_leader) == (1, True, False)
             assert node.status()["role"] == "leader"

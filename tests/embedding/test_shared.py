@@ -17,7 +17,7 @@ import trio
 import paxos
 from paxos import typed
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.embedding import hosting
+from paxos.embedding import hosting, shared, workers
 from paxos.runtime import watchdog
 from paxos.storage.base import DirectoryInUse, StorageFailed
 from tests.cli.replicas import paxos as run_paxos
@@ -240,6 +240,26 @@ def test_worker_with_other_settings_is_refused_without_a_handover(open_worker, c
     assert host.is_leader
 
 
+def test_process_of_another_user_is_refused(open_worker, monkeypatch):
+    open_worker()
+    monkeypatch.setattr(os, "geteuid", lambda: 4711)
+    with pytest.raises(paxos.ConfigurationInvalid, match="another value for user"):
+        open_worker()
+
+
+@pytest.mark.slow
+def test_workers_outlast_a_lack_of_file_descriptors(open_worker, monkeypatch):
+    def fail(*_):
+        failures.append(threading.get_ident())
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    nodes, failures = [open_worker(), open_worker()], []
+    with monkeypatch.context() as patch:
+        patch.setattr(workers, "open_descriptor", fail)
+        wait_until(lambda: len(set(failures)) == 2)
+    assert [submit(node, Add()) for node in nodes] == [1, 2]
+
+
 def test_settings_can_change_once_all_workers_have_ended(open_worker, options):
     open_worker().close()
     assert [each.name for each in options["data"].glob("workers.*")] == ["workers.lock"]
@@ -297,7 +317,7 @@ def test_health_check_fails_in_every_worker_while_the_replica_hangs(open_worker,
 
 @pytest.mark.slow
 def test_health_check_fails_while_no_process_runs_the_replica(open_worker, monkeypatch):
-    monkeypatch.setattr(hosting, "SILENCE_MAX_S", 1.5)
+    monkeypatch.setattr(shared, "SILENCE_MAX_S", 1.5)
     monkeypatch.setattr(hosting, "TAKEOVER_DELAY_S", HANG_GUARD_S)
     host, worker = open_worker(), open_worker()
     host.close()
@@ -319,10 +339,10 @@ def test_failed_takeover_fails_the_worker(open_worker, options):
 
 @pytest.mark.slow
 def test_deleted_directory_fails_the_workers_instead_of_forming_a_cluster(open_worker, options):
-    workers = [open_worker(), open_worker()]
+    nodes = [open_worker(), open_worker()]
     options["data"].rename(moved := options["data"].with_name("moved"))
     shutil.rmtree(moved)
-    wait_until(lambda: all(isinstance(node.failure, StorageFailed) for node in workers))
+    wait_until(lambda: all(isinstance(node.failure, StorageFailed) for node in nodes))
     assert not options["data"].exists()
 
 
