@@ -127,6 +127,8 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.conduit --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.tpcc --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
+		$(BENCHED)/bin/python -m benchmarks.restarts --page \
+			--release $(lastword $(sort $(wildcard tests/golden/multipaxos-*.whl))) || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload && exit $$status
 
 .PHONY: docs

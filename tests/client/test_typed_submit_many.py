@@ -146,6 +146,7 @@ def test_bad_input_is_raised_after_the_commands_before_it(numbers, make_last, ex
 
 
 def test_callback_that_raises_hides_no_failure_of_its_batch(numbers):
+    numbers.submit(Add(0))  # until it knows the cluster's encoding, a batch has one command
     with pytest.raises(typed.SubmitIncomplete) as caught:
         numbers.submit_many([Add(1), Add(-1), Add(2)], on_result=lambda *_: 1 / 0)
     assert (caught.value.succeeded, len(caught.value.failures)) == (2, 1)
@@ -155,6 +156,7 @@ def test_callback_that_raises_hides_no_failure_of_its_batch(numbers):
 def test_closed_client_lists_the_commands_that_were_taken():
     with paxos.blocking.open_local(MACHINES, replicas=1) as client:
         numbers = typed.BlockingClient(client, "numbers")
+        numbers.submit(Add(0))
     with pytest.raises(typed.SubmitIncomplete) as caught:
         numbers.submit_many([Add(1), Add(2)])
     assert [command for command, _ in caught.value.failures] == [Add(1), Add(2)]
