@@ -106,15 +106,10 @@ class DiskSpaceManager:
                 await trio.sleep(self._retry_interval_s)
 
     def _reserve(self) -> None:
-        """Reserve space, and take that of the snapshot's caches if it is needed. Blocking."""
+        """Reserve space, and delete the snapshot's caches if little is left. Blocking."""
         if self._caches is not None:
             self._caches.give_way()
-        try:
-            self._storage.reserve()
-        except StorageFull:  # a quota does not show in the free space
-            if self._caches is None or not self._caches.clear():
-                raise
-            self._storage.reserve()
+        self._storage.reserve()
 
     def _set_disk_full(self, full: bool, reason: str) -> None:
         if full and not self.full:

@@ -561,6 +561,8 @@ class SegmentStorage(SnapshotFilesMixin):
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 self._fail("reserving a segment", error)
+            if self.snapshot_caches.clear():  # a quota does not show in the free space
+                return self._preallocate(size)
             raise self._disk_full_error(size) from error
 
     def _disk_full_error(self, size: int) -> StorageFull:

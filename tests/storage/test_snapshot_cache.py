@@ -125,7 +125,9 @@ def test_snapshot_takes_the_space_of_the_cache(free_bytes_min, monkeypatch):
     assert (cached.storage.snapshots[-1], cached.files()) == (name, {})
 
 
-def test_start_on_a_full_disk_takes_the_space_of_the_cache():
+@pytest.mark.parametrize("free_bytes_min", [FREE_BYTES_MIN, 0], ids=["disk", "quota"])
+def test_start_on_a_full_disk_takes_the_space_of_the_cache(free_bytes_min, monkeypatch):
+    monkeypatch.setattr(snapshot_cache, "FREE_BYTES_MIN", free_bytes_min)
     cached = Cached(LARGE)
     cached.leave_free(0)
     cached.restart()
