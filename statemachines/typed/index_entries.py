@@ -14,19 +14,21 @@ command ends, whether or not it commits.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import compress, islice
-from operator import is_not
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 from statemachines.typed import stepwise
+from statemachines.typed.arms import schema_content, schema_kind
+from statemachines.typed.changed_fields import find_changed_fields
 from statemachines.typed.encoding import from_bytes, to_bytes
-from statemachines.typed.index_spec import Attribute, IndexSpec
+from statemachines.typed.index_spec import IndexSpec
 from statemachines.typed.packed_index import PackedIndex, Piece, sort_into_pieces
 from statemachines.typed.sort_keys import decode_simple_key, is_simple_key, sort_key
 from statemachines.typed.stored import StoredForm
 from statemachines.typed.stored_keys import find_stored_key
 from statemachines.typed.table import Table
+from statemachines.typed.watched_records import WatchedRecords
 
 Trees = dict[Any, PackedIndex]
 """The entries of each index, by its signature."""
@@ -106,6 +108,9 @@ class IndexEntries:
             each.spec: each._replace(spec=each.spec.at_level(level)) for each in indexes
         }
         self._distinct = distinct_indexes(indexes, level)
+        # By position in ``_distinct``, the stored fields that an index reads, if those are known.
+        self._read_fields = list(map(_find_read_fields, self._distinct))
+        self._compared_fields = dict.fromkeys(n for each in self._read_fields for n in each or ())
         missing = [each for each in self._distinct if each.spec.signature not in trees]
         trees = _build(missing, stored) | trees
         # The entries of each index, by signature. They match the committed items, except for the
@@ -140,19 +145,49 @@ class IndexEntries:
     ) -> None:
         """Follow a commit, before it changes ``stored``; see ``Table._commit``."""
         self.undo()
-        old = {}
-        new = {}
-        for key in removed:
-            old[find_stored_key(stored, key)] = stored[key]
+        deleted = {find_stored_key(stored, key): stored[key] for key in removed}
+        added, old, new = {}, {}, {}
         for key, value in changes.items():
             if key in stored and key not in removed:
                 key = find_stored_key(stored, key)
-                old[key] = stored[key]
-            new[key] = value
-        before, after = _make_entries(self._distinct, old), _make_entries(self._distinct, new)
-        for index, old_entries, new_entries in zip(self._distinct, before, after, strict=True):
+                old[key], new[key] = stored[key], value
+            else:
+                added[key] = value
+        if deleted or added:
+            self._replace(self._distinct, deleted, added)
+        if old and (affected := self._find_affected(old.values(), new.values())):
+            self._replace(affected, old, new)
+
+    def _find_affected(self, old: Iterable[Any], new: Iterable[Any]) -> list[StoredIndex]:
+        """Return the indexes whose entries may differ between two versions of some records."""
+        unchanged = self._compared_fields.copy()
+        for before, after in zip(old, new, strict=True):
+            if not unchanged:
+                break
+            for name in find_changed_fields(before, after, unchanged):
+                del unchanged[name]
+        return [
+            index
+            for index, names in zip(self._distinct, self._read_fields, strict=True)
+            if names is None or not all(map(unchanged.__contains__, names))
+        ]
+
+    def _replace(
+        self, indexes: Sequence[StoredIndex], old: Mapping[Any, Any], new: Mapping[Any, Any]
+    ) -> None:
+        before, after = _make_entries(indexes, old), _make_entries(indexes, new)
+        for index, old_entries, new_entries in zip(indexes, before, after, strict=True):
             if old_entries != new_entries:
                 self._trees[index.spec.signature].replace(old_entries, new_entries)
+
+
+def _find_read_fields(index: StoredIndex) -> list[str] | None:
+    """Return the wire names of the fields that decide a record's entries, or None if unknown."""
+    schema = index.value_form.serializer.schema
+    if schema_kind(schema) != "fields" or index.spec.decoding_runs_user_code:
+        return None
+    names = [each.first_wire_name for each in index.spec.attributes]
+    return names if all(name in schema_content(schema) for name in names) else None
 
 
 def _make_entries(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> list[list[bytes]]:
@@ -188,9 +223,8 @@ def _build(indexes: Sequence[StoredIndex], stored: Mapping[Any, Any]) -> Trees:
 class _UncommittedChanges:
     """The running command's changes of one index.
 
-    The table logs the keys that the command loads, assigns and deletes. But nothing reports a
-    change of a record in place, so each lookup compares the attributes of the records in use with
-    those that it saw last.
+    The table logs the keys that the command loads, assigns and deletes. ``WatchedRecords`` finds
+    the changes in place.
     """
 
     def __init__(self, index: StoredIndex, tree: PackedIndex, table: Table) -> None:
@@ -204,13 +238,13 @@ class _UncommittedChanges:
         # the same keys, so ``undo`` can exchange one for the other.
         self._committed: dict[Any, list[bytes]] = {}
         self._shown: dict[Any, list[bytes]] = {}
-        # The mutable records in use. Each attribute has their values, with the keys in this order.
-        self._records: dict[Any, Any] = {}
-        self._values: dict[Attribute, dict[Any, Any]] = {a: {} for a in index.spec.attributes}
+        self._watched = WatchedRecords(index.spec, table)
 
     def show(self) -> None:
-        """Bring the tree up to date. If that fails, change nothing."""
-        keys = dict.fromkeys([*self._log[self._log_position :], *self._changed_in_place()])
+        """Bring the tree up to date. If that fails, the next call does it."""
+        logged = self._log[self._log_position :]
+        self._watched.forget(logged)
+        keys = dict.fromkeys([*logged, *self._watched.find_changed()])
         entries = {key: self._current_entries(key) for key in keys}
         for key in keys:
             if key not in self._committed:
@@ -218,46 +252,28 @@ class _UncommittedChanges:
         self._tree.replace(_flatten(self._shown[key] for key in keys), _flatten(entries.values()))
         self._shown |= entries
         self._log_position = len(self._log)
-        for key in keys if self._index.value_form.can_change else ():
-            self._remember(key)
+        if self._index.value_form.can_change:
+            self._watched.remember(keys)
 
     def undo(self) -> None:
         self._tree.replace(_flatten(self._shown.values()), _flatten(self._committed.values()))
-
-    def _changed_in_place(self) -> Iterator[Any]:
-        for attribute, seen in self._values.items():
-            differs = _items_differ if attribute.is_many else is_not
-            current = map(attribute.read, self._records.values())
-            yield from compress(self._records, map(differs, current, seen.values()))
 
     def _current_entries(self, key: Any) -> list[bytes]:
         if key not in self._table:
             return []
         table = self._table
+        record = dict.get(table, key)  # ``table[key]`` could log the key again
         if key in table._stored and key not in table._removed:
             key = find_stored_key(table._stored, key)
         else:
             key = self._index.key_form.copy_key(find_stored_key(table, key))
         end = _entry_end(key, self._index)
-        return self._index.spec.make_entries([table[key]], [end], {})
+        return self._index.spec.make_entries([record], [end], {})
 
     def _stored_entries(self, key: Any) -> list[bytes]:
         stored = self._table._stored
         items = {find_stored_key(stored, key): stored[key]} if key in stored else {}
         return _make_entries([self._index], items)[0]
-
-    def _remember(self, key: Any) -> None:
-        if key in self._table:
-            self._records[key] = record = self._table[key]
-            for attribute, seen in self._values.items():
-                seen[key] = attribute.read(record)
-        else:
-            for each in (self._records, *self._values.values()):
-                each.pop(key, None)
-
-
-def _items_differ(new: list[Any], old: list[Any]) -> bool:
-    return len(new) != len(old) or any(map(is_not, new, old))
 
 
 def _flatten(lists: Iterable[list[bytes]]) -> list[bytes]:

@@ -58,6 +58,7 @@ class Attribute:
         is_many: Whether a record has a collection of values, and an entry for each.
         read: Returns the value of a record, or the list of its values.
         fields: The classes and the attribute names on the way.
+        first_wire_name: That of the record's own field on the way, if the record has one class.
         classes: The classes of the values.
         has_ordered_records: Whether a value can contain a dataclass with ``order=True``.
         sorts_parsed_text: Whether a value can contain a path or a URL, whose text a parser decides.
@@ -86,6 +87,7 @@ class Attribute:
         self.has_ordered_records = any(map(is_ordered, records))
         self.custom_orders = [each for each in records if _has_custom_order(each)]
         self.sorts_parsed_text = any(is_sorted_as_text(c) for arm in arms for c in classes_in(arm))
+        self.first_wire_name = self._steps[0].wire_name if self._steps else ""
         self.is_many = any(step.is_many for step in self._steps)
         self.read: Callable[[Any], Any] = self._read_all if self.is_many else self._read_one
         if path and not (
