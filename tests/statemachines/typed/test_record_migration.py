@@ -9,9 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import paxos
 from paxos import typed
 from paxos.core.state_machine import Stamp
+from paxos.testing.processes import free_base_port
 from statemachines.typed.encoding import from_bytes
+from tests.waiting import wait_until
 
 CONVERTED = []
 
@@ -232,3 +235,21 @@ def test_misuse_fails_the_rehearsal_and_changes_nothing(migrate, error, text):
     with pytest.raises(error, match=text):
         replica.rehearse()
     assert replica.observe()[:2] == before
+
+
+@pytest.mark.slow
+def test_node_switches_to_a_version_that_converts_each_record(tmp_path):
+    def open_node(**versions):
+        def machine():
+            return typed.Machine(Blog, Edit, Lookups, check_determinism=False, **versions)
+
+        return paxos.blocking.open_node(data=tmp_path, url=url, peers=[], machines={"m": machine})
+
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    with open_node() as node:
+        typed.BlockingClient(node.client, "m").submit_many(Edit("put", key) for key in (2, 1))
+    for _ in range(2):  # the second start loads or replays the switch
+        with open_node(version=2, migrate=new_state(typed.convert_each)) as node:
+            wait_until(lambda: node.status()["machines"]["m"]["version"] == 2)
+            found = typed.BlockingClient(node.client, "m").read(Lookups())
+            assert (found[2], found[-1]) == ([1, 2], [1, 2])
