@@ -139,6 +139,7 @@ def open_node(
     the process exits, even if the program keeps no reference to it.
 
     With ``shared=True``, the result also works in a forked child, as a client of the replica.
+    If the process is asked to stop while the node waits, this raises ``SystemExit``.
     """
     from paxos import embedding  # lazy: programs with only a client do not need it
 

@@ -35,7 +35,7 @@ from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.node_client import attach_client, peer_entries
-from paxos.embedding.signals import watch_stop_signals
+from paxos.embedding.signals import StopRequested, watch_stop_signals
 from paxos.formation.settings import (
     NodeSettings,
     read_file_node_archive,
@@ -183,9 +183,13 @@ def run_in_thread(
 
     _check_usable_from_thread(source)
     with _abort_on_signal(source) as on_wait:
-        return BlockingNode(
-            _make_node_factory(source, options, on_wait, shared=shared), shared=shared
-        )
+        factory = _make_node_factory(source, options, on_wait, shared=shared)
+        try:
+            return BlockingNode(factory, shared=shared)
+        except StopRequested:
+            if shared:  # after any error at import, gunicorn would stop the other workers too
+                raise SystemExit(0) from None
+            raise
 
 
 def _make_node_factory(

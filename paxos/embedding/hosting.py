@@ -4,9 +4,10 @@ Every process has a client, which lives through all handovers. So the sessions o
 flight continue, and each command still takes effect once. The rules:
 
 1. The process that has the host's lock runs the replica. When it ends, another takes over.
-2. The replica runs the code of the newest process. A host with other code yields, and such
-   processes wait until the newer ones have ended. So a reload deploys its code when the first new
-   worker starts, and the old workers continue if that code is refused.
+2. The replica runs the code of a server's newest worker. A host with other code yields, and such
+   workers wait until the newer ones have ended. So a reload deploys its code when the first new
+   worker starts, and the old workers continue if that code is refused. A process from outside the
+   server, such as a management command, changes nothing while one of the server's workers runs.
 3. In development mode, outdated code never runs again. The parent process of a reloader may have
    imported the application too, and would otherwise take the data back to its old classes.
 4. A forked child never hosts, because it may be an orphan that outlives the service.
@@ -188,14 +189,22 @@ class _Worker:
 
     def join(self, code: str) -> None:
         """Become a process that may host."""
-        if self._settings.dev:
-            # A reloader's child counts as newer code than its parent, which would miss an edit of
-            # a query, and would stop at the child's breakpoints. A later process joins the child.
-            reloaded = code + _RELOADED
-            is_child = any(os.environ.get(name) == "true" for name in _RELOADER_VARIABLES)
-            if is_child or self._files.newest_code() == reloaded:
-                code = reloaded
-        self._membership.enter_context(self._files.join(code, _compared_settings(self._settings)))
+        # The workers of a server are siblings. A shell gives each command a process group.
+        server, first = f"{os.getpgrp()}-{os.getppid()}", self._files.first_member()
+        is_reloaded = any(os.environ.get(name) == "true" for name in _RELOADER_VARIABLES)
+        if first is not None and (self._settings.dev or is_reloaded):
+            server = first.server
+        # A reloader's child counts as newer code than its parent, which would miss an edit of a
+        # query, and would stop at the child's breakpoints. A later process joins the child.
+        if self._settings.dev and (is_reloaded or (first and first.code == code + _RELOADED)):
+            code += _RELOADED
+        settings = _compared_settings(self._settings)
+        self._membership.enter_context(self._files.join(server, code, settings))
+        if first is not None and first.server != server and first.code != code:
+            why = (
+                "another server runs the replica with other code, until all its workers have ended"
+            )
+            self._log.warning("the replica runs other code", why=why)
         self._code = code
 
     def leave(self) -> None:
@@ -236,15 +245,15 @@ class _Worker:
                 f"{self._settings.data} was moved, deleted or mounted over while this process"
                 " shared it. Put the right directory in place, and restart the process"
             )
-        newest_code = self._files.newest_code()
-        if newest_code == self._code and self._files.try_to_host():
+        current_code = self._files.current_code()
+        if current_code == self._code and self._files.try_to_host():
             return True
-        if newest_code != self._code and self._settings.dev and self._serving is not None:
+        if current_code != self._code and self._settings.dev and self._serving is not None:
             self.leave()
-            if not newest_code.endswith(_RELOADED):  # a reloader's parent serves no requests
+            if not current_code.endswith(_RELOADED):  # a reloader's parent serves no requests
                 why = "a process with newer code has taken over the development node"
                 self._log.error("outdated code", why=why, hint="restart this process")
-        elif (serving := self._files.find_serving()) is not None and serving.code == newest_code:
+        elif (serving := self._files.find_serving()) is not None and serving.code == current_code:
             self._use(serving)
         return False
 
@@ -320,10 +329,10 @@ class _Worker:
                 await replica.lifecycle.wait_for_leadership_change(lifecycle.is_leader)
 
     def _is_outdated(self) -> bool:
-        newest_code = ""
+        current_code = ""
         with self._polling():
-            newest_code = self._files.newest_code()
-        return newest_code not in ("", self._code)
+            current_code = self._files.current_code()
+        return current_code not in ("", self._code)
 
     def _warn_of_cost(self, handover_s: float) -> None:
         starts = self._files.count_start(FREQUENT_WINDOW_S)

@@ -27,6 +27,10 @@ _handlers: dict[signal.Signals, tuple[Any, Any]] = {}
 """The application's handler of each signal, and its wrapper."""
 
 
+class StopRequested(RequestRefused):
+    """The process was asked to stop while the node was being opened."""
+
+
 @contextmanager
 def watch_stop_signals() -> Iterator[Callable[[str], None]]:
     """Yield a function that raises ``RequestRefused`` once a stop signal has arrived.
@@ -37,7 +41,7 @@ def watch_stop_signals() -> Iterator[Callable[[str], None]]:
 
     def check(reason: str) -> None:
         if received and time.monotonic() >= received[0][1] + GRACE_S:
-            raise RequestRefused(f"{received[0][0]} arrived while the node was waiting: {reason}")
+            raise StopRequested(f"{received[0][0]} arrived while the node was waiting: {reason}")
 
     if threading.current_thread() is not threading.main_thread():
         yield check

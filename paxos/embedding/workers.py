@@ -3,8 +3,8 @@
 | file in the data directory                    | a process holds its lock while it          |
 |-----------------------------------------------|--------------------------------------------|
 | ``workers.lock``                              | is the host: it starts or runs the replica |
-| ``workers.member.RANK.CODE.ID``               | may become the host                        |
-| ``workers.serving.CODE.CLUSTER.NODE.ROLE.ID`` | hosts a replica that has started           |
+| ``workers.member.`` and a ``Member``          | may become the host                        |
+| ``workers.serving.`` and a ``Serving``        | hosts a replica that has started           |
 
 The kernel releases the locks of a process that is killed, so a file without a lock means nothing,
 and nothing here is fsynced. Safety does not depend on these files: the replica still takes the
@@ -41,9 +41,19 @@ _CONTENT_BYTES_MAX = 65_536
 
 
 class Member(NamedTuple):
-    """A process that may host. One that starts later has a higher rank."""
+    """A process that may host.
 
+    Attributes:
+        server_rank: The rank of the process with which its server first joined.
+        rank: It is higher than that of every process that was a member when this one joined.
+        server: Identifies the web server that the process belongs to.
+        code: Identifies its code.
+        id: Its process ID, and a random suffix.
+    """
+
+    server_rank: int
     rank: int
+    server: str
     code: str
     id: str
 
@@ -86,18 +96,19 @@ class WorkerFiles:
     # --- members ----------------------------------------------------------------------------------
 
     @contextmanager
-    def join(self, code: str, settings: Mapping[str, object]) -> Iterator[None]:
-        """Be the newest member for the duration of the context.
+    def join(self, server: str, code: str, settings: Mapping[str, object]) -> Iterator[None]:
+        """Be the newest member of ``server`` for the duration of the context.
 
         Raises:
             ConfigurationInvalid: Another member has other ``settings``.
         """
         digests = {name: digest(value) for name, value in settings.items()}
-        members = self._list_members()
-        for each in (*map(_member_name, members), *self._list(_SERVING)):
+        for each in (*self._list(_MEMBER), *self._list(_SERVING)):
             self._remove_if_stale(each)
+        members = self._list_members()
         rank = max((each.rank for each in members), default=0) + 1
-        name = _member_name(Member(rank, code, _new_id()))
+        server_rank = next((each.server_rank for each in members if each.server == server), rank)
+        name = _member_name(Member(server_rank, rank, server, code, _new_id()))
         # Before joining, so that a refused process does not make the host yield. And afterwards,
         # because of two processes that join at once, at least one then sees the other.
         self._check_settings(digests)
@@ -105,20 +116,21 @@ class WorkerFiles:
             self._check_settings(digests)
             yield
 
-    def newest_code(self) -> str:
-        """Return the code of the member that joined last, or "" if there is none."""
-        live = (
-            each for each in reversed(self._list_members()) if self._is_held(_member_name(each))
-        )
-        return next((each.code for each in live), "")
+    def first_member(self) -> Member | None:
+        """Return the member whose code the replica must run: the newest of the oldest server."""
+        return next((m for m in self._list_members() if self._is_held(_member_name(m))), None)
+
+    def current_code(self) -> str:
+        """Return the code of ``first_member``, or "" if there is none."""
+        return member.code if (member := self.first_member()) else ""
 
     def _list_members(self) -> list[Member]:
         members = []
         for name in self._list(_MEMBER):
             with suppress(ValueError):  # it is not one of ours
-                rank, code, member_id = name.removeprefix(_MEMBER).split(".")
-                members.append(Member(int(rank), code, member_id))
-        return sorted(members)
+                server_rank, rank, server, code, member_id = name.removeprefix(_MEMBER).split(".")
+                members.append(Member(int(server_rank), int(rank), server, code, member_id))
+        return sorted(members, key=lambda each: (each.server_rank, -each.rank, each.id))
 
     def _check_settings(self, digests: Mapping[str, str]) -> None:
         for member in self._list_members():

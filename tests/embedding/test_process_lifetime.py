@@ -235,3 +235,17 @@ def test_forked_child_of_a_shared_node_is_a_client_and_never_hosts(run_program: 
         node.close()
         assert os.waitpid(child, 0)[1] == 0
     """)
+
+
+def test_waiting_shared_worker_exits_without_an_error_on_sigterm(run_program: Run) -> None:
+    done = run_program("""
+        import signal
+
+        signal.signal(signal.SIGTERM, lambda *_: None)  # it only sets a flag, as in gunicorn
+        handler = logging.Handler(logging.WARNING)
+        handler.emit = lambda _: os.kill(os.getpid(), signal.SIGTERM)  # at "waiting"
+        logging.getLogger("paxos").addHandler(handler)
+        paxos.blocking.open_node(data="node", url=url, peers=[url, edge_url], shared=True)
+        sys.exit("it has started")
+    """)
+    assert done.stderr == ""

@@ -203,6 +203,23 @@ def test_newer_code_hosts_at_once_and_older_workers_stay_clients(open_worker):
 
 
 @pytest.mark.slow
+def test_process_outside_the_server_deploys_nothing_while_a_worker_runs(open_worker, monkeypatch):
+    first = open_worker()
+    assert submit(first, Add()) == 1
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getppid", lambda: 4711)
+        command = open_worker(machines={"m": newer_machine})
+    successor = open_worker()
+    first.close()  # the command is now the oldest process
+    wait_until(lambda: successor.is_leader)
+    assert submit(command, Add()) == 2
+    assert successor.status()["machines"]["m"]["version"] == 1
+    successor.close()
+    wait_until(lambda: command.is_leader)
+    assert submit(command, Double()) == 4
+
+
+@pytest.mark.slow
 def test_older_workers_continue_if_newer_code_is_refused(open_worker):
     host = open_worker()
     assert submit(host, Add()) == 1
@@ -263,7 +280,10 @@ def test_workers_outlast_a_lack_of_file_descriptors(open_worker, monkeypatch):
 def test_settings_can_change_once_all_workers_have_ended(open_worker, options):
     open_worker().close()
     assert [each.name for each in options["data"].glob("workers.*")] == ["workers.lock"]
-    for name in ("member.7.code.1-a", "serving.code.cluster.1.VOTER.1-a"):  # of a killed process
+    for name in (
+        "member.7.7.server.code.1-a",
+        "serving.code.cluster.1.VOTER.1-a",
+    ):  # of a killed process
         (options["data"] / f"workers.{name}").write_text('{"url": "other"}')
     (options["data"] / "workers.lock").write_bytes(b"\0\xff torn")
     assert submit(open_worker(settings={"election_timeout_s": 2.0}), Add()) == 1
