@@ -221,7 +221,7 @@ class IndexSpec:
         self.sort_key: SortKey = sort_key
         self.has_own_order = any(each.has_ordered_records for each in (*self.attributes, self.key))
         self.sorts_parsed_text = any(a.sorts_parsed_text for a in (*self.attributes, self.key))
-        self.decoding_runs_user_code = any(map(_intercepts_fields, classes_in(declared.annotation)))
+        self.decoding_runs_user_code = any(map(intercepts_fields, classes_in(declared.annotation)))
         signatures = [each.signature for each in (*self.attributes, self.key)]
         self.signature = (self.has_own_order, declared.wire_name, *signatures)
         self._level_10 = old = copy(self)
@@ -331,7 +331,7 @@ def _describe_order(arm: Any, subject: str) -> str:
     return repr([schema, members, [wire_name(each) for each in classes if is_record(each)], orders])
 
 
-def _intercepts_fields(cls: Any) -> bool:
+def intercepts_fields(cls: Any) -> bool:
     """Whether a record class has code that runs when a field is stored or read."""
     if not is_record(cls) or issubclass(cls, Enum):
         return False

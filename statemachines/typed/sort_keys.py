@@ -97,6 +97,12 @@ def decode_simple_key(key: bytes) -> str | int:
     return int(key[3:-1].ljust(key[2] - 127, b"0"))  # the exponent restores trailing zeros
 
 
+def decode_first_text(keys: bytes) -> str:
+    """Return the string with whose sort key some concatenated keys begin."""
+    data = keys[1 : keys.index(TEXT_END)].replace(b"\0\xff", b"\0")
+    return data.decode("utf-8", "surrogatepass")
+
+
 def _encode_exponent(exponent: int) -> bytes:
     if -100 < exponent < 100:
         return bytes([128 + exponent])

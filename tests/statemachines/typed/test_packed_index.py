@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from paxos import typed
 from statemachines.typed import packed_index, stepwise
 from statemachines.typed.packed_index import PackedIndex, sort_into_pieces
+from tests.statemachines.typed.test_index import Order, Shop
 from tests.statemachines.typed.test_objects import Replica
 
 # Few different bytes give shared prefixes, and entries that are the start of others.
@@ -68,3 +69,10 @@ def test_keys_with_short_and_long_entries_are_returned_in_order():
     replica.machine.state = Keys({n: [1, 2] for n in numbers}, {text: [1, 2] for text in texts})
     state = replica.machine.state
     assert (state.by_number.find_keys(), state.by_text.find_keys()) == (numbers, texts)
+
+
+def test_query_counts_the_texts_that_it_reads_from_the_entries():
+    tags = ["", "\0", "\0\1", "a\0\xff", "é"]
+    replica = Replica(Shop)
+    replica.machine.state = Shop({1: Order("a", tags=tags), 2: Order("b", tags=[*tags])})
+    assert replica.read(lambda s: s.by_tag.counts()) == repr(dict.fromkeys(tags, 2))
