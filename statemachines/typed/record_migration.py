@@ -21,7 +21,9 @@ from statemachines.typed.decimal_context import settings_of
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.index_entries import IndexEntries, Trees
 from statemachines.typed.layout import StateField, StateLayout
+from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.level import level_in_force
+from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.store import ObjectStore
@@ -31,6 +33,7 @@ from statemachines.typed.table import Table
 K = TypeVar("K")
 Old = TypeVar("Old")
 New = TypeVar("New")
+S = TypeVar("S", bound=PlainStore | LegacyStore | ObjectStore)
 
 _MISSING = object()
 
@@ -133,7 +136,7 @@ class ConversionCache:
         for key in [key for key in list(self.results) if key[0] <= version]:
             self.results.pop(key, None)
 
-    def make_store(self, kind: type[Any], layout: StateLayout, state: Any, version: int) -> Any:
+    def make_store(self, kind: type[S], layout: StateLayout, state: Any, version: int) -> S:
         """Return a store of this kind for the state that the migration to ``version`` returned."""
         items, trees = {}, {}
         for target in layout.fields.values():
@@ -152,7 +155,7 @@ class ConversionCache:
                 value.update(zip(result.new, values, strict=True))
             object.__setattr__(state, name, value)
         store = kind(layout, state)
-        if items:
+        if items and isinstance(store, ObjectStore):
             store._install(items, trees)
         return store
 

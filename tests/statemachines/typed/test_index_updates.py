@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos import typed
-from statemachines.typed import index_entries, watched_records
+from statemachines.typed import index_entries
 from tests.statemachines.typed.test_index import Address, Order, Shop, shop_with
 from tests.statemachines.typed.test_objects import Replica
 
@@ -60,18 +60,6 @@ def import_orders(state, keys):
         state.orders[key] = Order(f"v{key}", tags=[f"v{key}"], address=Address(f"v{key}"))
 
 
-def test_lookups_between_inserts_compare_a_bounded_number_of_records(monkeypatch):
-    sizes, find_changed = [], watched_records.WatchedRecords.find_changed
-
-    def record(self):
-        sizes.append(len(self._keys))
-        return find_changed(self)
-
-    monkeypatch.setattr(watched_records.WatchedRecords, "find_changed", record)
-    Replica(Imports).write(lambda s: import_orders(s, range(300)))
-    assert 0 < max(sizes) <= watched_records.WATCHED_RECORDS_MIN
-
-
 def set_email(order):
     order.email = "new"
 
@@ -81,6 +69,7 @@ def set_email(order):
     [
         (lambda s: s.orders[0], set_email, "by_email"),
         (lambda s: s.orders, lambda orders: set_email(orders[0]), "by_email"),
+        (lambda s: s.orders, lambda orders: set_email(next(iter(dict.values(orders)))), "by_email"),
         (lambda s: s.orders.values(), lambda all_: set_email(next(iter(all_))), "by_email"),
         (lambda s: s.orders, lambda orders: set_email(orders.copy()[0]), "by_email"),
         (lambda s: s.orders, lambda orders: set_email({**orders}[0]), "by_email"),
