@@ -86,10 +86,7 @@ class DevelopmentDirectory:
     def write_state(self, pieces: Iterable[bytes]) -> None:
         """Replace the saved state, atomically and durably."""
         temp_path = self.path / f"{STATE_FILE}{TEMPORARY_SUFFIX}"
-        if not self._files.is_in_place():
-            raise StorageFailed(
-                f"{self.path} was moved or deleted while the node was running: restart the node"
-            )
+        self._check_in_place()
         with self._wrap_errors():
             temp_path.unlink(missing_ok=True)
             with create_private_file(temp_path) as file:
@@ -118,11 +115,18 @@ class DevelopmentDirectory:
         self._files.write(f"{name}/{STAMP_FILE}", _STAMP_TEXT)
         return name
 
+    def _check_in_place(self) -> None:
+        if not self._files.is_in_place():
+            raise StorageFailed(
+                f"{self.path} was moved or deleted while the node was running: restart the node"
+            )
+
     @contextmanager
     def _wrap_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
+            self._check_in_place()
             raise StorageFailed(
                 f"{self.path / STATE_FILE}: cannot be used: {error.strerror or error}; the node"
                 " needs a writable directory on a working disk"
