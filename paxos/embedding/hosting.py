@@ -26,7 +26,7 @@ from dataclasses import replace
 import trio
 
 from paxos import peer_node
-from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, load
+from paxos.cluster import FILE_NAME, ClusterFile, ClusterFileInvalid, NodeEntry, load
 from paxos.cluster.machines import MachineInvalid, call_factory
 from paxos.directory_pin import DirectoryPin
 from paxos.embedding.node_client import attach_client, peer_entries
@@ -266,8 +266,9 @@ class _Worker:
         with wrap_storage_errors(self._settings.data):
             try:
                 yield
-            except OSError as error:
-                if error.errno not in _TRANSIENT_ERRNOS or self._serving is None:
+            except (OSError, ClusterFileInvalid) as error:
+                cause = error if isinstance(error, OSError) else error.__cause__
+                if getattr(cause, "errno", 0) not in _TRANSIENT_ERRNOS or self._serving is None:
                     raise
 
     def _use(self, serving: Serving) -> None:

@@ -113,5 +113,5 @@ class CommandLogger(logging.LoggerAdapter[logging.Logger]):
         except MemoryError:
             raise
         except Exception:  # noqa: BLE001 - it would fail the command on this replica alone
-            with suppress(OSError, ValueError):  # standard error may be closed
+            with suppress(OSError, ValueError, RecursionError):  # a closed stream, or no stack
                 traceback.print_exc()  # as a handler reports its own errors
