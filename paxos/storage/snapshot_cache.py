@@ -11,6 +11,7 @@ The log and the snapshots need the disk more, so the files are deleted when spac
 from __future__ import annotations
 
 import hashlib
+import platform
 import struct
 import threading
 import zlib
@@ -196,4 +197,6 @@ def _file_name(snapshot: SnapshotName, machine: str) -> str:
 
 
 def _first_checksum(snapshot: SnapshotName, machine: str) -> int:
-    return zlib.crc32(f"format 1 {version()} {_file_name(snapshot, machine)}".encode())
+    # Python's own texts can be in a sort key, and that of an IPv6 address has changed before.
+    releases = f"{version()} {platform.python_version()}"
+    return zlib.crc32(f"format 1 {releases} {_file_name(snapshot, machine)}".encode())

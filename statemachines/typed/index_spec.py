@@ -20,6 +20,7 @@ from statemachines.typed.names import (
     field_names,
     is_named_tuple,
     is_ordered,
+    is_pydantic_model,
     is_record,
     is_typed_dict,
     wire_name,
@@ -317,8 +318,8 @@ def _check_ordered(arms: list[Any], path: str) -> None:
 def _describe_order(arm: Any, subject: str) -> str:
     """Return what the sort keys of stored values depend on, or raise TypeError if there are none.
 
-    Classes that read the same bytes may sort them differently: a named tuple can gain a field, and
-    an ``IntEnum`` sorts by numbers that are not stored.
+    Classes that read the same bytes may sort them differently: a named tuple can gain a field, or
+    become a dataclass, and an ``IntEnum`` sorts by numbers that are not stored.
     """
     schema = form_of(arm).schema
     classes = list(classes_in(arm))
@@ -328,7 +329,10 @@ def _describe_order(arm: Any, subject: str) -> str:
         raise TypeError(f"{subject} has the recursive type {_name_of(arm)}: use an ID instead")
     members = [(each.name, sort_key(each)) for each in _members_in(arm)]
     orders = [sorted_names(each) for each in classes if is_ordered(each)]
-    return repr([schema, members, [wire_name(each) for each in classes if is_record(each)], orders])
+    records = [
+        (wire_name(c), is_named_tuple(c), is_pydantic_model(c)) for c in classes if is_record(c)
+    ]
+    return repr([schema, members, records, orders])
 
 
 def intercepts_fields(cls: Any) -> bool:

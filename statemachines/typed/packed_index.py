@@ -7,13 +7,14 @@ so a copy shares them, an iteration survives changes, and the garbage collector 
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice
 from operator import itemgetter
 
 from msgpack import unpackb
 
+from paxos.core.errors import Abort
 from statemachines.typed import stepwise
 from statemachines.typed.encoding import to_bytes
 
@@ -24,6 +25,12 @@ GROUP_PAGES_MAX = 128
 """A change also copies the references of one group."""
 
 _PIECE_ENTRIES = 200
+
+_CORRUPT = (
+    "an index lacks the entry of a record, so this node stops. The records are intact: delete the"
+    " *.cache files in its data directory, and restart it. If that recurs, check that reading an"
+    " indexed field always gives the same value"
+)
 
 Group = tuple[tuple[bytes, ...], tuple[bytes, ...], bytes]
 """The pages, their last entries and their lengths."""
@@ -112,6 +119,8 @@ class PackedIndex:
     def _change(self, entry: bytes, change: int) -> None:
         """Add an entry if ``change`` is 1, and remove it if that is -1."""
         self._starts, self._recent = None, _NO_PAGE
+        if not self.groups and change < 0:
+            raise Abort(_CORRUPT)
         if not self.groups:
             self._replace_group(0, [_make_group([entry])])
             return
@@ -120,11 +129,15 @@ class PackedIndex:
         page = bisect_left(last_entries, entry, 0, len(pages) - 1)
         parts = unpackb(pages[page])
         prefix, size = parts[0], sizes[page] + change
-        if 0 < size <= PAGE_ENTRIES_MAX and entry.startswith(prefix):
+        rest, has_prefix = entry[len(prefix) :], entry.startswith(prefix)
+        position = bisect_left(parts, rest, 1)
+        if change < 0 and not (has_prefix and parts[position : position + 1] == [rest]):
+            raise Abort(_CORRUPT)  # a failed command would be the result on this replica alone
+        if 0 < size <= PAGE_ENTRIES_MAX and has_prefix:
             if change > 0:
-                insort(parts, entry[len(prefix) :], 1)
+                parts.insert(position, rest)
             else:
-                del parts[bisect_left(parts, entry[len(prefix) :], 1)]
+                del parts[position]
             new: Group = (to_bytes(parts),), (prefix + parts[-1],), size.to_bytes()
         else:  # the page is gone or full, or it needs a shorter prefix
             new = _make_group(sorted([*_unpack(pages[page], 0, size), entry]) if size else [])

@@ -73,9 +73,9 @@ def test_restart_replays_a_transactional_state_once_and_shows_progress(
     made = shop.create_cluster(tmp_path, snapshot_entries=20)
     shop.write(made, commands=[*[Restock("a", 1)] * 22, Restock("b", 1), *shop.HISTORY])
     calls = []
-    apply, restore = Restock.apply, typed.Machine.restore
+    apply, restore = Restock.apply, typed.Machine._restore
     monkeypatch.setattr(Restock, "apply", lambda c, s, at: calls.append(c.sku) or apply(c, s, at))
-    monkeypatch.setattr(typed.Machine, "restore", lambda m, c: calls.append("r") or restore(m, c))
+    monkeypatch.setattr(typed.Machine, "_restore", lambda *a: calls.append("r") or restore(*a))
     monkeypatch.setattr(startup_progress, "INTERVAL_S", 0)
     assert shop.read_stock(made) == 24
     assert calls.count("b") == calls.count("r") == (2 if state is shop.Shop else 1)

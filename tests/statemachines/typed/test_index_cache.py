@@ -84,6 +84,19 @@ def test_index_on_a_field_whose_default_has_changed_is_built():
     assert restored.machine.state.by_size.counts() == {2: 1}
 
 
+def test_index_whose_key_was_a_named_tuple_is_built():
+    old = NamedTuple("Key", [("a", int)])  # noqa: UP014 - it needs the name of the other class
+    new, item = (
+        make_dataclass("Key", [("a", int)], frozen=True),
+        make_dataclass("Item", [("n", int)]),
+    )
+    replica = Replica(state_with(item, old, by_n=typed.Index("items", "n")))
+    replica.write(lambda s: s.items.update({old(n): item(n) for n in range(3)}))
+    restored, _ = restore(state_with(item, new, by_n=typed.Index("items", "n")), *save(replica))
+    restored.write(lambda s: s.items.pop(new(0)) and None)
+    assert restored.machine.state.by_n.find_keys() == [new(1), new(2)]
+
+
 def test_initial_data_that_a_snapshot_omits_is_not_indexed_from_the_cache():
     def state(initial):
         views = ("views", dict[str, int], field(default_factory=lambda: {initial: 1}))

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import typed
+from paxos.core.errors import Abort
 from statemachines.typed import packed_index, stepwise
 from statemachines.typed.packed_index import PackedIndex, sort_into_pieces
 from tests.statemachines.typed.test_index import Order, Shop
@@ -76,3 +77,13 @@ def test_query_counts_the_texts_that_it_reads_from_the_entries():
     replica = Replica(Shop)
     replica.machine.state = Shop({1: Order("a", tags=tags), 2: Order("b", tags=[*tags])})
     assert replica.read(lambda s: s.by_tag.counts()) == repr(dict.fromkeys(tags, 2))
+
+
+@pytest.mark.parametrize("entries", [[], [b"ab"], [b"ab", b"ad"]])
+@pytest.mark.parametrize("absent", [b"a", b"ac", b"ae", b"bb"])
+def test_removing_an_absent_entry_stops_the_node_and_changes_nothing(entries, absent):
+    index = PackedIndex()
+    index.replace([], entries)
+    with pytest.raises(Abort, match="delete the"):
+        index.replace([absent], [])
+    assert list(index.between(0, len(index))) == entries
