@@ -15,6 +15,7 @@ from typing import Any, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from statemachines.typed.annotations import alternatives
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.index_spec import intercepts_fields
 from statemachines.typed.names import is_record
 from statemachines.typed.serialization import classes_in, form_of, record_fields, unwrap_annotation
@@ -37,11 +38,19 @@ def find_outliner(form: StoredForm, annotation: Any) -> Outliner | None:
     if not form.can_change:
         return None
     if form not in _outliners:
-        try:
-            _outliners[form] = _make(get_args(unwrap_annotation(annotation))[-1], ())
-        except _Unsupported:
-            _outliners[form] = None
+        values = get_args(unwrap_annotation(annotation))[-1]
+        _outliners[form] = (_find_for_class if isinstance(values, type) else _find)(values)
     return _outliners[form]
+
+
+def _find(annotation: Any) -> Outliner | None:
+    try:
+        return _make(annotation, ())
+    except _Unsupported:
+        return None
+
+
+_find_for_class = cache_by_class(_find)  # a cluster test creates a machine thousands of times
 
 
 def has_outline(value: Any, outline: list[Any], outliner: Outliner) -> bool:

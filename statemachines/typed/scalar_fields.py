@@ -15,6 +15,7 @@ from typing import Any
 
 from statemachines.typed.annotations import alternatives, unwrap_annotation
 from statemachines.typed.arms import Schema, children, schema_content, schema_kind
+from statemachines.typed.caching import cache_by_class
 from statemachines.typed.names import declared_fields, field_names, is_pydantic_model, is_record
 from statemachines.typed.records import Decoding, make_record_factory
 
@@ -44,9 +45,20 @@ def make_scalar_reader(
         return None
     if not all(map(_is_passive, filter(is_record, classes))):
         return None
-    fields = declared_fields(unwrap_annotation(annotation))
-    names = [each.name for each in fields if has_only_types(each.annotation, _COMPARABLE_TYPES)]
+    record = unwrap_annotation(annotation)
+    return (_make_class_reader if isinstance(record, type) else _make_reader)(record)
+
+
+def _make_reader(record: Any) -> Callable[[Any], Any] | None:
+    names = [
+        each.name
+        for each in declared_fields(record)
+        if has_only_types(each.annotation, _COMPARABLE_TYPES)
+    ]
     return attrgetter(*names) if names and all(map(str.isidentifier, names)) else None
+
+
+_make_class_reader = cache_by_class(_make_reader)
 
 
 def _has_checked_keys(schema: Schema) -> bool:
@@ -56,6 +68,7 @@ def _has_checked_keys(schema: Schema) -> bool:
     return any(map(_has_checked_keys, children(schema)))
 
 
+@cache_by_class
 def _is_passive(cls: Any) -> bool:
     """Whether decoding a record and reading its fields runs none of the user's code."""
     if cls.__getattribute__ is not object.__getattribute__:
