@@ -268,7 +268,7 @@ class Generation:
             stops = None if request is None else StopPoints(request, lambda: True)
             return store.dry_run(
                 lambda state: conversions.make_store(
-                    kind, layout, self._migrate(migration, state, at, stops), at.version
+                    kind, layout, lambda: self._migrate(migration, state, at, stops), at.version
                 )
             )
         if store.layout.cls is layout.cls:

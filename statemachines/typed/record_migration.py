@@ -9,6 +9,7 @@ replay, converts all records and gets the same state.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from decimal import getcontext
 from itertools import compress, repeat
@@ -36,6 +37,8 @@ New = TypeVar("New")
 S = TypeVar("S", bound=PlainStore | LegacyStore | ObjectStore)
 
 _MISSING = object()
+_UNASSIGNED: ContextVar[set[_Conversion]] = ContextVar("unassigned_conversions")
+"""The results of ``convert_each`` in the running migration that no field is known to hold."""
 
 
 def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict[K, New]:
@@ -68,7 +71,9 @@ def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict
     table = items._values if isinstance(items, SortedMap) else items
     if not isinstance(table, Table):  # a unit test, or a plain state
         return {key: function(value) for key, value in items.items()}
-    return cast("dict[K, New]", _Conversion(table, _current_items(items, table), function))
+    conversion = _Conversion(table, _current_items(items, table), function)
+    _UNASSIGNED.get(set()).add(conversion)
+    return cast("dict[K, New]", conversion)
 
 
 def _current_items(items: Mapping[Any, Any], table: Table) -> dict[Any, Any]:
@@ -136,8 +141,16 @@ class ConversionCache:
         for key in [key for key in list(self.results) if key[0] <= version]:
             self.results.pop(key, None)
 
-    def make_store(self, kind: type[S], layout: StateLayout, state: Any, version: int) -> S:
-        """Return a store of this kind for the state that the migration to ``version`` returned."""
+    def make_store(
+        self, kind: type[S], layout: StateLayout, migrate: Callable[[], Any], version: int
+    ) -> S:
+        """Run the migration to ``version``, and return a store of this kind for its result."""
+        unassigned: set[_Conversion] = set()
+        token = _UNASSIGNED.set(unassigned)
+        try:
+            state = migrate()
+        finally:
+            _UNASSIGNED.reset(token)
         items, trees = {}, {}
         for target in layout.fields.values():
             name = target.attribute
@@ -145,6 +158,7 @@ class ConversionCache:
                 continue
             if type(conversion := getattr(state, name)) is not _Conversion:
                 continue
+            unassigned.discard(conversion)
             result = self._convert(target, conversion, version)
             value = getattr(layout.initial_state(), name)
             if kind is ObjectStore:  # it gets the stored form below, and need not encode it again
@@ -154,6 +168,11 @@ class ConversionCache:
                 value.clear()
                 value.update(zip(result.new, values, strict=True))
             object.__setattr__(state, name, value)
+        if unassigned:
+            raise StateError(
+                f"the migration does not use the result of {min(map(repr, unassigned))}. Assign it"
+                " directly to a dict or SortedMap field of the new state"
+            )
         store = kind(layout, state)
         if items and isinstance(store, ObjectStore):
             store._install(items, trees)
@@ -163,8 +182,8 @@ class ConversionCache:
         source, items = conversion._source, conversion._items
         if get_args(source._annotation)[:1] != get_args(target.annotation)[:1]:
             raise StateError(
-                f"{target.path}: {conversion!r} keeps the keys, but their type differs. Use a"
-                " dictionary comprehension"
+                f"{target.path}: {conversion!r} keeps the keys, but their type differs. Use the"
+                " old key class itself, not a copy of it, or a dictionary comprehension"
             )
         rules = level_in_force(), repr(settings_of(getcontext()))
         name = version, (target.attribute, source._path, conversion._function.__code__, rules)

@@ -202,6 +202,10 @@ def read_result(blog, at):
     typed.convert_each(blog.posts, upgrade)[1]
 
 
+def discard_result(blog, at):
+    typed.convert_each(blog.posts, upgrade)
+
+
 def use_state(blog, at):
     blog.posts = typed.convert_each(blog.posts, lambda post: Post(str(len(blog.likes))))
 
@@ -222,6 +226,7 @@ def return_wrong_type(blog, at):
     ("migrate", "error", "text"),
     [
         (read_result, TypeError, "can only be assigned to a field"),
+        (discard_result, typed.StateError, r"does not use the result of convert_each\(Blog.posts"),
         (use_state, TypeError, "use a dictionary comprehension"),
         (hide_state_in_a_default, TypeError, "without default arguments"),
         (change_key_type, typed.StateError, "their type differs"),
