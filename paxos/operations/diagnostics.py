@@ -74,6 +74,7 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
     diagnostics = [
         *_check_cluster(document, responses),
         *_check_fault_tolerance(document),
+        *_check_feature_level(document, responses),
         *_check_limits(document),
         *_check_versions(document),
         *_check_archive(document),
@@ -180,8 +181,23 @@ def _check_fault_tolerance(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         )
 
 
+def _check_feature_level(
+    document: Mapping[str, Any], responses: Sequence[NodeResponse]
+) -> Iterator[Diagnostic]:
+    """Report a pending ``paxos upgrade``. It is no problem: users wait to be able to downgrade."""
+    feature = (document["configuration"] or {}).get("feature")
+    if feature is None or any(node["is_edge"] for node in document["nodes"]):
+        return
+    supported = min((response.document or {}).get("feature_known", 0) for response in responses)
+    if feature < supported:
+        yield Diagnostic(
+            f"the cluster is at feature level {feature}, and its nodes support {supported}:"
+            " `paxos upgrade` completes the upgrade"
+        )
+
+
 def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
-    """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
+    """Report a level that enforces no quotas, and quotas that are full or nearly full."""
     feature = (document["configuration"] or {}).get("feature")
     nodes = [node for node in document["nodes"] if node["reachable"]]
     if feature is None or any(node["is_edge"] for node in nodes):

@@ -13,7 +13,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import DiscoveryResult
-from paxos.core.config import FEATURE_CONFIRMATION, Configuration
+from paxos.core.config import FEATURE_CONFIRMATION
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE
@@ -57,7 +57,7 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     if show and hold is not None:
         raise click.UsageError("--show changes nothing: use it without --hold and --release.")
 
-    async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, Configuration]:
+    async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, int]:
         discovery = await cluster.survey()
         latest = discovery.governing.configuration
         target_level = latest.feature if show else to or latest.feature
@@ -69,17 +69,14 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             await cluster.reconfigure(
                 plans.with_version_hold(plans.with_feature_level(latest, target_level), hold)
             )
-            discovery = await cluster.survey()
         elif target_level != latest.feature:
             await cluster.reconfigure(plans.with_feature_level(latest, target_level))
-            discovery = await cluster.survey()
-        return discovery, latest
+        # No second survey: the nodes may now pause to sort indexes or to migrate.
+        return discovery, target_level
 
-    discovery, before = run_admin_operation(target, work)
-    level = max(discovery.governing.configuration.feature, before.feature)
-    rows = [
-        _member_fields(discovery, node.node) for node in discovery.governing.configuration.members
-    ]
+    discovery, level = run_admin_operation(target, work)
+    before = discovery.governing.configuration
+    rows = [_member_fields(discovery, member.node) for member in before.members]
     is_activation_paused = before.holds_versions if hold is None else hold
     if target.json:
         feature_level_fields = {"feature": level, "feature_before": before.feature}

@@ -73,3 +73,18 @@ def test_status_names_only_the_enqueued_tasks_that_have_waited_long() -> None:
     assert "3 of kind mail" in found.text
     assert "ship" not in found.text
     assert "paxos worker" in found.remedy
+
+
+@pytest.mark.parametrize(
+    ("supported", "is_reported"), [((11, 11), True), ((11, 10), False), ((11, None), False)]
+)
+def test_status_names_a_pending_upgrade_once_all_nodes_support_it(supported, is_reported):
+    answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7)]
+    for each, level in zip(answers, supported, strict=True):
+        each.document["configuration"] = {"version": 1, "members": MEMBERS[:2], "feature": 10}
+        each.document.update(peers=[], feature_known=level)
+    if None in supported:
+        answers[1] = silent(2)
+    found = [d for d in diagnose(cluster_document(None, answers), answers) if "upgrade" in d.text]
+    # With a remedy, `paxos doctor` would fail while the user keeps the option to downgrade.
+    assert [(d.remedy, d.is_urgent) for d in found] == [("", False)] * is_reported
