@@ -53,6 +53,8 @@ def test_restoring_a_backup_taken_via_endpoints_requires_the_like_option(
     tcp_cluster: Replicas, tmp_path: Path
 ) -> None:
     file, new = tmp_path / "b", tmp_path / "new"
+    # The test may be the cluster's first, and a node with an empty log has nothing to back up.
+    assert tcp_cluster("config", "put", "like-test", "1").exit_code == 0
     told = paxos("backup", str(file), "--endpoints", tcp_cluster.url(1))
     assert told.exit_code == 0, told.output
     arguments = ["restore", str(file), str(new), "--replicas", "1"]
