@@ -37,7 +37,7 @@ New = TypeVar("New")
 S = TypeVar("S", bound=PlainStore | LegacyStore | ObjectStore)
 
 _MISSING = object()
-_UNASSIGNED: ContextVar[set[_Conversion]] = ContextVar("unassigned_conversions")
+_UNASSIGNED: ContextVar[list[_Conversion]] = ContextVar("unassigned_conversions")
 """The results of ``convert_each`` in the running migration that no field is known to hold."""
 
 
@@ -72,7 +72,7 @@ def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict
     if not isinstance(table, Table):  # a unit test, or a plain state
         return {key: function(value) for key, value in items.items()}
     conversion = _Conversion(table, _current_items(items, table), function)
-    _UNASSIGNED.get(set()).add(conversion)
+    _UNASSIGNED.get([]).append(conversion)
     return cast("dict[K, New]", conversion)
 
 
@@ -145,7 +145,7 @@ class ConversionCache:
         self, kind: type[S], layout: StateLayout, migrate: Callable[[], Any], version: int
     ) -> S:
         """Run the migration to ``version``, and return a store of this kind for its result."""
-        unassigned: set[_Conversion] = set()
+        unassigned: list[_Conversion] = []
         token = _UNASSIGNED.set(unassigned)
         try:
             state = migrate()
@@ -158,7 +158,7 @@ class ConversionCache:
                 continue
             if type(conversion := getattr(state, name)) is not _Conversion:
                 continue
-            unassigned.discard(conversion)
+            unassigned = [other for other in unassigned if other is not conversion]
             result = self._convert(target, conversion, version)
             value = getattr(layout.initial_state(), name)
             if kind is ObjectStore:  # it gets the stored form below, and need not encode it again
@@ -170,8 +170,8 @@ class ConversionCache:
             object.__setattr__(state, name, value)
         if unassigned:
             raise StateError(
-                f"the migration does not use the result of {min(map(repr, unassigned))}. Assign it"
-                " directly to a dict or SortedMap field of the new state"
+                f"the migration does not use the result of {unassigned[0]!r}. Assign it directly"
+                " to a dict or SortedMap field of the new state"
             )
         store = kind(layout, state)
         if items and isinstance(store, ObjectStore):
