@@ -29,7 +29,7 @@ PAUSE_S_MAX = 0.2
 class PausingTime:
     """A monotonic time that stops while the thread that created it does not read it.
 
-    An event loop reads its clock in every iteration, so this time stands still at a breakpoint.
+    An event loop reads its clock in every iteration, so this time pauses at a breakpoint.
     Any thread may read it.
     """
 

@@ -45,7 +45,7 @@ def _check_settings(
             is_unprotected or intended.startswith("PAXOS_TLS_"),
         )
     for variable, reason in policy.get("ignored", {}).items():
-        # Whoever set PAXOS_HTTP_VALUES probably meant to hide them.
+        # An operator who sets PAXOS_HTTP_VALUES probably means to hide them.
         remedy = "correct or unset it, and restart the node"
         yield f"it ignores {variable}: {reason}", remedy, variable == "PAXOS_HTTP_VALUES"
     for task, reason in policy["errors"].items():

@@ -47,7 +47,7 @@ def summarize_settings(nodes: Mapping[str, NodeValues]) -> Iterator[str]:
 
 
 def check_hidden_values(documents: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str, bool]]:
-    """Yield the fields of a ``Diagnostic`` for each node that shows what another is told to hide.
+    """Yield the fields of a ``Diagnostic`` for each node that shows values that another hides.
 
     A node that has lost its disk and its variable cannot know that itself. An explicit ``"show"``
     is a decision, and ``"auto"`` hides the values on a node with a certificate.
