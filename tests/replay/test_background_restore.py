@@ -49,14 +49,14 @@ def made(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("state", [shop.TransactionalShop, shop.Shop])
 def test_only_a_transactional_state_is_restored_in_another_thread(made, monkeypatch, state):
-    threads, restore = [], typed.Machine.restore
+    threads, restore = [], typed.Machine._restore
 
-    def recording(machine, chunks):
+    def recording(*arguments):
         threads.append(threading.current_thread())
-        restore(machine, chunks)
+        restore(*arguments)
 
     monkeypatch.setattr(shop, "STATE", state)
-    monkeypatch.setattr(typed.Machine, "restore", recording)
+    monkeypatch.setattr(typed.Machine, "_restore", recording)
     trio.run(catch_up, made)
     assert (threads[-1] is threading.current_thread()) == (state is shop.Shop)
 
