@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     # trio class, which also has the methods that the runtime calls.
     from paxos.embedding.interface import Node
     from paxos.errors import (
+        ClusterReplaced,
         CommandCrashed,
         ConnectionDenied,
         NodeFailed,
@@ -94,6 +95,7 @@ _MODULE_BY_EXPORT = {
     "CommandFailed": "paxos.core.state_machine",
     "ConfigurationInvalid": "paxos.core.errors",
     "Conflict": "paxos.edge.conflicts",
+    "ClusterReplaced": "paxos.errors",
     "ConnectionDenied": "paxos.errors",
     "Done": "paxos.core.client.events",
     "EdgeConfig": "statemachines.edge_config.machine",
@@ -162,6 +164,7 @@ __all__ = [
     "Client",
     "ClusterFile",
     "ClusterFileInvalid",
+    "ClusterReplaced",
     "CommandCrashed",
     "CommandFailed",
     "CommandLogger",

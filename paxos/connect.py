@@ -74,7 +74,8 @@ async def open_client(
         target: Replica URLs, a cluster file or its path. The first URL is tried first. None uses
             the file in ``PAXOS_CONFIG``, or else ``PAXOS_PEERS`` and ``PAXOS_URL``, and expects
             the cluster in ``PAXOS_CLUSTER``.
-        cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
+        cluster: The expected cluster ID, if ``target`` has none. Empty accepts the first cluster
+            that responds, and follows it through a restore; see ``ClusterReplaced``.
         timeout: The default request timeout, in seconds.
         watch_silence: The idle timeout of watches, in seconds; 5 if None. A watch moves to another
             replica if its replica is unresponsive for this long, or has lost the leader. Set it

@@ -134,7 +134,21 @@ class ConnectionDenied(NoReplicaReachable):
     """The client and the replicas do not accept each other: **a retry will fail too**.
 
     A certificate or token is revoked, expired or untrusted, or the URLs lead to another cluster.
-    This also ends watches and waits that have no timeout. See ``reason``.
+    This also ends watches and waits that have no timeout. See ``reason``. The subclass
+    ``ClusterReplaced`` is the one case in which a retry works.
+    """
+
+    _is_other_cluster = (
+        False  # unlike a certificate, this cannot be repaired under a running client
+    )
+
+
+class ClusterReplaced(ConnectionDenied):
+    """The cluster was restored, or the edge was replaced: **earlier writes may be gone**.
+
+    The request had no effect. The client has switched to the new cluster, so it raises this only
+    for the calls that were pending then. Its locks are lost and its watches have ended. Read the
+    state again before you retry.
     """
 
 

@@ -59,6 +59,7 @@ from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.loop_clock import ignore_pauses
 from paxos.monitoring.systemd import sd_notify
+from paxos.net.succession import encode_succession
 from transports.tls_only import is_encrypted
 
 if TYPE_CHECKING:
@@ -278,6 +279,8 @@ async def run_from_file(
         if recording is not None and recording.observed_machines:
             record_machines(directory, machines)
         policy.attach(replica)
+        lineage = cluster.lineage
+        replica._succession = encode_succession(lineage.line[:-1], lineage.rank[0])
         prepare(replica)
 
     def open_archiver(settings: ArchiveSettings) -> AbstractAsyncContextManager[None]:

@@ -20,6 +20,7 @@ from paxos.client.client import Client
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import (
+    ClusterReplaced,
     CommandCrashed,
     ConnectionDenied,
     NoQuorum,
@@ -70,12 +71,16 @@ def translate_request_errors() -> Iterator[None]:
             "Nothing was changed. Start the missing replicas with `paxos serve`, or restore the "
             "network between them. `paxos status` shows each one.",
         ) from error
+    except ClusterReplaced as error:
+        raise CommandError(
+            Exit.UNREACHABLE, error.reason, "Check the restored data, and run the command again."
+        ) from error
     except ConnectionDenied as error:
         raise CommandError(
             Exit.UNREACHABLE,
             error.reason,
-            "Retrying will not help. Check the certificate or token, and that the URLs or the "
-            "cluster file belong to this cluster.",
+            "Retrying will not help. Check the certificate or token, and that the URLs, "
+            "PAXOS_CLUSTER and the cluster file belong to this cluster.",
         ) from error
     except NoReplicaReachable as error:
         raise CommandError(

@@ -12,6 +12,7 @@ one event loop iteration are sent together.
 
 from __future__ import annotations
 
+import logging
 import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -33,9 +34,11 @@ from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, resolve_consistency
 from paxos.client.freshness import LevelName as LevelName
 from paxos.client.grant_advice import fix_grant_hint
+from paxos.client.identity import ClusterIdentity
 from paxos.client.pending_call import AwaitedCall, PendingCall, ThreadBridge, make_outcome_collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
+from paxos.client.reachability import REPLACED_MESSAGE
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_suspended_us
@@ -120,7 +123,8 @@ async def running(
         endpoints: Replica URLs. The first is tried first.
         transport_for: Returns the transport for a URL.
         rng: The source of the session nonce and of jitter.
-        cluster: The expected cluster ID. Empty accepts the first cluster that responds.
+        cluster: The expected cluster ID. Empty accepts the first cluster that responds, and its
+            successors.
         timeout_s: The default request timeout, in seconds.
         options: The client's limits and timeouts.
     """
@@ -184,7 +188,7 @@ class Client(RecipesMixin, AdminMixin):
             self.endpoints,
             transport_for,
             poller,
-            cluster=cluster,
+            identity=ClusterIdentity(cluster, self._follow_successor),
             handle=self._handle,
             execute=self._execute,
             run_once=self._run_once_embedded,
@@ -227,7 +231,29 @@ class Client(RecipesMixin, AdminMixin):
     @property
     def cluster(self) -> str:
         """The cluster ID. If none was configured, it is empty until the first handshake."""
-        return self._connector.cluster
+        return self._identity.cluster
+
+    @property
+    def _identity(self) -> ClusterIdentity:
+        return self._connector.identity
+
+    def _follow_successor(self, old: str, new: str) -> None:
+        """End everything that this client has begun in a cluster that was replaced."""
+        reason = (
+            f"{REPLACED_MESSAGE}: {new} has taken the place of {old}, and may lack earlier writes."
+            " This client now uses it; its locks and watches have ended"
+        )
+        logging.getLogger("paxos").warning("%s", reason)
+        # Both halves forget their slots before a callback can pass one to the other.
+        endings = []
+        for each in filter(None, (self, self._read_client)):
+            each._submit_queued_calls()
+            endings.append((each, each._connector.leave_cluster(reason)))
+        for each, effects in endings:
+            each._execute(effects)
+            each._poller.wake()
+        if self._leases is not None:
+            self._leases.invalidate_all()
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -531,6 +557,7 @@ class Client(RecipesMixin, AdminMixin):
         """Delegate reads and watches to ``reader``, which may use any replica."""
         self._read_client, reader._allows_follower_reads = reader, True
         self._connector.nearby_url = reader.endpoints[0]
+        reader._connector.identity = self._identity
 
     def _set_local_reader(self, reader: LocalReader) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""

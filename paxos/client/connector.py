@@ -13,6 +13,7 @@ from typing import Protocol, cast, runtime_checkable
 import trio
 
 from paxos import codec
+from paxos.client.identity import ClusterIdentity
 from paxos.client.member_urls import MemberUrls
 from paxos.client.reachability import ReachabilityTracker
 from paxos.client.result_subscription import DISTANT_HANDSHAKE_S, ResultSubscription
@@ -104,13 +105,12 @@ class Connector:
         endpoints: The configured URLs.
         transport_for: Returns the transport for a URL.
         poller: The client's poller, which returns the channel when it is ready.
-        cluster: The expected cluster ID, or "" to accept the first cluster that responds.
+        identity: Decides which cluster the client may use.
         handle: Passes an event to the core client, and executes its effects.
         execute: Executes effects of the core client.
         run_once: Runs one iteration of the client in the task of an embedded node.
 
     Attributes:
-        cluster: The cluster ID. It never changes once it is not empty.
         connection: The current connection, or None. Any of the three callbacks may replace it, so
             code that continues with a connection first checks that it is still the current one.
         urls: The replicas' URLs.
@@ -128,7 +128,7 @@ class Connector:
         transport_for: Callable[[str], Transport],
         poller: Poller,
         *,
-        cluster: str,
+        identity: ClusterIdentity,
         handle: Callable[[ClientEvent], None],
         execute: Callable[[Sequence[ClientEffect]], None],
         run_once: Callable[[], None],
@@ -140,7 +140,7 @@ class Connector:
         self._handle = handle
         self._execute = execute
         self._run_once_embedded = run_once
-        self.cluster = cluster
+        self.identity = identity
         self.connection: Connection | None = None
         self.urls = MemberUrls(endpoints)
         self.reachability = ReachabilityTracker()
@@ -186,7 +186,9 @@ class Connector:
                 if isinstance(channel, EmbeddedNodeChannel):
                     connection.is_embedded = True
                     self.wake = channel.host(self._run_once_embedded)
-                hello = Hello(self.cluster, Kind.CLIENT, feature=FEATURE)
+                # A successor would refuse the old ID before it could say what it replaces.
+                cluster = self.identity.cluster if self.identity.is_pinned else ""
+                hello = Hello(cluster, Kind.CLIENT, feature=FEATURE)
                 connection.hello_sent_at = self._now()
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:
@@ -207,6 +209,12 @@ class Connector:
             # The node will not run an iteration that was already requested, so the client must.
             self.wake = self._poller.wake
             self.wake()
+
+    def leave_cluster(self, reason: str) -> Sequence[ClientEffect]:
+        """Forget a cluster that was replaced, and return the effects that end its requests."""
+        self.disconnect()
+        self.reachability = ReachabilityTracker()
+        return self._core.leave_cluster(reason, self._now())
 
     def on_connection_lost(self, connection: Connection, reason: str) -> None:
         """Close ``connection`` and tell the core client, unless it was already replaced."""
@@ -243,13 +251,9 @@ class Connector:
 
     def _finish_handshake(self, connection: Connection, frame: bytes) -> None:
         hello_response = handshake.decode_hello_response(frame)
-        if self.cluster and hello_response.cluster != self.cluster:
-            raise handshake.HandshakeInvalid(
-                f"reached a node of cluster {hello_response.cluster}, not of {self.cluster}"
-            )
-        # Pin the cluster ID. A different cluster at the same addresses would not know this client's
-        # session or requests.
-        self.cluster = hello_response.cluster
+        self.identity.accept(hello_response)
+        if connection is not self.connection:
+            return  # it is a successor, so the client has started over
         connection.is_established = True
         has_distant_peers = DISTANT_PEERS_FLAG in hello_response.settings
         is_distant = self._now() - connection.hello_sent_at >= DISTANT_HANDSHAKE_S
@@ -299,7 +303,7 @@ class Connector:
             elif connection.follower_urls and isinstance(message, Results | SessionOpened):
                 assert self.nursery is not None
                 urls = connection.follower_urls
-                self.subscription.update(urls, self.cluster, message.session, self.nursery)
+                self.subscription.update(urls, self.identity.cluster, message.session, self.nursery)
             self._handle(Answered(message, leader_url))
 
     async def _fail_over_watches(self, connection: Connection) -> None:
@@ -308,7 +312,7 @@ class Connector:
         others = [url for url in self.urls.known if url != connection.endpoint]
         connection.is_probing = True
         with trio.CancelScope() as connection.dial_scope:
-            url = await find_replica_with_leader(others, self._get_transport, self.cluster)
+            url = await find_replica_with_leader(others, self._get_transport, self.identity.cluster)
             if url is not None and connection is self.connection:
                 self.move(url)
         connection.is_probing = False

@@ -57,7 +57,7 @@ def _read_elapsed() -> float:
 
 
 class KeptLease:
-    """A lease that is kept alive. Public methods except ``run`` and ``wake`` are thread-safe.
+    """A lease that is kept alive. Only ``run``, ``wake`` and ``invalidate`` are not thread-safe.
 
     Args:
         store: A client of the state machine that granted the lease.
@@ -146,6 +146,17 @@ class KeptLease:
     def wake(self) -> None:
         """Make ``run`` check the lease now."""
         self._sleep_scope.cancel()
+
+    def invalidate(self) -> None:
+        """Give up a lease whose cluster was replaced, or check now whether it needs replacing.
+
+        The restored cluster may still have the lease, but not the writes that its holder has made.
+        """
+        if self._on_lease_replaced is None:
+            self._mark_lost()
+        else:
+            self._renewal_sent_at = -math.inf
+        self.wake()
 
     async def run(self) -> None:
         """Renew the lease until it is lost or released, and then revoke it."""
@@ -314,6 +325,11 @@ class Leases:
         self._pending_undos.add(finished)
         self._call_soon(partial(self._start_task, retry))
         return finished
+
+    def invalidate_all(self) -> None:
+        """Call ``KeptLease.invalidate`` on every lease."""
+        for handle in self._active_leases.copy():
+            handle.invalidate()
 
     async def end_all(self) -> None:
         """Finish undoing cancelled calls, and revoke all leases.

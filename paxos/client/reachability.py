@@ -12,7 +12,13 @@ import math
 import re
 from collections.abc import Collection
 
-from paxos.errors import ConnectionDenied, NoQuorum, NoReplicaReachable, RequestRefused
+from paxos.errors import (
+    ClusterReplaced,
+    ConnectionDenied,
+    NoQuorum,
+    NoReplicaReachable,
+    RequestRefused,
+)
 from paxos.net.urls import format_url_errors
 
 DENIAL_GRACE_S = 5.0
@@ -26,13 +32,22 @@ certificates do not reach every host at the same moment.
 _DENIAL_PATTERN = re.compile(
     r"peer certificate|peer rejected our certificate|peer requires a certificate"
     r"|presented no certificate|rejected the server|the server authenticated as|invalid token"
-    r"|\bits certificate\b|\bits CA\b|belongs to cluster|a node of cluster|speaks protocol version"
+    r"|\bits certificate\b|\bits CA\b|speaks protocol version"
 )
+_OTHER_CLUSTER_PATTERN = re.compile(r"belongs to cluster|a node of cluster")
+
+REPLACED_MESSAGE = "the cluster was restored or replaced"
+"""Begins the reason of the requests that end when a client follows a successor."""
+
+
+def is_other_cluster(reason: str) -> bool:
+    """Return whether a connection failed because the replica is in another cluster."""
+    return _OTHER_CLUSTER_PATTERN.search(reason) is not None
 
 
 def is_permanent_error(reason: str) -> bool:
     """Return whether a connection error is permanent."""
-    return _DENIAL_PATTERN.search(reason) is not None
+    return _DENIAL_PATTERN.search(reason) is not None or is_other_cluster(reason)
 
 
 class ReachabilityTracker:
@@ -103,7 +118,11 @@ class ReachabilityTracker:
     def rejection_error(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
         if reason.startswith(_DENIED_MESSAGE):
-            return ConnectionDenied(reason)
+            denial = ConnectionDenied(reason)
+            denial._is_other_cluster = is_other_cluster(reason)
+            return denial
+        if reason.startswith(REPLACED_MESSAGE):
+            return ClusterReplaced(reason)
         if quorum_error := self.quorum_error(members):
             return NoQuorum(f"{quorum_error}; {reason.removesuffix(': no replica answered')}")
         if is_connected:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from random import SystemRandom
@@ -89,13 +89,18 @@ def find_routes(
     )
 
 
-def _open_cluster(
+@asynccontextmanager
+async def _open_cluster(
     target: ClusterFile | Sequence[str], transport_for: service.TransportFor
-) -> AbstractAsyncContextManager[Client]:
+) -> AsyncIterator[Client]:
     """Open a client that tries the replicas in random order, to balance the load from edges."""
     sample = SystemRandom().sample
     if isinstance(target, ClusterFile):
         target = replace(target, nodes=tuple(sample(target.nodes, len(target.nodes))))
     else:
         target = sample(target, len(target))
-    return service.open_client(target, transport_for=transport_for, watch_silence=IDLE_TIMEOUT_S)
+    async with service.open_client(
+        target, transport_for=transport_for, watch_silence=IDLE_TIMEOUT_S
+    ) as client:
+        client._identity.pin()  # a successor gets no upload before the edge has checked it
+        yield client

@@ -57,7 +57,7 @@ class LeaderProbe:
                 for stream in self._stream_cancel_scopes:
                     stream.cancel()
             # A denial usually follows an outage, whose log line does not say that it is permanent.
-            if isinstance(error, ConnectionDenied) and not self._is_denied:
+            if type(error) is ConnectionDenied and not self._is_denied:
                 self._is_denied = True
                 self._log.error(
                     "the gateway cannot use the cluster",

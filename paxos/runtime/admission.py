@@ -290,6 +290,7 @@ class HandshakeHandler:
         get_peer_last_batch: Returns the last known end of a peer's log.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         has_distant_peers: Returns whether one of this node's peers is distant.
+        get_succession: Returns what clients are told; see ``paxos.net.succession``.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
         drop: Closes a connection for a reason.
@@ -317,6 +318,7 @@ class HandshakeHandler:
         get_peer_last_batch: Callable[[Voter], LogEnd],
         is_batch_missing: Callable[[LogEnd], bool],
         has_distant_peers: Callable[[], bool],
+        get_succession: Callable[[], str],
         admit_client: Callable[[Connection], None],
         admit_peer: Callable[[Connection, Voter, int, str], None],
         drop: Callable[[Connection, str], None],
@@ -335,6 +337,7 @@ class HandshakeHandler:
         self._get_peer_last_batch = get_peer_last_batch
         self._is_batch_missing = is_batch_missing
         self._has_distant_peers = has_distant_peers
+        self._get_succession = get_succession
         self._admit_client = admit_client
         self._admit_peer = admit_peer
         self._drop_connection = drop
@@ -417,8 +420,10 @@ class HandshakeHandler:
             if self._is_batch_missing(hello.receiver_log_end):
                 return self._report_rollback(connection, peer, hello.receiver_log_end)
             welcome = replace(welcome, receiver_log_end=self._get_peer_last_batch(peer))
-        elif self._has_distant_peers():
-            welcome = replace(welcome, settings=f"{welcome.settings} {DISTANT_PEERS_FLAG}")
+        else:
+            flag = DISTANT_PEERS_FLAG if self._has_distant_peers() else ""
+            items = filter(None, (welcome.settings, flag, self._get_succession()))
+            welcome = replace(welcome, settings=" ".join(items))
         try:
             connection.channel.send_nowait(
                 [handshake.encode(handshake.build_welcome(hello, welcome))]

@@ -14,6 +14,7 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
+from paxos.errors import ConnectionDenied
 
 RETRY_DELAY_S: Final = 0.5
 """The seconds to wait before retrying a request when the cluster is unreachable."""
@@ -73,9 +74,23 @@ class ConnectivityTracker:
     def __init__(self, on_event: Observer) -> None:
         self.is_connected = True
         self._on_event = on_event
+        self._denial: ConnectionDenied | None = None
+        self._denial_notifier = Notifier()
+
+    async def fail_on_other_cluster(self) -> None:
+        """Raise ``ConnectionDenied`` once the URLs lead to a cluster that the client refuses.
+
+        Only a restart helps then, and a worker that kept retrying would look healthy.
+        """
+        while self._denial is None:
+            await self._denial_notifier.wait()
+        raise self._denial
 
     def mark_disconnected(self, error: PaxosError) -> None:
         """Record that a request got no response."""
+        if isinstance(error, ConnectionDenied) and error._is_other_cluster:
+            self._denial = error
+            self._denial_notifier.notify()
         if self.is_connected:
             self.is_connected = False
             self._on_event(WorkerEvent("cut off", detail=str(error)))

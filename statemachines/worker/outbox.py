@@ -109,9 +109,11 @@ class FileOutbox:
 
     Args:
         directory: A dedicated directory. It is created if missing, and locked until ``close``.
-        owner: Identifies the cluster and node. A file with a different owner is rejected, because
-            tokens from another cluster refer to different tasks.
+        owner: Identifies the cluster and node. A file with another owner's reports is rejected,
+            because tokens from another cluster refer to different tasks.
         disk: The disk interface, or None for the local file system.
+        former_owners: The same node in the clusters that this one was restored from. Their reports
+            are kept, because a restored cluster never reuses a token.
 
     Raises:
         OutboxDamaged: The existing file is corrupt or has a different owner.
@@ -119,9 +121,17 @@ class FileOutbox:
         DirectoryInUse: Another process has locked the directory.
     """
 
-    def __init__(self, directory: Path, owner: str, disk: Disk | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        owner: str,
+        disk: Disk | None = None,
+        *,
+        former_owners: Sequence[str] = (),
+    ) -> None:
         self._directory = directory
         self._owner = owner
+        self._former_owners = former_owners
         self._disk = disk if disk is not None else RealDisk()
         self._pending: dict[int, Report] = {}
         self._file: File | None = None
@@ -201,14 +211,11 @@ class FileOutbox:
         if _has_later_batch(data, end):
             raise _ParseError(f"the file is corrupt at byte {end}")
         header, *records = (record for body, _ in batches for record in _unpack_records(body))
-        self._check_owner(header)
-        for record in records:
-            _replay_record(self._pending, record)
-
-    def _check_owner(self, header: Any) -> None:
         if type(header) is not tuple or len(header) != 2 or header[0] != FORMAT:
             raise _ParseError(f"unsupported format; this version reads format {FORMAT}")
-        if header[1] != self._owner:
+        for record in records:
+            _replay_record(self._pending, record)
+        if self._pending and header[1] not in (self._owner, *self._former_owners):
             raise _ParseError(f"the file belongs to {header[1]}, not to {self._owner}")
 
     # --- writing ---------------------------------------------------------------------------------

@@ -248,6 +248,7 @@ class TaskWorker:
             WorkerReplaced: Another worker registered the same node.
             WorkerBroken: An executor broke. All other tasks were finished and reported.
             OutboxFailed: The outbox's disk failed.
+            ConnectionDenied: The URLs lead to another cluster, which the client does not follow.
         """
         if self._has_run:
             raise RuntimeError("a worker can run only once; create a new one")
@@ -259,6 +260,7 @@ class TaskWorker:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._report_sender.run)
+                nursery.start_soon(self._connectivity.fail_on_other_cluster)
                 nursery.start_soon(self._limit_shutdown, nursery.cancel_scope)
                 # Deliver the reports left by the previous process first, because registering
                 # invalidates that process's claims.

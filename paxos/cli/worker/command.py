@@ -449,7 +449,8 @@ async def _work_until_stopped(
                 cluster = target.cluster or await _fetch_cluster_id(client, signals)
                 if cluster is None:
                     return
-                outbox = FileOutbox(directory, f"{cluster}/{spec.name}")
+                former = [f"{each}/{spec.name}" for each in client._identity.current.line[:-1]]
+                outbox = FileOutbox(directory, f"{cluster}/{spec.name}", former_owners=former)
                 stack.callback(outbox.close)
             log = TaskLogClient(client, machine)
             task_worker = TaskWorker(

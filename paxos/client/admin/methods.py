@@ -10,8 +10,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
+
+import trio
 
 from paxos.client.admin import backup
 from paxos.client.admin import requests as admin
@@ -26,8 +29,11 @@ from paxos.client.admin.discovery import (
     query_nodes,
 )
 from paxos.client.admin.explain import Explanation, explain_request
+from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
 from paxos.client.admin.purge import STATUS_TIMEOUT_S, PurgeReport, purge_cluster
 from paxos.client.admin.requests import AdminDone
+from paxos.client.identity import ClusterIdentity
+from paxos.client.reachability import is_other_cluster
 from paxos.core.client import protocol as pure
 from paxos.core.client.events import Done
 from paxos.core.config import Configuration, Governing
@@ -57,6 +63,10 @@ class AdminMixin(ABC):
 
     @property
     @abstractmethod
+    def _identity(self) -> ClusterIdentity: ...
+
+    @property
+    @abstractmethod
     def urls(self) -> tuple[str, ...]:
         """All known replica URLs."""
 
@@ -81,13 +91,33 @@ class AdminMixin(ABC):
     def _status_fetcher(
         self, timeout: float | None, request: RequestName | None = None
     ) -> StatusFetcher:
-        return partial(
-            node_status,
-            transport_for=self._get_transport,
-            cluster=self.cluster,
-            timeout_s=self._timeout_s if timeout is None else timeout,
-            request=request,
+        timeout_s = self._timeout_s if timeout is None else timeout
+        fetch = partial(
+            node_status, transport_for=self._get_transport, timeout_s=timeout_s, request=request
         )
+
+        async def fetch_from_line(url: str) -> dict[str, Any]:
+            try:
+                return await fetch(url, cluster=self.cluster)
+            except NoReplicaReachable as error:
+                if self._identity.is_pinned or not is_other_cluster(error.reason):
+                    raise
+                if not (successor := await self._find_successor(url, timeout_s)):
+                    raise
+            return await fetch(url, cluster=successor)
+
+        return fetch_from_line
+
+    async def _find_successor(self, url: str, timeout_s: float) -> str:
+        """Return the cluster ID at ``url`` if this client would follow it, or "".
+
+        The client does not switch yet, because a status has no way to report the restore.
+        """
+        with trio.move_on_after(timeout_s), suppress(NodeConnectionFailed):
+            async with connect_to_node(url, self._get_transport) as connection:
+                if self._identity.allows(connection.welcome):
+                    return connection.welcome.cluster
+        return ""
 
     async def explain(
         self, request: str | None = None, *, timeout: float | None = None

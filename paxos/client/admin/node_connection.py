@@ -69,6 +69,7 @@ class NodeConnection:
         self._channel = channel
         self._poller = poller
         self._frames: list[bytes] = []
+        self.welcome: Welcome
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the node."""
 
@@ -86,7 +87,7 @@ class NodeConnection:
             raise NodeConnectionFailed(
                 f"reached a node of cluster {welcome.cluster}, not of {cluster}"
             )
-        self.members = welcome.members
+        self.welcome, self.members = welcome, welcome.members
 
     def send(self, message: ClientMessage) -> None:
         """Send a message.

@@ -396,6 +396,18 @@ class Client:
                 self._finish_request(entry, Refused(reason), out)
         return out
 
+    def leave_cluster(self, reason: str, now: float) -> list[ClientEffect]:
+        """Abandon every operation, the connection, the session and the highest slot seen.
+
+        A restored cluster does not know the session, so it could apply a resent command twice. Its
+        log may be shorter, so a read could wait forever for that slot.
+        """
+        out = self.abandon(reason)
+        self._session, self._nonce, self._seen_through = None, 0, 0
+        self._sessions.clear()
+        self._reconnect(self._endpoint, now)
+        return out
+
     def close_session(self) -> Submit | None:
         """End the session. Return the message that tells the connected replica, if there is one.
 

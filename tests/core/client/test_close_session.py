@@ -67,3 +67,18 @@ def test_retry_whose_result_has_expired_ends_as_unknown_and_is_not_sent_again() 
     assert driver.answer(Results(5, (refused,))) == [
         Ended(token, Unknown(reason, RequestName(5, 2)))
     ]
+
+
+def test_client_that_leaves_its_cluster_resends_nothing_and_opens_a_new_session() -> None:
+    driver = client_with_session()
+    driver.submit(b"in flight")
+    driver.flush()
+    assert driver.client.leave_cluster("it was restored", driver.now) == [
+        Ended(2, Unknown("it was sent, and then it was restored", RequestName(5, 2)))
+    ]
+    assert driver.client.seen_through == 0
+    driver.submit(b"next")
+    driver.open(session=5)  # a new edge issues the same IDs again
+    [ended] = driver.answer(Results(5, (done(1),)))
+    assert isinstance(ended, Ended)
+    assert ended.token == 3

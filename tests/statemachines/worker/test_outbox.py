@@ -227,3 +227,18 @@ GOLDEN = (
     "0000000000000001b513c0d6929401a67461736b2d3101c4030101019502a16202a3776879c3504f420100000013"
     "00000000000000029c5a0fb3929401a67461736b2d3303c403030303920301"
 )
+
+
+def test_outbox_of_a_restored_cluster_keeps_its_reports() -> None:
+    disk = ModelDisk()
+    opened(disk).write([done(1)])
+    disk.kill()
+    outbox = FileOutbox(FILE.parent, "restored/edge-1", disk, former_owners=["cluster/edge-1"])
+    assert outbox.pending == (done(1),)
+
+
+def test_outbox_without_reports_takes_a_new_owner() -> None:
+    disk = ModelDisk()
+    opened(disk)
+    disk.kill()
+    assert opened(disk, "restored/edge-1").pending == ()

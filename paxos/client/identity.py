@@ -1,0 +1,70 @@
+"""The identity of the cluster that a client uses, and the rule for when it may change.
+
+A client that was given a cluster ID is *pinned* to it. Any other client takes the first cluster
+that responds, and leaves it only for a successor. A staging cluster, or an empty one that formed by
+mistake at the same URLs, therefore never gets its requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxos.net.handshake import HandshakeInvalid, Welcome
+from paxos.net.succession import Succession, read_succession
+
+
+class ClusterIdentity:
+    """The cluster of one client. With follower reads, both of its connections share this.
+
+    Args:
+        cluster: The ID to pin, or "".
+        on_replaced: Called with the old and the new ID, after a change to a successor.
+
+    Attributes:
+        current: What the latest handshake said about the cluster.
+        is_pinned: Whether the client refuses a successor too.
+    """
+
+    def __init__(self, cluster: str, on_replaced: Callable[[str, str], None]) -> None:
+        self.current = Succession((cluster,))
+        self.is_pinned = bool(cluster)
+        self._on_replaced = on_replaced
+
+    @property
+    def cluster(self) -> str:
+        """The cluster ID. If none was given, it is empty until the first handshake."""
+        return self.current.line[-1]
+
+    @property
+    def line(self) -> str:
+        """The ID of the first cluster of the line, which a restore does not change."""
+        return self.current.line[0]
+
+    def pin(self) -> None:
+        """Stay with the current cluster, or with the first one that responds."""
+        self.is_pinned = True
+
+    def allows(self, welcome: Welcome) -> bool:
+        """Whether the client may use the node that sent ``welcome``."""
+        if self.cluster in ("", welcome.cluster):
+            return True
+        return not self.is_pinned and read_succession(welcome).replaces(self.current)
+
+    def accept(self, welcome: Welcome) -> None:
+        """Take the cluster of the node that sent ``welcome``.
+
+        Raises:
+            HandshakeInvalid: The client may not use that cluster.
+        """
+        previous = self.cluster
+        if not self.allows(welcome):
+            raise HandshakeInvalid(
+                f"reached a node of cluster {welcome.cluster}, not of {previous}: check the URLs,"
+                " or restart this client to use that cluster"
+            )
+        succession = read_succession(welcome)
+        # During an upgrade, some nodes of a cluster do not report its predecessors.
+        if succession.created_at >= self.current.created_at:
+            self.current = succession
+        if previous not in ("", welcome.cluster):
+            self._on_replaced(previous, welcome.cluster)

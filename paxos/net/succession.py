@@ -1,0 +1,45 @@
+"""The part of a cluster's lineage that a node tells its clients, so they can follow a restore.
+
+It is one item in the settings of a ``Welcome``, where earlier releases ignore it. A cluster that
+replaces no other sends none. See ``paxos.cluster.lineage`` for the terms.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from paxos.net.handshake import Welcome
+
+_ITEM_PATTERN = re.compile(r"(?:^| )replaces=([0-9]{1,19}):(\S+)")
+
+
+class Succession(NamedTuple):
+    """A cluster's place in its line.
+
+    Attributes:
+        line: The IDs of some clusters that it replaces, oldest first, and then its own.
+        created_at: Orders the clusters of a line.
+    """
+
+    line: tuple[str, ...]
+    created_at: int = 0
+
+    def replaces(self, other: Succession) -> bool:
+        """Whether this is a later cluster of the same line, so that ``other`` must retire."""
+        return self.created_at > other.created_at and not set(self.line).isdisjoint(other.line)
+
+
+def encode_succession(predecessors: Sequence[str], created_at: int) -> str:
+    """Return the item for a cluster that replaces ``predecessors``, or "" if there are none."""
+    # The settings have a size limit. The first ID is enough for a client that missed any restores.
+    ends = dict.fromkeys([*predecessors[:1], *predecessors[-1:]])
+    return f"replaces={created_at}:{','.join(ends)}" if ends else ""
+
+
+def read_succession(welcome: Welcome) -> Succession:
+    """Return what a node says about its cluster. A malformed item proves nothing."""
+    if match := _ITEM_PATTERN.search(welcome.settings):
+        return Succession((*match[2].split(","), welcome.cluster), int(match[1]))
+    return Succession((welcome.cluster,))
