@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import is_dataclass
-from operator import is_, itemgetter
+from operator import is_
 from types import NoneType
 from typing import Any, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from statemachines.typed.annotations import alternatives
 from statemachines.typed.caching import cache_by_class
+from statemachines.typed.function_source import FunctionSource
 from statemachines.typed.index_spec import intercepts_fields
 from statemachines.typed.names import is_record
 from statemachines.typed.serialization import classes_in, form_of, record_fields, unwrap_annotation
@@ -26,6 +27,7 @@ Outliner = Callable[[Any], list[Any]]
 
 _get_attribute = object.__getattribute__  # ``pending_fields`` would take this for the query's read
 _END = object()  # follows the items of a container
+_DEPTH_MAX = 18  # Python compiles at most 20 nested loops
 _outliners: WeakKeyDictionary[StoredForm, Outliner | None] = WeakKeyDictionary()
 
 
@@ -45,7 +47,7 @@ def find_outliner(form: StoredForm, annotation: Any) -> Outliner | None:
 
 def _find(annotation: Any) -> Outliner | None:
     try:
-        return _make(annotation, ())
+        return _make(annotation)
     except _Unsupported:
         return None
 
@@ -68,60 +70,69 @@ def _is_immutable(annotation: Any) -> bool:
     return not any(map(is_record, classes_in(annotation))) or not StoredForm(annotation).can_change
 
 
-def _make(annotation: Any, parents: tuple[Any, ...]) -> Outliner:
+def _make(annotation: Any) -> Outliner:
+    """Generate one function for all parts, because calls would take half of its time."""
+    code = FunctionSource(
+        "outline", "v0", "of a stored value", END=_END, get_attribute=_get_attribute
+    )
+    code.add("found = []", *_lines(code, annotation, ()), "return found")
+    return code.define()
+
+
+def _lines(code: FunctionSource, annotation: Any, parents: tuple[Any, ...]) -> list[str]:
+    """Return the source that outlines a part. Its variable is numbered by its depth."""
     arms = list(alternatives(annotation))
     others = [arm for arm in arms if arm is not NoneType]
-    if len(others) != 1 or others[0] in parents:
+    if len(others) != 1 or others[0] in parents or len(parents) == _DEPTH_MAX:
         raise _Unsupported
-    outliner = _make_for_class(others[0], (*parents, others[0]))
+    make = _record_lines if is_dataclass(get_origin(others[0]) or others[0]) else _container_lines
+    lines = make(code, others[0], parents)
     if len(arms) == 1:
-        return outliner
-    return lambda value: [None] if value is None else outliner(value)
+        return lines
+    return [f"if v{len(parents)} is None: found.append(None)", "else:", *_indent(lines)]
 
 
-def _make_for_class(annotation: Any, parents: tuple[Any, ...]) -> Outliner:
-    # The methods of the built-in classes refuse any other object, and do not sort a set.
-    kind, inner = get_origin(annotation) or annotation, get_args(annotation)
-    if is_dataclass(kind):
-        return _make_for_record(kind, annotation, parents)
+def _container_lines(code: FunctionSource, annotation: Any, parents: tuple[Any, ...]) -> list[str]:
+    kind, inner = get_origin(annotation), get_args(annotation)
     if kind not in (list, set, dict) or not inner or not all(map(_is_immutable, inner[:-1])):
         raise _Unsupported
-    iterate: Any = kind.__iter__
+    value, item = f"v{len(parents)}", f"v{len(parents) + 1}"
+    # The methods of the built-in classes refuse any other object, and do not sort a set.
+    items = f"{code.refer_to(kind.__iter__)}({value})"
+    lines = [f"found.append(type({value}))"]
+    if kind is dict:
+        lines += [f"found += {items}", "found.append(END)"]
+        items = f"dict.values({value})"
     if _is_immutable(inner[-1]):
-        if kind is dict:
-            return lambda value: [type(value), *iterate(value), _END, *dict.values(value), _END]
-        return lambda value: [type(value), *iterate(value), _END]
-    if kind is set:
+        lines.append(f"found += {items}")
+    elif kind is set:
         raise _Unsupported
-    outline_item = _make(inner[-1], parents)
-
-    def outline(value: Any) -> list[Any]:
-        found: list[Any] = [type(value), *iterate(value), _END] if kind is dict else [type(value)]
-        for item in dict.values(value) if kind is dict else iterate(value):
-            found += outline_item(item)
-        found.append(_END)
-        return found
-
-    return outline
+    else:
+        lines.append(f"for {item} in {items}:")
+        lines += _indent(_lines(code, inner[-1], (*parents, annotation)))
+    return [*lines, "found.append(END)"]
 
 
-def _make_for_record(cls: Any, annotation: Any, parents: tuple[Any, ...]) -> Outliner:
+def _record_lines(code: FunctionSource, annotation: Any, parents: tuple[Any, ...]) -> list[str]:
+    cls = get_origin(annotation) or annotation
     has_slots = any(vars(each).get("__slots__") for each in cls.__mro__)
     fields = record_fields(annotation)
     if has_slots or not fields or intercepts_fields(cls):
         raise _Unsupported
+    record, attributes, part = f"v{len(parents)}", f"a{len(parents)}", f"v{len(parents) + 1}"
     names = [each.name for each in fields if _is_immutable(each.annotation)]
-    parts = [(f.name, _make(f.annotation, parents)) for f in fields if f.name not in names]
-    # With fewer than two names, ``itemgetter`` would not return a tuple.
-    read = itemgetter(*names) if len(names) > 1 else lambda found: [found[n] for n in names]
+    values = ", ".join(f"{attributes}[{code.refer_to(name)}]" for name in names)
+    lines = [
+        f"if type({record}) is not {code.refer_to(cls)}: raise TypeError",
+        f"{attributes} = get_attribute({record}, '__dict__')",
+        f"found += (len({attributes}), {values})",  # an added attribute is a change too
+    ]
+    for each in fields:
+        if each.name not in names:
+            lines.append(f"{part} = {attributes}[{code.refer_to(each.name)}]")
+            lines += _lines(code, each.annotation, (*parents, annotation))
+    return lines
 
-    def outline(record: Any) -> list[Any]:
-        if type(record) is not cls:
-            raise TypeError
-        attributes = _get_attribute(record, "__dict__")
-        found = [len(attributes), *read(attributes)]  # an added attribute is a change too
-        for name, outline_part in parts:
-            found += outline_part(attributes[name])
-        return found
 
-    return outline
+def _indent(lines: list[str]) -> list[str]:
+    return ["    " + line for line in lines]
