@@ -51,7 +51,8 @@ class NodeOptions:
     snapshot_slice_s: float = setting(
         0.002,
         "seconds",
-        "maximum uninterrupted time spent on a snapshot. Keep it far below the heartbeat interval",
+        "uninterrupted time spent on a snapshot. It grows up to tenfold while commands prolong the"
+        " pauses. Keep it far below the heartbeat interval",
     )
     snapshot_pause_s: float = setting(
         0.004, "seconds", "pause after each slice of snapshot work, to serve clients and peers"

@@ -47,7 +47,8 @@ class SnapshotCaches:
         self._disk = disk
         self._directory = directory
         self._lock = threading.RLock()  # guards the files and the fields below
-        self._snapshot: SnapshotName | None = None  # the only one that may have caches
+        self._snapshot: SnapshotName | None = None  # the latest durable one
+        self._writing: SnapshotName | None = None  # that of the last write, until it is superseded
         self._sizes: dict[str, int] = {}  # by file name
         self._unfinished: File | None = None
         self.disk_bytes = 0
@@ -55,7 +56,8 @@ class SnapshotCaches:
     def follow(self, latest: SnapshotName | None) -> None:
         """Set the latest snapshot, and delete the caches of all others."""
         with self._lock:
-            if latest != self._snapshot:
+            if latest != self._writing:
+                self._writing = None
                 self._close()
             self._snapshot = latest
             self._sizes = find_caches(self._disk, self._directory)
@@ -111,8 +113,13 @@ class SnapshotCaches:
         except OSError as error:
             raise CacheUnusable(f"{path}: cannot be read: {error.strerror or error}") from error
 
-    def write(self, snapshot: SnapshotName, machine: str, chunks: Iterable[bytes]) -> None:
+    def write(
+        self, snapshot: SnapshotName, machine: str, chunks: Iterable[bytes], is_next: bool = False
+    ) -> None:
         """Replace a cache, unless a later snapshot exists. Only one thread may write at a time.
+
+        With ``is_next``, the snapshot is about to be published. If it never is, the next ``follow``
+        deletes its cache.
 
         Raises:
             CacheUnusable: The disk has too little space, or has failed.
@@ -121,8 +128,9 @@ class SnapshotCaches:
         path = self._directory / file_name
         try:
             with self._lock:
-                if snapshot != self._snapshot:
+                if snapshot != self._snapshot and not is_next:
                     return
+                self._writing = snapshot
                 self._remove(file_name)
                 file = self._unfinished = self._disk.create(path)
                 self._sizes[file_name] = 0
@@ -130,7 +138,7 @@ class SnapshotCaches:
             for chunk in chunks:
                 checksum = zlib.crc32(chunk, checksum)
                 with self._lock:
-                    if snapshot != self._snapshot:
+                    if snapshot != self._writing:
                         return
                     self.give_way()
                     header = _CHUNK_HEADER.pack(len(chunk), checksum)

@@ -96,15 +96,24 @@ def test_cache_of_an_earlier_snapshot_is_not_written_and_is_deleted_at_the_start
     assert cached.files() == {}
 
 
-def test_purge_deletes_a_cache_that_is_being_written():
+def test_crash_before_the_next_snapshot_is_published_keeps_only_the_previous_cache():
+    cached = Cached()
+    cached.caches.write(cached.name._replace(through=6), "m", LARGE, is_next=True)
+    assert len(cached.files()) == 2
+    cached.restart()
+    assert (list(cached.files()), cached.read()) == ([cached.path.name], (CHUNKS, False))
+
+
+@pytest.mark.parametrize("through", [5, 6], ids=["latest", "next"])
+def test_purge_deletes_a_cache_that_is_being_written(through):
     cached = Cached()
 
     def chunks():
         yield b"secret"
-        cached.storage.finish_purge(6)
+        cached.storage.finish_purge(7)
         yield b"secret"
 
-    cached.caches.write(cached.name, "m", chunks())
+    cached.caches.write(cached.name._replace(through=through), "m", chunks(), through == 6)
     assert (cached.files(), cached.caches.disk_bytes) == ({}, 0)
 
 

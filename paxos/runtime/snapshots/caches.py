@@ -30,12 +30,16 @@ def open_cache(storage: Storage, name: SnapshotName) -> SnapshotCache | None:
     return SnapshotCache({}, read)
 
 
-async def save_cache(storage: Storage, name: SnapshotName, cache: SnapshotCache | None) -> None:
-    """Write the unsaved part of a durable snapshot's cache in a thread, and release it."""
+async def save_cache(
+    storage: Storage, name: SnapshotName, cache: SnapshotCache | None, *, is_next: bool = False
+) -> None:
+    """Write the unsaved part of a cache in a thread, and release it; see ``SnapshotCaches``."""
     while cache is not None and cache.unsaved:
         machine, chunks = cache.unsaved.popitem()
         if isinstance(storage, HasSnapshotCaches):
             try:
-                await trio.to_thread.run_sync(storage.snapshot_caches.write, name, machine, chunks)
+                await trio.to_thread.run_sync(
+                    storage.snapshot_caches.write, name, machine, chunks, is_next
+                )
             except CacheUnusable as error:
                 logger(node=storage.identity.node).warning("index cache not saved", why=str(error))

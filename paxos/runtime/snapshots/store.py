@@ -44,6 +44,9 @@ if TYPE_CHECKING:
 WRITE_CHUNK_BYTES = 1024 * 1024
 """Bytes passed to the writer thread at a time, enough to amortize the thread switch."""
 
+SLICE_FACTOR_MAX = 10
+"""The most by which a slice of a save grows, in time and in bytes, after a prolonged pause."""
+
 PENDING_CHUNKS_MAX = 8
 """Downloaded chunks that may wait for the disk. At this limit, no more chunks are accepted."""
 
@@ -99,6 +102,7 @@ class SnapshotSaver:
         self._storage = storage
         self._time_slice_s = options.snapshot_slice_s
         self._pause_s = options.snapshot_pause_s
+        self._slice_factor = 1.0
         self._emit = emit
         self._log = logger(node=node)
         self._pending: Snapshot | None = None
@@ -119,7 +123,7 @@ class SnapshotSaver:
         """Start saving a snapshot. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows."""
         ensure(self._pending is None, "a second snapshot while one is being saved")
         self._pending = snapshot
-        self._bytes_done = 0
+        self._bytes_done, self._slice_factor = 0, 1.0
         self._wakeup.set()
 
     def save_cache(self, name: SnapshotName, snapshot: Snapshot) -> None:
@@ -156,6 +160,10 @@ class SnapshotSaver:
             while (piece := await self._serialize_next_chunk(pieces)) is not None:
                 await trio.to_thread.run_sync(writer.write, piece)
                 self._bytes_done += len(piece)
+            if snapshot.cache is not None and snapshot.cache.unsaved:
+                # First, or a crash in between would leave a latest snapshot without its cache.
+                name = SnapshotName(through, writer.size, writer.digest)
+                await save_cache(self._storage, name, snapshot.cache, is_next=True)
             name = await trio.to_thread.run_sync(writer.finish)
         except (StorageFull, _SerializationError) as error:
             self.last_error = str(error)
@@ -170,8 +178,6 @@ class SnapshotSaver:
         self.last_error = ""
         elapsed_s = round(trio.current_time() - started_at, 3)
         self._log.info("snapshot saved", through=through, size=name.size, took_s=elapsed_s)
-        # Before the event, so that a restart right after ``paxos snapshot`` finds the cache.
-        await save_cache(self._storage, name, snapshot.cache)
         return SnapshotSaved(name)
 
     async def _serialize_next_chunk(self, pieces: Iterator[bytes]) -> bytes | None:
@@ -179,11 +185,12 @@ class SnapshotSaver:
         buffer = bytearray()
         while len(buffer) < WRITE_CHUNK_BYTES:
             # Use real time, not trio's clock, to limit how long the CPU is held.
-            deadline = time.perf_counter() + self._time_slice_s
+            deadline = time.perf_counter() + self._slice_factor * self._time_slice_s
+            size_max = len(buffer) + self._slice_factor * WRITE_CHUNK_BYTES
             try:
                 for each in pieces:
                     buffer += each
-                    if len(buffer) >= WRITE_CHUNK_BYTES or time.perf_counter() >= deadline:
+                    if len(buffer) >= size_max or time.perf_counter() >= deadline:
                         break
                 else:
                     return bytes(buffer) if buffer else None
@@ -195,9 +202,19 @@ class SnapshotSaver:
                 raise _SerializationError(
                     f"{SNAPSHOT_ERROR_PREFIX}{type(error).__name__}: {error!s:.1000}"
                 ) from error
-            if len(buffer) < WRITE_CHUNK_BYTES:
-                await trio.sleep(self._pause_s)
+            await self._pause()
         return bytes(buffer)
+
+    async def _pause(self) -> None:
+        """Let the node work. If it prolongs the pause, the next slice grows in proportion.
+
+        A node with slow commands would otherwise hardly save, and its replay would keep growing.
+        """
+        started_at = trio.current_time()
+        await trio.sleep(self._pause_s)
+        if self._pause_s:
+            paused_s = trio.current_time() - started_at
+            self._slice_factor = min(paused_s / self._pause_s, SLICE_FACTOR_MAX)
 
 
 class _SerializationError(Exception):

@@ -12,6 +12,7 @@ from paxos.core.limits import Limits
 from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.snapshots import store
 from paxos.storage import snapshot_cache
+from paxos.storage.snapshots import SnapshotFile
 from statemachines.typed import index_cache
 from tests.statemachines.typed.test_index import built
 from tests.storage.test_snapshot_cache import LARGE, Cached
@@ -89,6 +90,25 @@ async def test_restart_loads_the_cache_and_replaces_a_corrupt_one(
             return False
 
         await until(is_replaced)
+
+
+@pytest.mark.slow
+async def test_cache_is_complete_when_its_snapshot_is_published(
+    short_lived_path, free_ports, monkeypatch
+):
+    nodes, finish, found = Nodes(short_lived_path, free_ports[:1]), SnapshotFile.finish, []
+
+    def recording(file):
+        name = finish(file)
+        found[:] = [each.read_bytes() for each in nodes.caches()]
+        return name
+
+    monkeypatch.setattr(SnapshotFile, "finish", recording)
+    async with nodes.open() as node:
+        await put(node, 1, "bob")
+        await node.client.take_snapshot()
+    (path,) = nodes.caches()
+    assert found == [path.read_bytes()]
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -146,6 +147,30 @@ async def test_saving_a_snapshot_yields_to_other_tasks() -> None:
         nursery.cancel_scope.cancel()
     # Never more than a few parts without a pause in which the other task had its turn.
     assert max(taken.count(moment) for moment in taken) <= 3
+
+
+@pytest.mark.parametrize(("command_s", "slice_ms"), [(0.004, 2), (0.02, 10), (5, 20)])
+async def test_slices_grow_with_the_commands_that_prolong_the_pauses(
+    autojump_clock, monkeypatch, command_s, slice_ms
+):
+    slices = [0]  # in parts, each of which takes a millisecond
+
+    def parts():
+        for _ in range(100):
+            slices[-1] += 1
+            yield SnapshotPart("m", bytes(70_000))
+
+    async def run_a_command(seconds):
+        if seconds == NodeOptions().snapshot_pause_s:
+            autojump_clock.jump(command_s)
+            slices.append(0)
+
+    monkeypatch.setattr(snapshots, "time", SimpleNamespace(perf_counter=lambda: sum(slices) / 999))
+    monkeypatch.setattr(trio, "sleep", run_a_command)
+    async with saving(loaded(MemoryStorage(IDENTITY)), NodeOptions()) as (saver, heard):
+        saver.save(Snapshot(snapshot([]).head, parts))
+        assert isinstance(await heard.next(), SnapshotSaved)
+    assert set(slices[1:-1]) == {slice_ms}
 
 
 async def test_snapshot_on_a_full_disk_fails_and_the_next_one_succeeds() -> None:
