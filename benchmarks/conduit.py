@@ -101,10 +101,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error(f"--rounds must be between 1 and {ROUNDS_MAX}")
     record = measure(options.articles, options.rounds)
     print(page.conduit_section(record))
-    if options.page:
-        page.write("conduit", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish("conduit", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

@@ -108,10 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     record = run_rounds(systems, turn, options.rounds, options.seconds, options.directory)
     record["versions"] = {OURS: metadata.version(OURS), "PySyncObj": version}
     print(f"{page.embedded_section(record)}\n\n{DURABILITY}")
-    if options.page:
-        page.write("embedded", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish("embedded", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ import argparse
 import json
 import os
 import shutil
-import sys
 import threading
 import time
 import urllib.request
@@ -268,10 +267,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if "etcd" in options.systems and "etcd" not in versions:
         log_progress("etcd: not measured, because etcd-server is not installed")
     print(page.large_state_section(record))
-    if options.page:
-        page.write("large_state", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish("large_state", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

@@ -47,10 +47,7 @@ def main() -> None:
             record["failures"][DELAY] = [f"not measured: {reason}"]
         print(page.section(record))
         print(f"\nTargets: {page.missed(record['samples'])}")
-    if options.page:
-        page.write(WIDE_AREA if options.wide_area else "peers", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish(WIDE_AREA if options.wide_area else "peers", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

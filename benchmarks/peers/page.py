@@ -69,7 +69,7 @@ CONDUIT_HEADLINES = {
     "publish, ms": "CPU time to publish an article, ms",
     "first page, ms": "CPU time to list 20 articles, ms",
     "memory, MiB": "memory, MiB",
-    "restore, s": "time to load the state at a restart, s",
+    "restore, s": "CPU time to load the state and build its indexes, s",
 }
 
 WIDE_AREA_HEADLINES = {
@@ -368,6 +368,14 @@ def write(benchmark: str, record: Record, root: Path = ROOT) -> None:
         draw(record["samples"], root / PLOT_NAME)
     elif benchmark == WIDE_AREA:
         draw_wide_area(record["samples"], root / WIDE_AREA_PLOT_NAME)
+
+
+def finish(benchmark: str, record: Record, *, updates_pages: bool) -> None:
+    """End a benchmark program, with exit status 1 if a system has failed."""
+    if updates_pages:
+        write(benchmark, record)
+    if record["failures"]:
+        raise SystemExit(1)
 
 
 def read_records(root: Path = ROOT) -> dict[str, Record]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import random
-import sys
 import tempfile
 import threading
 import time
@@ -87,7 +86,7 @@ def restart_before_snapshot(blog: Blog, articles: int) -> Results:
                 slot, previous = (saving or status["snapshot"])["through"], slot
                 if slot != previous and len(samples) > 1:
                     starts.append(len(samples) - 1)
-                is_late = saving and saving["bytes"] >= 0.8 * status["snapshot"]["size"]
+                is_late = saving and saving["bytes"] >= 0.99 * status["snapshot"]["size"]
                 if len(starts) > MEASURED_SNAPSHOTS + (not is_late):
                     blog.kill(node)
                     break
@@ -119,9 +118,8 @@ def migrate(blog: Blog, articles: int) -> float:
     longest_s = 0.0
     with blog.open_client() as raw, ThreadPoolExecutor(1) as pool:
         client = typed.BlockingClient(raw, "blog")
-        client.submit(Tag(0))
         release = pool.submit(blog.paxos, "upgrade", "--release", config)
-        for number in count(1):
+        for number in count():  # the first write counts too, because the rehearsal has begun
             began = time.monotonic()
             version = client.submit(Tag(number))
             longest_s = max(longest_s, time.monotonic() - began)
@@ -180,10 +178,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         )
     record["versions"] = {OURS: " and ".join(code)}
     print(page.conduit_section(record))
-    if options.page:
-        page.write("restarts", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish("restarts", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,8 @@ from examples.conduit.conduit import Article, Conduit
 from paxos import typed
 
 MIGRATED = " (migrated)"
+# Not in the migration: one that passes a module to a function is not rehearsed in the background.
+HAS_CONVERT_EACH = hasattr(typed, "convert_each")
 
 
 @dataclass
@@ -64,7 +66,7 @@ def upgrade(article: Article) -> Article:
 
 
 def migrate(db: Conduit, at: paxos.Stamp) -> None:
-    if hasattr(typed, "convert_each"):
+    if HAS_CONVERT_EACH:
         db.articles = typed.convert_each(db.articles, upgrade)
     else:
         db.articles = {slug: upgrade(article) for slug, article in db.articles.items()}

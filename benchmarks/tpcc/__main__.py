@@ -7,7 +7,6 @@ SQLite's, or if its final rows are inconsistent or incomplete.
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Iterator, Sequence
 from importlib import metadata
 from importlib.util import find_spec
@@ -81,10 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     except ClusterFailed as error:
         raise SystemExit(str(error)) from None
     print(page.tpcc_section(record))
-    if options.page:
-        page.write("tpcc", record)
-    if record["failures"]:
-        sys.exit(1)
+    page.finish("tpcc", record, updates_pages=options.page)
 
 
 if __name__ == "__main__":

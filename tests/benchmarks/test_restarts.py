@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from benchmarks.peers import page
+from benchmarks.restarts import machines
 
 
 def run_table(*arguments):
@@ -20,6 +21,11 @@ def run_table(*arguments):
     assert ended.returncode == 0, ended.stderr
     rows = [line.strip("| ").split(" | ") for line in ended.stdout.splitlines() if "| " in line]
     return {row[0]: row[1:] for row in rows}
+
+
+def test_migration_of_the_blog_is_rehearsed_in_the_background():
+    generation = machines.migrated()._generation
+    assert generation.place_migration(2, generation).allows_thread
 
 
 @pytest.mark.nightly
