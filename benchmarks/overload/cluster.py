@@ -34,8 +34,14 @@ class Cluster(Protocol):
     async def small_write(self) -> None:
         """Write a small value through the separate client, and retry until that succeeds."""
 
-    async def bulk_writes(self, node: int, count: int, in_flight: int) -> Counter[str]:
+    async def bulk_writes(self, node: int, count: int, in_flight: int, size: int) -> Counter[str]:
         """Write large values at a member, and return the outcomes."""
+
+    async def kill(self, node: int) -> None:
+        """End a member with SIGKILL. Its own lock does not count as lost."""
+
+    async def start(self, node: int) -> None:
+        """Start a killed member again."""
 
     async def settle(self) -> None:
         """Wait until every member has caught up, and has renewed or replaced its lease.

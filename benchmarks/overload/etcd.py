@@ -19,7 +19,7 @@ from benchmarks.children import ClusterFailed, children
 from benchmarks.embedded import NODES
 from benchmarks.overload.cluster import POLL_S, RECOVERY_TIMEOUT_S, Incidents
 from benchmarks.overload.links import Hosts
-from benchmarks.overload.load import BULK_BYTES, PATIENT_TIMEOUT_S, ClosedLoop, Outcome
+from benchmarks.overload.load import PATIENT_TIMEOUT_S, ClosedLoop, Outcome
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.servers import Servers
 from jepsen_like.live.json_connection import ConnectionLost, JsonConnection
@@ -40,7 +40,7 @@ class EtcdMembers:
 
     name = Etcd.name
 
-    def __init__(self, store: _EtcdOnHosts, servers: Servers) -> None:
+    def __init__(self, store: _EtcdOnHosts, servers: Servers, nursery: trio.Nursery) -> None:
         self.hosts = store.hosts
         self._store = store
         self._servers = servers
@@ -48,6 +48,10 @@ class EtcdMembers:
         self._renewed_at = dict.fromkeys(NODES, 0.0)
         self._lost_leases = 0
         self._term = 0
+        self._nursery = nursery
+        self._holders = {node: trio.CancelScope() for node in NODES}
+        for node in NODES:
+            nursery.start_soon(self._hold_lease, node)
 
     async def _post(self, node: int, path: str, **fields: object) -> tuple[Outcome, Any]:
         host, _, port = self._store.endpoints[node - 1].partition(":")
@@ -70,14 +74,15 @@ class EtcdMembers:
         key_text, value = (b64encode(data).decode() for data in (key, os.urandom(size)))
         return (await self._post(node, "kv/put", key=key_text, value=value))[0]
 
-    async def hold_lease(self, node: int) -> None:
-        """Keep a lease alive forever, and count each loss."""
-        while True:
-            outcome, lease = await self._post(node, "lease/grant", TTL=int(DEFAULT_TTL_S))
-            if outcome == "done":
-                await self._renew_until_lost(node, lease["ID"])
-                self._lost_leases += 1
-            await trio.sleep(POLL_S)
+    async def _hold_lease(self, node: int) -> None:
+        """Keep a lease alive until its member is killed, and count each loss."""
+        with self._holders[node]:
+            while True:
+                outcome, lease = await self._post(node, "lease/grant", TTL=int(DEFAULT_TTL_S))
+                if outcome == "done":
+                    await self._renew_until_lost(node, lease["ID"])
+                    self._lost_leases += 1
+                await trio.sleep(POLL_S)
 
     async def _renew_until_lost(self, node: int, lease: str) -> None:
         """Like etcd's Go client, give up if no renewal has been confirmed for a whole lease."""
@@ -107,13 +112,25 @@ class EtcdMembers:
                 await trio.sleep(POLL_S)
         raise ClusterFailed(f"etcd: no write succeeded in {RECOVERY_TIMEOUT_S:.0f} s")
 
-    async def bulk_writes(self, node: int, count: int, in_flight: int) -> Counter[str]:
+    async def bulk_writes(self, node: int, count: int, in_flight: int, size: int) -> Counter[str]:
         """See ``Cluster``."""
-        loop = ClosedLoop(partial(self._put, node, b"bulk", BULK_BYTES), count)
+        loop = ClosedLoop(partial(self._put, node, b"bulk", size), count)
         async with trio.open_nursery() as nursery:
             for _ in range(in_flight):
                 nursery.start_soon(loop.run)
         return loop.outcomes
+
+    async def kill(self, node: int) -> None:
+        """See ``Cluster``."""
+        self._holders[node].cancel()
+        await trio.to_thread.run_sync(self._servers.kill, node - 1)
+
+    async def start(self, node: int) -> None:
+        """See ``Cluster``."""
+        self._servers.start(node - 1)
+        await trio.to_thread.run_sync(self._servers.applied, node - 1)
+        self._holders[node] = trio.CancelScope()
+        self._nursery.start_soon(self._hold_lease, node)
 
     async def settle(self) -> None:
         """See ``Cluster``."""
@@ -121,7 +138,7 @@ class EtcdMembers:
         index = await trio.to_thread.run_sync(self._servers.applied, await self.leader() - 1)
         for node in NODES:
             await trio.to_thread.run_sync(self._servers.wait_until_applied, node - 1, index)
-        # If no renewal comes, ``hold_lease`` counts a lost lease. That is a result, not a failure.
+        # If no renewal comes, ``_hold_lease`` counts a lost lease. That is a result, not a failure.
         while min(self._renewed_at.values()) < began:
             if trio.current_time() > began + RECOVERY_TIMEOUT_S:
                 return
@@ -140,10 +157,9 @@ async def open_etcd(parent: Path) -> AsyncIterator[EtcdMembers]:
     """Run three members, with their data below ``parent``."""
     with children(Etcd.name, parent) as owned:
         store = _EtcdOnHosts(owned.directory, Hosts())
-        members = EtcdMembers(store, await trio.to_thread.run_sync(Servers, store, owned))
+        servers = await trio.to_thread.run_sync(Servers, store, owned)
         async with trio.open_nursery() as nursery:
-            for node in NODES:
-                nursery.start_soon(members.hold_lease, node)
+            members = EtcdMembers(store, servers, nursery)
             await members.settle()
             yield members
             nursery.cancel_scope.cancel()

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
@@ -50,14 +50,16 @@ class Hosts:
         return [*self._network.prefix(node), *command]
 
     @contextmanager
-    def limited(self, mbit_per_s: int) -> Iterator[None]:
-        """Limit each direction between any two hosts inside the context."""
+    def limited(
+        self, mbit_per_s: float, is_limited: Callable[[int, int], bool] = lambda *_: True
+    ) -> Iterator[None]:
+        """Limit links inside the context. ``is_limited`` selects them by sender and receiver."""
         rate = f"{mbit_per_s}mbit"
         # The bucket holds 10 ms of traffic, because timers are late on a busy machine.
-        bucket = f"burst {max(3000, mbit_per_s * 1250)}"
+        bucket = f"burst {max(3000, round(mbit_per_s * 1250))}"
         for node in NODES:
             commands = ["qdisc add dev eth0 root handle 1: htb"]
-            for peer in (each for each in NODES if each != node):
+            for peer in (each for each in NODES if each != node and is_limited(node, each)):
                 # The class only separates the peers. Unlike htb, tbf splits offloaded segments.
                 commands += [
                     f"class add dev eth0 parent 1: classid 1:{peer} htb rate 10gbit quantum 65536",

@@ -106,9 +106,17 @@ class Services:
         )
         return Counter(response["outcomes"])
 
-    async def bulk_writes(self, node: int, count: int, in_flight: int) -> Counter[str]:
+    async def bulk_writes(self, node: int, count: int, in_flight: int, size: int) -> Counter[str]:
         """See ``Cluster``."""
-        return await self.load(node, "bulk", in_flight=in_flight, count=count)
+        return await self.load(node, "bulk", (size,), in_flight, count=count)
+
+    async def kill(self, node: int) -> None:
+        """See ``Cluster``."""
+        await self.processes.kill(node)
+
+    async def start(self, node: int) -> None:
+        """See ``Cluster``."""
+        await self.processes.start(node)
 
     async def open_accounts(self) -> None:
         """Create the records to scan, unless they exist."""

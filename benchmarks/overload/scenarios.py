@@ -32,7 +32,15 @@ BULK_S = 12.0
 BULK_WRITES_MIN = 10
 """A follower's first write crosses two links in a row, which would dominate a shorter run."""
 
+DEGRADED_S = 20.0
+"""How long a cluster must work beside a bad link. A longer outage would end with the fault."""
+
+TRICKLE_MBIT_PER_S, SLOW_FOLLOWER_MBIT_PER_S = 0.064, 2
+IMPORT_WRITES, IMPORT_BYTES = 100, 100_000
+
 FAILOVER_S_MAX = 0.3
+TRICKLE_WAIT_S_MAX = 5.0
+SLOW_FOLLOWER_WAIT_S_MAX = 4.0
 HUNG_LEADER_WAIT_S_MAX = 3.0
 SCAN_WAIT_S_MAX = 0.25
 PAUSE_RATIO_MAX = 1.5
@@ -137,12 +145,40 @@ async def _bulk_writes(mbit_per_s: int, role: str, cluster: Cluster) -> Measurem
     with cluster.hosts.limited(mbit_per_s):
         async with measuring(cluster) as measurement:
             began = trio.current_time()
-            measurement.outcomes = await cluster.bulk_writes(node, count, BULK_IN_FLIGHT)
+            measurement.outcomes = await cluster.bulk_writes(
+                node, count, BULK_IN_FLIGHT, BULK_BYTES
+            )
             elapsed_s = trio.current_time() - began
     measurement.link_ratio = measurement.outcomes["done"] * write_s / elapsed_s
     return measurement
 
 
+async def _trickling_leader(cluster: Cluster) -> Measurement:
+    leader, node = await cluster.leader(), await _follower(cluster)
+
+    async def write() -> None:
+        measurement.outcomes = await cluster.bulk_writes(node, 1, 1, BULK_BYTES)
+
+    async with measuring(cluster) as measurement, trio.open_nursery() as nursery:
+        with cluster.hosts.limited(TRICKLE_MBIT_PER_S, lambda sender, _: sender == leader):
+            nursery.start_soon(write)
+            await trio.sleep(DEGRADED_S)
+    return measurement
+
+
+async def _slow_follower(cluster: Cluster) -> Measurement:
+    leader = await cluster.leader()
+    near, far = (node for node in NODES if node != leader)
+    async with measuring(cluster) as measurement:
+        with cluster.hosts.limited(SLOW_FOLLOWER_MBIT_PER_S, lambda *ends: far in ends):
+            measurement.outcomes = await cluster.bulk_writes(leader, IMPORT_WRITES, 1, IMPORT_BYTES)
+            await cluster.kill(near)
+            await trio.sleep(DEGRADED_S)
+        await cluster.start(near)
+    return measurement
+
+
+_degraded = partial(Scenario, "degraded", includes_etcd=True)
 _failover = partial(Scenario, "failover", is_fault=True)
 _scan = partial(Scenario, "scans", needs_cores=True, wait_s_max=SCAN_WAIT_S_MAX)
 
@@ -152,6 +188,15 @@ SCENARIOS = (
     _failover("SIGSTOP of the leader", _stop_leader, wait_s_max=HUNG_LEADER_WAIT_S_MAX),
     _failover("the leader hangs in a command", _hang_leader, wait_s_max=HUNG_LEADER_WAIT_S_MAX),
     Scenario("migration", f"a migration of {MIGRATION_S:g} s", _migrate, needs_cores=True),
+    _degraded(
+        "the leader's uplink has 64 kbit/s",
+        _trickling_leader,
+        is_fault=True,
+        wait_s_max=TRICKLE_WAIT_S_MAX,
+    ),
+    _degraded(
+        "only a follower at 2 Mbit/s is left", _slow_follower, wait_s_max=SLOW_FOLLOWER_WAIT_S_MAX
+    ),
     Scenario("commands", "a command of 5 s", partial(_slow_commands, 1, 5.0)),
     Scenario("commands", "4,000 commands of 3 ms", partial(_slow_commands, 4000, 0.003)),
     Scenario("commands", "300 commands of 30 ms", partial(_slow_commands, 300, 0.03)),

@@ -18,7 +18,7 @@ import structlog
 
 import paxos
 from benchmarks.overload import ledger
-from benchmarks.overload.load import BULK_BYTES, PATIENT_TIMEOUT_S, ClosedLoop, Outcome
+from benchmarks.overload.load import PATIENT_TIMEOUT_S, ClosedLoop, Outcome
 from paxos import typed
 from paxos.cluster.machines import MachineFactory
 from paxos.logging.setup import configure
@@ -80,7 +80,7 @@ class Service:
             case "sleep":
                 await client.submit(ledger.Sleep(*arguments))
             case "bulk":
-                await client.submit(ledger.Attach(os.urandom(BULK_BYTES)), timeout=timeout)
+                await client.submit(ledger.Attach(os.urandom(*arguments)), timeout=timeout)
             case "scan":
                 await client.read(ledger.Total(), timeout=timeout)
             case "render":
