@@ -11,7 +11,7 @@ import pytest
 from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.invariants import InvariantMonitor, Violation
 from jepsen_like.workload.registers import REGISTERS_MACHINE, make_machines, operation
-from paxos.core.config import Configuration, Configurations
+from paxos.core.config import Change, Configuration, Configurations, Member
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import (
@@ -37,6 +37,12 @@ from paxos.core.replica import Replica
 from paxos.core.state_machine import Stamp
 
 VOTERS = tuple(Voter(node, node * 11) for node in (1, 2, 3))
+NEW = Voter(4, 44)
+JOINED = Configuration(
+    2,
+    Quorums.majority((*VOTERS, NEW)),
+    tuple(Member(*voter) for voter in (*VOTERS, NEW)),
+)
 ONE, TWO = Value(1, b"one"), Value(1, b"two")
 LOW, HIGH = Ballot(1, 1), Ballot(2, 2)
 
@@ -110,6 +116,16 @@ class ScriptedCluster:
         self.checks.machines.on_apply(
             self.facts[node], REGISTERS_MACHINE, at, command, result, False
         )
+
+
+def choose_change(stage: ScriptedCluster, slot: int, configuration: Configuration) -> None:
+    """Let a change of the configuration be chosen, whose new voters have caught up."""
+    for voter in configuration.voters:
+        answer = HeartbeatAnswer(1, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0)
+        stage.arrives(1, voter, answer)
+    for below in range(stage.checks.ledger.chosen_through + 1, slot):
+        stage.chooses(LOW, below, Value(below, b"%d" % below))
+    stage.chooses(LOW, slot, Value(None, b"", Change(configuration)))
 
 
 @contextmanager

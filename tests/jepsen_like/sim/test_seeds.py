@@ -1,15 +1,17 @@
 """The production code violates no invariant in any simulator profile, in three tiers of seeds.
 
-Every CI run has the first seeds from 0, because the mutants search from 0 and most are found there,
-and the regression seeds. The batches after them rotate. The nightly run moves the batches by
-``first_seed``, and alone requires the rare coverage points, which take thousands of seeds.
+Every CI run has the first seeds from 0, because the mutants search from 0 and most are found there.
+The batches after them rotate. The nightly run moves the batches by ``first_seed``, and alone
+requires the rare coverage points, which take thousands of seeds.
+
+A seed that finds a bug is not kept here, because the next protocol change makes it miss the bug.
+Script its state instead, as the tests in ``invariants`` and ``tests/core/scenarios`` do.
 """
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from dataclasses import replace
 from typing import Any, NamedTuple
 
 import pytest
@@ -17,14 +19,7 @@ from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import STANDALONE_PROFILES, simulate_command
 from jepsen_like.sim.coverage import REQUIRED_POINTS
-from jepsen_like.sim.plan import (
-    FAULT_EFFECT_NAMES,
-    PROFILES,
-    generate_plan,
-    generate_profile_plan,
-    without_slow_work,
-)
-from jepsen_like.sim.simulation import simulate
+from jepsen_like.sim.plan import FAULT_EFFECT_NAMES, PROFILES
 from jepsen_like.sim.sweep import LONG_SWEEP_SEEDS
 
 
@@ -80,39 +75,6 @@ def test_first_seeds_violate_no_invariant(profile):
     summary = sweep_without_violation(profile, 0, SEEDS[profile].gate)
     if profile == "swarm":  # the coverage targets are averages, which need many seeds
         assert (summary["status"], summary["shortfalls"]) == (0, [])
-
-
-@pytest.mark.slow
-@pytest.mark.gate
-@pytest.mark.parametrize(
-    ("profile", "seed"),
-    [
-        pytest.param("churn", 543, id="disk-is-lost-after-its-voter-answered-for-it"),
-        pytest.param("churn", 2257, id="batch-that-a-run-repeats-rots"),
-        pytest.param("churn", 3934, id="administrator-dials-when-faults-end"),
-        pytest.param("churn", 2815, id="part-of-a-promise-follows-the-whole"),
-        pytest.param("swarm", 2702, id="confirmed-read-waits-across-a-membership-change"),
-        pytest.param("swarm", 3290, id="chosen-value-in-doubt"),
-        pytest.param("swarm", 13992, id="disk-of-a-voter-that-knew-is-lost"),
-        pytest.param("swarm", 5855, id="client-exceeds-the-read-limit-of-a-high-latency-replica"),
-        pytest.param("locks", 1847, id="leader-learns-a-later-timestamp-between-proposals"),
-        pytest.param("rights", 1310, id="idle-sessions-fill-the-table"),
-    ],
-)
-def test_regression_seed_violates_no_invariant(profile, seed):
-    # These seeds reach their states only with the timing that they had when they failed.
-    plan = replace(without_slow_work(generate_profile_plan(profile, seed)), duels=True)
-    outcome = simulate(seed, plan=plan)
-    assert outcome.number is None, outcome.text
-
-
-@pytest.mark.parametrize("seed", [2702, 3290, 13992, 5855])
-def test_regression_seed_still_has_equal_links(seed):
-    assert not generate_plan(seed).link_spread_s
-
-
-def test_regression_seed_of_the_read_limit_still_has_a_low_limit():
-    assert generate_plan(5855).limits.reads_max == 2
 
 
 @pytest.mark.slow

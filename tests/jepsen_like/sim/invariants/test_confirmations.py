@@ -7,7 +7,15 @@ from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.effects import Reply
 from paxos.core.events import ReadsRequested
 from paxos.core.messages import HeartbeatAnswer, Level, Read, ReadAnswer, Status
-from tests.jepsen_like.sim.scripted_cluster import HIGH, VOTERS, ScriptedCluster, violates
+from tests.jepsen_like.sim.scripted_cluster import (
+    HIGH,
+    JOINED,
+    LOW,
+    VOTERS,
+    ScriptedCluster,
+    choose_change,
+    violates,
+)
 
 CLIENT = 1
 EVENT = ReadsRequested([(CLIENT, Read(1, Level.LINEARIZABLE, REGISTERS_MACHINE, b"", 0))])
@@ -69,6 +77,33 @@ def test_checker_detects_read_that_counts_the_vote_of_a_preempted_leader(
 def test_checker_detects_read_that_misses_an_applied_slot(stage: ScriptedCluster) -> None:
     stage.facts[3].applied_through = 5
     read_comes(stage)
+    stage.confirms(ANSWER)
+    with violates(11):
+        read_is_answered(stage)
+
+
+def decide_a_fourth_voter(stage: ScriptedCluster) -> None:
+    """Let the leader learn of a configuration in which nodes 1 and 2 are no quorum."""
+    choose_change(stage, 1, JOINED)
+    stage.facts[1].decided_through = 1
+
+
+def test_checker_accepts_confirmed_read_that_waits_across_a_membership_change(
+    stage: ScriptedCluster,
+) -> None:
+    stage.wins(LOW)
+    read_comes(stage)
+    stage.confirms(ANSWER)
+    decide_a_fourth_voter(stage)
+    read_is_answered(stage)
+
+
+def test_checker_detects_read_confirmed_by_the_old_quorum_after_a_membership_change(
+    stage: ScriptedCluster,
+) -> None:
+    stage.wins(LOW)
+    read_comes(stage)
+    decide_a_fourth_voter(stage)
     stage.confirms(ANSWER)
     with violates(11):
         read_is_answered(stage)

@@ -8,7 +8,7 @@ import pytest
 
 from jepsen_like.sim.invariants import ObservedNodeState
 from paxos.core.config import Change, Configuration, Governing, Member, Part
-from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import DecidedRecord, Held, IssuedRecord, Recovered
 from paxos.core.consensus.value import Value
@@ -17,7 +17,6 @@ from paxos.core.events import AdminRequested, SnapshotFetched
 from paxos.core.ids import Voter
 from paxos.core.messages import (
     AdminAnswer,
-    HeartbeatAnswer,
     Promise,
     Reconfigure,
     Settled,
@@ -27,37 +26,24 @@ from paxos.core.messages import (
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from tests.jepsen_like.sim.scripted_cluster import (
     HIGH,
+    JOINED,
     LOW,
+    NEW,
     ONE,
     TWO,
     VOTERS,
     ScriptedCluster,
+    choose_change,
     violates,
 )
 
-NEW = Voter(4, 44)
 INITIAL_CONFIGURATION = Configuration(1, Quorums.majority(VOTERS))
-JOINED = Configuration(
-    2,
-    Quorums.majority((*VOTERS, NEW)),
-    tuple(Member(*voter) for voter in (*VOTERS, NEW)),
-)
 NAME = SnapshotName(3, 100, b"a" * 16)
 
 
 def head(through: int, *governing: Governing) -> SnapshotHead:
     """Return the head of a snapshot."""
     return SnapshotHead(through, 1, 1, b"", governing or (Governing(1, INITIAL_CONFIGURATION),))
-
-
-def choose_change(stage: ScriptedCluster, slot: int, configuration: Configuration) -> None:
-    """Let a change of the configuration be chosen, whose new voters have caught up."""
-    for voter in configuration.voters:
-        answer = HeartbeatAnswer(1, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0)
-        stage.arrives(1, voter, answer)
-    for below in range(stage.checks.ledger.chosen_through + 1, slot):
-        stage.chooses(LOW, below, Value(below, b"%d" % below))
-    stage.chooses(LOW, slot, Value(None, b"", Change(configuration)))
 
 
 @pytest.fixture
@@ -282,6 +268,20 @@ def test_checker_detects_settled_message_sent_before_the_slots_are_durable(
     stage.leaves(2, Settled(4))
     with violates(7):
         stage.leaves(2, Settled(5))
+
+
+def test_voter_whose_disk_is_lost_joins_no_quorum_that_misses_a_decision(
+    stage: ScriptedCluster,
+) -> None:
+    voters = (*VOTERS[1:], NEW)
+    choose_change(stage, 1, Configuration(2, Quorums.majority(voters)))
+    stage.checks.add(NEW).snapshot_through = stage.facts[2].snapshot_through = 1
+    stage.facts[1].on_wipe()  # it was removed, so the slot depends on the new voters
+    stage.checks.add(Voter(2, 99))  # node 2 returns with an empty disk
+    stage.checks.check_recoverable()  # nodes 3 and 4 are the only quorum, and node 4 has the slot
+    stage.checks.facts[NEW.node].on_wipe()
+    with violates(10):
+        stage.checks.check_recoverable()
 
 
 def test_voter_wiped_after_confirming_a_change_still_counts_toward_it(
