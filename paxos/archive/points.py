@@ -16,6 +16,8 @@ Point = int | datetime | str
 
 LATEST = "latest"
 
+REVERT_ACL_SUFFIX = ",revert-acl"
+
 
 class SlotOrTime(NamedTuple):
     """A slot, or else a time in microseconds since 1970."""
@@ -44,10 +46,12 @@ class RestoreRequest(NamedTuple):
     Attributes:
         cluster: The ID of a cluster in the archive, or "" to follow the lineage.
         until: A slot or a time, or None for the end.
+        reverts_acl: Whether later changes of the ACL are undone too.
     """
 
     cluster: str = ""
     until: str | None = None
+    reverts_acl: bool = False
 
     @property
     def key(self) -> str:
@@ -62,10 +66,12 @@ class RestoreRequest(NamedTuple):
 def parse_restore_setting(text: str) -> RestoreRequest:
     """Parse ``latest``, a time or a slot, which may follow a cluster ID and a slash.
 
+    ``REVERT_ACL_SUFFIX`` may follow it.
+
     Raises:
         ConfigurationInvalid: The text is invalid.
     """
-    cluster, _, point = text.rpartition("/")
+    cluster, _, point = text.removesuffix(REVERT_ACL_SUFFIX).rpartition("/")
     try:
         if not text.isprintable() or (cluster and not CLUSTER_ID_PATTERN.fullmatch(cluster)):
             raise HistoryUnavailable("the archive's location belongs in PAXOS_ARCHIVE")
@@ -74,6 +80,8 @@ def parse_restore_setting(text: str) -> RestoreRequest:
     except HistoryUnavailable as error:
         raise ConfigurationInvalid(
             f"restore (PAXOS_RESTORE) has {text!r}: {error}. Give {LATEST}, a time or a slot, or"
-            f" name a cluster too: CLUSTER_ID/{LATEST}"
+            f" name a cluster too: CLUSTER_ID/{LATEST}. Only {REVERT_ACL_SUFFIX!r} may follow"
         ) from error
-    return RestoreRequest(cluster, None if point == LATEST else point)
+    return RestoreRequest(
+        cluster, None if point == LATEST else point, text.endswith(REVERT_ACL_SUFFIX)
+    )

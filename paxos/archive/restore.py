@@ -7,20 +7,19 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from paxos.archive.errors import HistoryCorrupt, HistoryDiffers, HistoryUnavailable
+from paxos.archive.errors import HistoryDiffers, HistoryUnavailable
 from paxos.archive.points import RestoreRequest
 from paxos.archive.replay import Replay
+from paxos.archive.sequel import Sequel
 from paxos.archive.timeline import Timeline
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid, load_machine
-from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.ids import Slot
-from paxos.core.serving.policy import ARCHIVE, REVOKED, Policy, Rule
+from paxos.core.serving.policy import ARCHIVE, Rule
 from paxos.core.serving.roster import ROSTER_NAME
-from paxos.core.serving.sessions import SessionTable
-from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.operations.bootstrap import Ancestry, skip_numbers
+from paxos.operations.protection import CarryOver
 
 MachineMaker = Callable[[], StateMachine]
 
@@ -32,11 +31,13 @@ class RestoredState(NamedTuple):
         replay: Holds the state.
         template: The settings of that time, with the state machines that the cluster then ran.
         ancestry: What the new cluster's origin is derived from.
+        carry_over: The protection of later times.
     """
 
     replay: Replay
     template: ClusterFile
     ancestry: Ancestry
+    carry_over: CarryOver
 
 
 def replay_archive(
@@ -85,10 +86,21 @@ def replay_archive(
         raise missing  # only a roster shows that the cluster did not run it yet
     skip_numbers(versions.running)
     machines = {n: locations.get(n, "") for n in makers if n in versions.running or n in wanted}
-    ancestry = ancestry_of(timeline, slot, request)
-    if source.tls is not None:
-        ancestry = ancestry._replace(revocations=_later_revocations(timeline, slot))
-    return RestoredState(replay, replace(template, machines=machines), ancestry)
+    sequel = Sequel(source.cluster.lineage, slot)
+    sequel.read_catalog(source.catalog)
+    if source.archived:
+        root, policy = source.archived.archive.root, replay.executor.policy
+        if request.cluster:  # the catalog may then lack its successors
+            sequel.read_archives([root])
+        if Rule(ARCHIVE, root) in policy.overridden:
+            sequel.read_archives([policy.archive])
+    carry_over = sequel.carry_over(reverts_acl=request.reverts_acl)
+    return RestoredState(
+        replay,
+        replace(template, machines=machines),
+        ancestry_of(timeline, slot, request),
+        carry_over,
+    )
 
 
 def ancestry_of(timeline: Timeline, slot: Slot, request: RestoreRequest) -> Ancestry:
@@ -108,36 +120,6 @@ def _require_current(location: str, replay: Replay) -> None:
             f" {'Restore from the new location. ' if policy.archive else ''}To accept their loss,"
             " give that slot as the point to restore"
         )
-
-
-def _later_revocations(timeline: Timeline, slot: Slot) -> frozenset[Rule]:
-    """Return the revocations in the newest snapshots that follow ``slot``, also of successors.
-
-    A stolen key stays stolen when the data goes back. A snapshot follows each revocation.
-    """
-    source = timeline.source
-    rules: set[Rule] = set()
-    for cluster in source.line:
-        if cluster.lineage.rank < source.cluster.lineage.rank:
-            continue
-        after = slot if cluster is source.archived else 0
-        snapshots = [each for each in cluster.files if each.is_snapshot and each.last > after]
-        for file in sorted(snapshots, reverse=True):
-            try:
-                rules |= _read_policy(cluster.archive.open_snapshot(file)).rules
-                break
-            except (HistoryCorrupt, SnapshotInvalid) as error:
-                timeline.skipped.append(f"{file.key}, which may have later revocations: {error}")
-    return frozenset(rule for rule in rules if rule.kind == REVOKED)
-
-
-def _read_policy(snapshot: Snapshot) -> Policy:
-    # A snapshot is verified only once all its parts have been read.
-    chunks = [part.chunk for part in snapshot.parts() if part.section == SESSIONS_SECTION]
-    table = SessionTable(1)
-    if chunks:
-        table.restore(chunks)
-    return table.policy
 
 
 def _find_makers(

@@ -94,7 +94,7 @@ class SnapshotUploads:
             uploads.required_slot,
             view.version_slot,  # later times then need only the new code
             view.purge_slot,  # what precedes it expires only once a snapshot has replaced it
-            view.revocation_slot,  # a restore of an earlier time reads the revocations there
+            view.revocation_slot,  # a restore then finds the revocations despite a gap in the log
         )
         if not uploads.is_uploading:
             self.damage = ""

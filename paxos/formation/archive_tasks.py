@@ -15,6 +15,7 @@ from paxos.archive.restore import MachineMaker, replay_archive
 from paxos.archive.timeline import Timeline
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.core.errors import PaxosError
+from paxos.core.snapshot import Snapshot
 from paxos.formation import restoration
 from paxos.formation.messages import BootstrapRecord, printable
 from paxos.formation.placement import Placement
@@ -88,6 +89,7 @@ async def restore_node(
             has_skipped_numbers=True,
             ancestry=state.ancestry,
             makers=makers,
+            carry_over=state.carry_over,
         )
         logger().warning(
             "archive replayed",
@@ -95,7 +97,13 @@ async def restore_node(
             through=state.replay.position,
             corrupt_files=timeline.skipped,
         )
-        return partial(create_restored_log, state.replay.snapshot(), plan, entry, local.tls)
+        return partial(create_log, state.replay.snapshot(), plan)
+
+    def create_log(snapshot: Snapshot, plan: BootstrapPlan) -> ClusterFile:
+        file = create_restored_log(snapshot, plan, entry, local.tls)
+        if notes := plan.carry_over.notes:
+            logger().warning("protection carried over", notes=notes)
+        return file
 
     try:
         # The thread that writes must end before the directory is unlocked.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from paxos.archive.catalog import ArchivedCluster, choose_cluster, line_of
 from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
 from paxos.archive.owner import OWNER_KEY
-from paxos.archive.points import LATEST, RestoreRequest, parse_point
+from paxos.archive.points import LATEST, REVERT_ACL_SUFFIX, RestoreRequest, parse_point
 from paxos.core.errors import PaxosError
 from paxos.formation.messages import printable
 from paxos.formation.placement import Placement
@@ -56,6 +56,7 @@ def choose_for_node(
         if not request.cluster:  # the same point, in a spelling that nobody has left set
             chosen = _choose(clusters, placement, request).lineage.cluster
             override = f"set PAXOS_RESTORE={chosen}/{request.until}"
+            override += REVERT_ACL_SUFFIX * request.reverts_acl
         raise HistoryUnavailable(
             f"{use}. To keep its data, set PAXOS_RESTORE={LATEST}. To have the later writes"
             f" discarded and that point restored, {override}"

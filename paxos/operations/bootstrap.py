@@ -9,8 +9,9 @@
   messages are rejected. Each new log starts at the slot after the snapshot.
 - Sessions are dropped and their IDs are never reused. An old client's in-flight request ends with
   an unknown outcome, and never receives another client's result.
-- In a secure cluster the ACL is restored, and the new cluster's first administrator is added to it.
+- In a secure cluster the ACL is restored, and the administrator of a new CA is added to it.
   A cluster without authentication gets no ACL.
+- Later protection carries over; see ``paxos.operations.protection``.
 - The cluster file records the origin; see ``paxos.cluster.lineage``.
 """
 
@@ -40,12 +41,12 @@ from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
 from paxos.core.serving import hooks, roster
-from paxos.core.serving.policy import Rule
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.serving.versions import VERSIONS_SECTION, ActiveVersion, VersionRegistry
 from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
 from paxos.operations.membership_plans import DirectoryTaken
+from paxos.operations.protection import CarryOver
 from paxos.security.authority import INITIAL_ADMIN_NAME, INITIAL_SETTINGS, TLS_DIRECTORY, Authority
 from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
 from paxos.storage.base import DirectoryInUse
@@ -71,14 +72,12 @@ class Ancestry(NamedTuple):
         is_current: Whether the state is its latest, and so has its latest members.
         line: The other known clusters of its line.
         point: The time or slot that the operator asked for, if any.
-        revocations: Those that it has made after the state.
     """
 
     parent: ClusterFile
     is_current: bool = True
     line: Sequence[Lineage] = ()
     point: str = ""
-    revocations: frozenset[Rule] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +96,7 @@ class BootstrapPlan:
         has_skipped_numbers: Whether the caller has called ``skip_numbers`` on its state machines.
         ancestry: The old cluster, if that is not ``template``.
         makers: Creates each state machine. None loads the classes in ``template``.
+        carry_over: The protection of the times after the state. It receives the notes about it.
     """
 
     directory: Path
@@ -108,6 +108,7 @@ class BootstrapPlan:
     has_skipped_numbers: bool = False
     ancestry: Ancestry | None = None
     makers: Mapping[str, Callable[[], StateMachine]] | None = None
+    carry_over: CarryOver = field(default_factory=CarryOver)
 
 
 def bootstrap_from_snapshot(
@@ -307,7 +308,10 @@ def _assign_http_addresses(
 
 
 def _initial_state(cluster: ClusterFile, state: Snapshot, plan: BootstrapPlan) -> Snapshot:
-    head = state.head._replace(governing=(Governing(1, cluster.configurations().latest),))
+    # The cluster file need not record a hold, because every member starts from this snapshot.
+    is_held = plan.carry_over.holds_versions(state.head)
+    configuration = replace(cluster.configurations().latest, holds_versions=is_held)
+    head = state.head._replace(governing=(Governing(1, configuration),))
     return Snapshot(head, lambda: _initial_parts(cluster, state, plan))
 
 
@@ -329,7 +333,7 @@ def _initial_parts(
     else:
         machines = {name: plan.makers[name]() for name in cluster.machines}
     remaining, versions = sorted(machines), VersionRegistry(machines)
-    old_parts = _strip_sessions(state, plan, cluster)
+    old_parts = _inherited_parts(state, plan, cluster)
     for section, parts in groupby(
         _register_machine_names(old_parts, machines), key=attrgetter("section")
     ):
@@ -413,29 +417,36 @@ def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
         ) from error
 
 
-def _strip_sessions(
+def _inherited_parts(
     state: Snapshot, plan: BootstrapPlan, cluster: ClusterFile
 ) -> Iterator[SnapshotPart]:
-    acl = plan.acl
-    for section, parts in groupby(state.parts(), key=attrgetter("section")):
-        if section == ACCESS:
-            acl.restore(part.chunk for part in parts)
-            if cluster.tls is not None:
-                acl.name_administrator(INITIAL_ADMIN_NAME)
-                yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
-            continue
-        if section != SESSIONS_SECTION:
-            yield from parts
-            continue
+    """Yield the parts of the old state, without its sessions and with the later protection."""
+    chunks: dict[str, list[bytes]] = {SESSIONS_SECTION: [], ACCESS: []}
+    parts = iter(state.parts())
+    for part in parts:
+        if part.section not in chunks:
+            parts = chain([part], parts)
+            break
+        chunks[part.section].append(part.chunk)
+    if chunks[SESSIONS_SECTION]:
         table = SessionTable(1)
-        table.restore(part.chunk for part in parts)
+        table.restore(chunks[SESSIONS_SECTION])
+        table.policy = plan.carry_over.tighten_policy(table.policy, state.head.through)
         is_successor = cluster.origin is not None and cluster.origin.is_successor
         table.clear(SESSION_IDS_SKIPPED, is_successor=is_successor)
-        if plan.ancestry and plan.ancestry.revocations:
-            policy = table.policy.tightened(plan.ancestry.revocations)
-            table.policy = replace(policy, slot=state.head.through)
-        for chunk in table.chunks():
-            yield SnapshotPart(SESSIONS_SECTION, chunk)
+        yield from (SnapshotPart(SESSIONS_SECTION, chunk) for chunk in table.chunks())
+    acl = plan.acl
+    acl.restore(chunks[ACCESS])
+    if cluster.tls is not None:
+        plan.carry_over.tighten_acl(acl, state.head)
+        if acl.grants:
+            # Under the old CA, that name may be one whose permissions were revoked.
+            if cluster.tls == INITIAL_SETTINGS:
+                acl.name_administrator(INITIAL_ADMIN_NAME)
+            yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
+    elif any(each.acl.grants for each in plan.carry_over.later):
+        plan.carry_over.notes.append("the later ACL is NOT kept, because this cluster has no TLS")
+    yield from parts
 
 
 def _open_snapshot(path: Path, size: int) -> Snapshot:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -168,14 +169,26 @@ def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], No
     metavar="FILE",
     help="Take state machines and limits from this cluster.toml instead of the one in the backup.",
 )
+@click.option(
+    "--revert-acl",
+    is_flag=True,
+    help="Restore the ACL of that time too, to undo a wrong revocation. Every token and permission "
+    "that was revoked since then becomes valid again.",
+)
 @json_option
 def restore(
-    spec: ClusterSpec, *, source: str, until: str | None, like: Path | None, as_json: bool
+    spec: ClusterSpec,
+    *,
+    source: str,
+    until: str | None,
+    like: Path | None,
+    revert_acl: bool,
+    as_json: bool,
 ) -> None:
     """Bootstrap a new cluster from an archive or a backup file.
 
     Creates the cluster in DIR. SOURCE is the value of PAXOS_ARCHIVE, or a file from `paxos backup`.
-    The new cluster has its own ID and data directories, so it rejects nodes and clients of the old
+    The new cluster has its own ID and data directories, so it rejects the nodes of the old
     cluster. If a file that is needed is corrupt or missing, the command creates nothing, names the
     last time that can be restored, and exits with status 5.
 
@@ -186,9 +199,11 @@ def restore(
     URL. To choose another, append its ID to SOURCE.
 
     Writes acknowledged after the restored state are lost, and their revisions are not reused.
-    Requests still in flight to the old cluster end with an unknown outcome.
+    Requests still in flight to the old cluster end with an unknown outcome. Later revocations, a
+    longer retention and a held upgrade stay in force, if the archive has them.
     """
     from paxos import cluster as cluster_file
+    from paxos.archive.sequel import Sequel, read_snapshot_policy
     from paxos.operations.bootstrap import Ancestry
 
     file = Path(source)
@@ -196,7 +211,9 @@ def restore(
         from paxos.cli.data.history import restore_archive  # lazy: it imports the executor
 
         with show_progress("replaying", as_json) as progress:
-            new_cluster, slot, time = restore_archive(spec, source, until, like, progress)
+            new_cluster, slot, time = restore_archive(
+                spec, source, until, like, progress, reverts_acl=revert_acl
+            )
         if not as_json:
             print_line(f"restored the state of {time} (slot {slot})")
         print_new_cluster(new_cluster, slot, as_json, time=time)
@@ -217,12 +234,16 @@ def restore(
         if parent is None:
             is_same = template.cluster == cluster_id
             parent = template if is_same else ClusterFile(file, cluster_id, (), {})
+        sequel = Sequel(parent.lineage, verified_backup.head.through)
+        policy = read_snapshot_policy(verified_backup.snapshot)
+        sequel.read_archives([os.environ.get("PAXOS_ARCHIVE", "").strip(), policy.archive])
         with show_progress("restoring", as_json) as progress:
             new_cluster = spec.create(
                 verified_backup.snapshot,
                 spec.with_machines(template),
                 progress,
                 ancestry=Ancestry(parent),
+                carry_over=sequel.carry_over(reverts_acl=revert_acl),
             )
     print_new_cluster(new_cluster, verified_backup.head.through, as_json)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import wraps
 from pathlib import Path
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from paxos.core.ids import NodeId
     from paxos.core.snapshot import Snapshot
     from paxos.operations.bootstrap import Ancestry, BootstrapPlan, ProgressCallback
+    from paxos.operations.protection import CarryOver
 
 REPLICAS_MAX = 9
 
@@ -72,6 +73,7 @@ class ClusterSpec:
         *,
         has_skipped_numbers: bool = False,
         ancestry: Ancestry | None = None,
+        carry_over: CarryOver,
     ) -> BootstrapResult:
         """Bootstrap the cluster. It raises the errors of ``bootstrap_from_snapshot``."""
         from paxos.operations.bootstrap import bootstrap_from_snapshot
@@ -81,10 +83,14 @@ class ClusterSpec:
             self.bootstrap_plan(template),
             has_skipped_numbers=has_skipped_numbers,
             ancestry=ancestry,
+            carry_over=carry_over,
         )
         file = bootstrap_from_snapshot(state, plan, progress)
         return BootstrapResult(
-            file, plan.acl, split_by_host(file) if self.has_host_directories else {}
+            file,
+            plan.acl,
+            split_by_host(file) if self.has_host_directories else {},
+            carry_over.notes,
         )
 
 
@@ -95,6 +101,7 @@ class BootstrapResult:
     file: ClusterFile
     acl: AccessControlList
     host_directories: Mapping[NodeId, Path]
+    protection_notes: Sequence[str]
 
 
 def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -187,6 +194,8 @@ def print_new_cluster(
         fields |= {"origin": origin.cluster, "is_successor": origin.is_successor}
         grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
         rights = {"rights": grants} if acl.grants else {}
+        if cluster.protection_notes:
+            fields["protection"] = cluster.protection_notes
         print_json(fields | more_fields | {"nodes": nodes} | rights)
         return
     print_line(
@@ -197,6 +206,8 @@ def print_new_cluster(
         if origin.is_successor
         else f"it is a copy of cluster {origin.cluster}, and can run beside it: they share no URL"
     )
+    for note in cluster.protection_notes:
+        print_line(f"protection: {note}")
     if len(file.nodes) == 1 and not cluster.host_directories:
         data = shlex.quote(str(file.path.parent))
         for line in (

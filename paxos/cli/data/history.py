@@ -82,15 +82,17 @@ def restore_archive(
     until: str | None,
     like: Path | None,
     progress: Callable[[int, int], None],
+    *,
+    reverts_acl: bool,
 ) -> tuple[BootstrapResult, Slot, str]:
     """Create a cluster from an archive. Return it, and the slot and time of its state."""
     with _translate_errors(source):
         require_empty_directory(spec.directory)  # before a replay that may take minutes
         timeline = Timeline(open_archive(source, until, spec.urls))
         _warn_of_other_clusters(timeline)
-        replay, template, ancestry = replay_archive(
+        replay, template, ancestry, carry_over = replay_archive(
             timeline,
-            RestoreRequest(split_location(source)[1], until),
+            RestoreRequest(split_location(source)[1], until, reverts_acl),
             classes=spec.machines,
             like=read_cluster_file(like) if like else None,
             progress=progress,
@@ -100,7 +102,12 @@ def restore_archive(
         if replay.verified_through < slot:
             warn(f"the archive has no results to check after slot {replay.verified_through}")
         cluster = spec.create(
-            replay.snapshot(), template, None, has_skipped_numbers=True, ancestry=ancestry
+            replay.snapshot(),
+            template,
+            None,
+            has_skipped_numbers=True,
+            ancestry=ancestry,
+            carry_over=carry_over,
         )
     return cluster, slot, timestamp_text(replay.time)
 

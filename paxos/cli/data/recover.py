@@ -7,6 +7,7 @@ writes anything. The analysis is in ``paxos.operations.disaster_recovery``.
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ import click
 from paxos.cli.admin_common import translate_admin_errors
 from paxos.cli.data.backup import show_progress
 from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
+from paxos.cli.data.newer_archive import find_newer, read_sequel
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
@@ -26,6 +28,7 @@ from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.net.urls import address
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     build_snapshot,
@@ -64,6 +67,11 @@ EXAMPLES = [
     metavar="CLUSTER_ID",
     help="Skip the prompt. Passing the old cluster's ID confirms that you accept the data loss.",
 )
+@click.option(
+    "--discard-archived",
+    is_flag=True,
+    help="Replace the old cluster even though its archive has later writes, and lose them.",
+)
 @json_option
 def recover(
     spec: ClusterSpec,
@@ -71,6 +79,7 @@ def recover(
     directories: tuple[Path, ...],
     config_file: Path | None,
     confirmed: str | None,
+    discard_archived: bool,
     as_json: bool,
 ) -> None:
     """Bootstrap a new cluster after permanent loss of quorum.
@@ -83,6 +92,9 @@ def recover(
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
 
+    If the cluster's archive has writes that the directories lack, use `paxos restore` instead. This
+    command reports that, and refuses to replace the old cluster without --discard-archived.
+
     To make a separate cluster, such as for staging, give a copy of one node's directory.
     """
     file = spec.with_machines(read_cluster_file(config_file or _find_cluster_file(directories)))
@@ -90,7 +102,17 @@ def recover(
         load_machines(file.machines)  # fail before the prompt
         logs = [log for directory in directories for log in _find_logs(directory)]
         recovered = merge_sources(file, read_sources(file, logs))
-    print_recovered_state(file, recovered, as_json)
+    sequel = read_sequel(file, recovered)
+    newer = find_newer(file, recovered, sequel)
+    if as_json:
+        archives = {"newer_archives": newer, "archive_errors": sequel.problems}
+        print_json(recovered_state_fields(file, recovered) | archives)
+    else:
+        print_recovered_state(file, recovered)
+        for location, end in newer.items():
+            print_line(f"  NEWER     the archive {location} has later writes, up to {end}")
+        for problem in sequel.problems:
+            print_line(f"  UNCHECKED there may be later writes: {problem}")
     if recovered.has_quorum:
         raise CommandError(
             Exit.REFUSED,
@@ -99,6 +121,14 @@ def recover(
             " the lost ones with their peer list, or run `paxos member replace`. To make a separate"
             " cluster from copies, give only one --from.",
         )
+    if newer and not discard_archived and _replaces_cluster(spec, file, recovered):
+        raise CommandError(
+            Exit.REFUSED,
+            "refused: the archive has writes that these directories lack; nothing was done",
+            "To keep them, start all nodes on empty directories with PAXOS_RESTORE=latest, or run"
+            f" `paxos restore {shlex.quote([*newer][-1])} DIR --url URL`. To lose them, add"
+            " --discard-archived.",
+        )
     _confirm(file, confirmed)
     with (
         translate_admin_errors(),
@@ -106,8 +136,15 @@ def recover(
         show_progress("recovering", as_json) as progress,
     ):
         state = build_snapshot(file, recovered)
-        new_cluster = spec.create(state, file, progress)
+        new_cluster = spec.create(state, file, progress, carry_over=sequel.carry_over())
     print_new_cluster(new_cluster, recovered.through, as_json)
+
+
+def _replaces_cluster(spec: ClusterSpec, file: ClusterFile, recovered: RecoveredState) -> bool:
+    """Whether the new cluster gets an old URL. A staging copy is expected to be behind."""
+    members = recovered.active_configurations[-1].members
+    old_addresses = {address(each.url) for each in members if each.url}
+    return not old_addresses.isdisjoint(map(address, spec.bootstrap_plan(file).urls))
 
 
 def _find_cluster_file(directories: Sequence[Path]) -> Path:
@@ -159,11 +196,8 @@ def _confirm(file: ClusterFile, confirmation: str | None) -> None:
         )
 
 
-def print_recovered_state(file: ClusterFile, recovered: RecoveredState, as_json: bool) -> None:
+def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
     """Print what the surviving directories contain, and what may be lost."""
-    if as_json:
-        print_json(recovered_state_fields(file, recovered))
-        return
     print_line(f"cluster {file.cluster}: surviving data")
     for source in recovered.sources:
         slots = f"slots up to {max(source.entries)}" if source.entries else "no slots above that"

@@ -128,10 +128,13 @@ class Policy:
         return replace(self, rules=result)
 
     def inherited(self, *, is_successor: bool) -> Policy:
-        """Return the policy of a restored cluster. Only a successor continues the archive."""
-        kinds = {REVOKED: REVOKED, CONFIRM: CONFIRM}
+        """Return the policy of a restored cluster. Only a successor continues the archive.
+
+        A copy keeps the retention too, because it may be production on new hosts.
+        """
+        kinds = {REVOKED: REVOKED, CONFIRM: CONFIRM, RETENTION: RETENTION}
         if is_successor:
-            kinds |= {ARCHIVE: INHERITED, INHERITED: INHERITED, RETENTION: RETENTION}
+            kinds |= {ARCHIVE: INHERITED, INHERITED: INHERITED}
         rules = frozenset(Rule(kinds[kind], value) for kind, value in self.rules if kind in kinds)
         return Policy(rules, self.overridden if is_successor else frozenset(), self.slot)
 

@@ -105,7 +105,7 @@ def test_policy_has_a_size_limit(monkeypatch):
 
 def test_restored_cluster_inherits_the_archive_only_as_a_successor():
     policy = PROTECTED.after(policy_command(add=[Rule(FORGOTTEN, "peers 5")], remove=[NEW]), 6)
-    assert policy.inherited(is_successor=False) == Policy(frozenset({EVE}), slot=6)
+    assert policy.inherited(is_successor=False) == Policy(frozenset({EVE, MONTH}), slot=6)
     successor = policy.inherited(is_successor=True)
     rules = frozenset({Rule(INHERITED, OLD.value), MONTH, EVE})
     assert successor == Policy(rules, frozenset({NEW}), 6)
