@@ -124,7 +124,12 @@ async def test_command_moves_shortens_and_ends_the_archive_despite_a_stale_setti
         await node.client.config.put("key", "value")
         await until(lambda: archive_of(node) == (new, 2))
         shown = json.loads(await command(made, "policy", "--json"))
-        assert shown == {"archive": new, "retention_s": 2 * 86_400, "revoked": []}
+        assert shown == {
+            "archive": new,
+            "retention_s": 2 * 86_400,
+            "revoked": [],
+            "confirm": "deployments",
+        }
         assert "archive: none" in await command(made, "policy", "--no-archive")
         await until(lambda: archive_of(node) is None)
     async with stale() as (node,):
