@@ -109,7 +109,10 @@ class Fence:
             if changed == record or (yield from call(self._archive.swap_owner, changed, version)):
                 self.record = changed
                 return
-        raise ArchiveUnreachable(f"{self._archive.location} keeps rejecting conditional puts")
+        raise ArchiveUnreachable(
+            f"{self._archive.location} keeps rejecting conditional puts. If the store does not"
+            " support them, set AWS_CONDITIONAL_PUT=disabled on every node"
+        )
 
     def maintain(self) -> Steps[None]:
         """Rotate the key on the leader. On the others, check that they could take its place."""

@@ -65,6 +65,8 @@ _STATUS_PATTERN = re.compile(r"status code: (\d{3})")
 _ERROR_FIELD_PATTERN = re.compile(r"<(?:Code|Message)>([^<]*)<")
 _CONNECTED_PATTERN = re.compile(r"kind: (Timeout|Interrupted|Request),\s+source: reqwest")
 _NETWORK_PATTERN = re.compile(r"HTTP error: (?!builder)")
+_UNSUPPORTED_PATTERN = re.compile(r"not ?(yet )?implemented|status code: 400", re.IGNORECASE)
+_OTHER_400_PATTERN = re.compile(r"<Code>[^<]*(Timeout|Token|Digest|IncompleteBody|KMS|Throttl)")
 
 _responding_buckets: set[str] = set()
 """A failed connection is an outage for these. For others, it is more likely a wrong endpoint."""
@@ -85,6 +87,8 @@ class S3Store:
         self._upload_rate = UPLOAD_BYTES_PER_S
         # False for good once single deletes have worked where a bulk delete failed.
         self._has_bulk_delete = True
+        # True for good once an unquoted ETag has matched where the quoted one did not.
+        self._strips_quotes = False
 
     def _client(
         self, *, is_multipart: bool = False, has_bulk_delete: bool = True, **timeouts: str
@@ -274,15 +278,32 @@ class S3Store:
     def swap_record(self, key: str, data: bytes, version: str | None) -> bool:
         """See ``Store``."""
         with self._translate_errors():
-            client = self._client()
+            if version is None:
+                return self._put_if(key, data, "create")
+            unquoted = version.strip('"')
+            if self._put_if(key, data, {"e_tag": unquoted if self._strips_quotes else version}):
+                return True
+            if self._strips_quotes or (self.read_record(key) or (b"", None))[1] != version:
+                return False
+            # The condition was true, so this service may compare ETags without their quotes.
+            self._strips_quotes = self._put_if(key, data, {"e_tag": unquoted})
+            return self._strips_quotes
+
+    def _put_if(self, key: str, data: bytes, condition: Any) -> bool:
+        """Make a conditional put, or a plain one if the service has no conditions."""
+        client = self._client()
+        for _ in range(2):  # one stray error must not let a put bypass its condition
             try:
-                client.put(key, data, mode="create" if version is None else {"e_tag": version})
+                client.put(key, data, mode=condition)
             except (AlreadyExistsError, PreconditionError):
                 return False
             except Exception as error:
-                if not re.search("not ?(yet )?implemented", str(error), re.IGNORECASE):
+                text = str(error)
+                if not _UNSUPPORTED_PATTERN.search(text) or _OTHER_400_PATTERN.search(text):
                     raise
-                client.put(key, data)
+            else:
+                return True
+        client.put(key, data)
         return True
 
 

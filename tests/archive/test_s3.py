@@ -73,10 +73,38 @@ def test_record_changes_only_from_the_expected_version(location, tmp_path, is_bu
 
 
 @pytest.mark.slow
-def test_store_that_rejects_conditions_and_bulk_deletes_is_used_without(proxy, location):
+def test_store_that_matches_only_unquoted_etags_still_enforces_conditions(proxy, location):
+    def interfere(request):
+        tags = [value for name, value in request.headers.items() if name.lower() == "if-match"]
+        return (412, b"") if '"' in "".join(tags) else None
+
+    proxy.interfere, store = interfere, open_store(location)
+    assert store.swap_record("owner", b"1", None)
+    for data in (b"2", b"3"):
+        _, version = store.read_record("owner")
+        assert store.swap_record("owner", data, version)
+        assert not store.swap_record("owner", b"stale", version)
+        assert store.read_record("owner")[0] == data
+
+
+@pytest.mark.slow
+def test_transient_status_400_does_not_bypass_a_condition(proxy, location):
+    store = open_store(location)
+    assert store.swap_record("owner", b"1", None)
+    replies = [(400, b"")]
+    proxy.interfere = lambda _: replies.pop() if replies else None
+    assert not store.swap_record("owner", b"2", None)
+    replies += [(400, b"<Error><Code>RequestTimeout</Code></Error>")] * 2
+    with pytest.raises(ArchiveUnreachable, match="RequestTimeout"):
+        store.swap_record("owner", b"2", None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reply", [NOT_IMPLEMENTED, (400, b"")], ids=["501", "400"])
+def test_store_that_rejects_conditions_and_bulk_deletes_is_used_without(proxy, location, reply):
     def interfere(request):
         is_conditional = any(name.lower().startswith("if-") for name in request.headers)
-        return NOT_IMPLEMENTED if is_conditional or "?delete" in request.path else None
+        return reply if is_conditional or "?delete" in request.path else None
 
     proxy.interfere, store = interfere, open_store(location)
     assert store.swap_record("a/b", b"1", None) and store.swap_record("a/c", b"2", '"outdated"')
