@@ -71,6 +71,7 @@ if TYPE_CHECKING:
         RequestInvalid,
         RequestRefused,
         ResultTooLarge,
+        ResultUnavailable,
     )
     from paxos.fleet.validating_store import ValueRefused
     from paxos.runtime.first_execution import CommandLogger
@@ -129,6 +130,7 @@ _MODULE_BY_EXPORT = {
     "PayloadTooLarge": "paxos.errors",
     "RequiredPermission": "paxos.core.state_machine",
     "ResultTooLarge": "paxos.errors",
+    "ResultUnavailable": "paxos.errors",
     "RevisionCompacted": "statemachines.edge_config.client",
     "Stamp": "paxos.core.state_machine",
     "CommandLogger": "paxos.runtime.first_execution",
@@ -202,6 +204,7 @@ __all__ = [
     "RequestRefused",
     "RequiredPermission",
     "ResultTooLarge",
+    "ResultUnavailable",
     "RevisionCompacted",
     "Stamp",
     "StateMachine",

@@ -73,7 +73,15 @@ class RequestForbidden(RequestFailed):
     """
 
 
-class ResultTooLarge(RequestFailed):
+class ResultUnavailable(RequestFailed):
+    """The request succeeded, but its result is missing: **this is not a rejection**.
+
+    A command was applied, so do not repeat it. Catch this before ``CommandFailed``. It is the base
+    class of ``ResultTooLarge``, ``typed.ResultPurged`` and ``typed.ResultNotKept``.
+    """
+
+
+class ResultTooLarge(ResultUnavailable):
     """The request succeeded, but its result does not fit a frame (8 MiB) and was not sent.
 
     If the request was a command, it **was applied** at ``slot``, and ``applied`` is true: do not

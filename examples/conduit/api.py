@@ -268,6 +268,8 @@ async def explain(request: Request, error: Exception) -> JSONResponse:
             status = 403
         case paxos.CommandCrashed() | paxos.ResultTooLarge():  # a bug in the state machine
             status = 500
+        case paxos.ResultUnavailable():  # an earlier try succeeded, but its result was erased
+            return JSONResponse({}, 208)
         case paxos.CommandFailed() | paxos.RequestInvalid():  # rejected: nothing changed
             status = 422
         case _:  # refused, or the outcome is unknown: retry with the same key

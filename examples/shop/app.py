@@ -46,6 +46,8 @@ async def explain(request: Request, error: Exception) -> JSONResponse:
     match error:
         case paxos.CommandCrashed() | paxos.ResultTooLarge():
             status = 500  # a bug in the state machine
+        case paxos.ResultUnavailable():
+            status = 208  # an earlier try succeeded, but its result was erased
         case paxos.CommandFailed() | paxos.RequestInvalid():
             status = 409  # rejected: nothing changed
         case _:

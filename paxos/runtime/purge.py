@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.core.ids import Slot
+from paxos.core.serving.policy import ARCHIVE
 from paxos.storage.base import Identity, Storage, StorageError, StorageFull
 from paxos.storage.directory import OLD_LOG_SUFFIX, TEMPORARY_SUFFIX, read_identity
 from paxos.storage.disk import RealDisk, fsync_directory, rename_durably
@@ -89,8 +90,17 @@ class Purger:
             "purged_through": self._storage.purged_through if self._storage else None,
             "waits_for": self._wait_reason,
             "needed_slot": self._needed_slot,
-            "kept": [*self._kept, *self._describe_kept_state()],
+            "kept": [*self._kept, *self._describe_kept_state(), *self._describe_old_archives()],
         }
+
+    def _describe_old_archives(self) -> Iterator[str]:
+        executor = self._replica.executor
+        for kind, location in sorted(executor.policy.overridden) if executor.purge_slot else ():
+            if kind == ARCHIVE:
+                yield (
+                    f"the former archive {location} never expires; delete this cluster's directory"
+                    " there, if you have not yet"
+                )
 
     def _describe_kept_state(self) -> Iterator[str]:
         """Name the tasks that a purge must keep: workers and callers may still need them."""

@@ -44,6 +44,7 @@ from statemachines.typed.requests import (
     Watch,
     decode_request_result,
     encode,
+    result_annotation,
 )
 from statemachines.typed.sending import (
     BlockingReceipt,
@@ -254,6 +255,12 @@ class _ClientBase:
         ) from None
 
 
+def _is_purged_none(request: Request, failure: CommandFailed) -> bool:
+    """Whether a purge has erased a result that can only have been None."""
+    is_purged = str(getattr(failure, "reason", failure)).startswith(RESULT_PURGED_PREFIX)
+    return is_purged and result_annotation(type(request)) in (None, type(None))
+
+
 def _data_of(reply: Any) -> bytes:
     data: bytes = reply[1] if isinstance(reply, tuple | list) else reply.data
     return data
@@ -291,6 +298,8 @@ class Client(_ClientBase):
                     request, kind, encoding, await send(encode(request, encoding))
                 )
             except CommandFailed as failure:
+                if _is_purged_none(request, failure):
+                    return None
                 encoding = self._next_encoding(request, kind, encoding, failure, key)
 
     async def submit(
@@ -312,7 +321,8 @@ class Client(_ClientBase):
 
         Raises:
             KeyReused: The key belongs to another command.
-            ResultPurged: The command was applied earlier, and a purge has erased its result.
+            ResultPurged: The command was applied earlier, and a purge has erased its result. A
+                command whose result type is None returns None instead.
         """
         send = self._sender(command, timeout, key, key_ttl)
         result: R = await self._call(command, Command, send, key)
@@ -473,6 +483,8 @@ class BlockingClient(_ClientBase):
             try:
                 return self._decode_result(request, kind, encoding, send(encode(request, encoding)))
             except CommandFailed as failure:
+                if _is_purged_none(request, failure):
+                    return None
                 encoding = self._next_encoding(request, kind, encoding, failure, key)
 
     def submit(

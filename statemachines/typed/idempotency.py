@@ -16,7 +16,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from paxos.errors import RequestFailed
+from paxos.errors import RequestFailed, ResultUnavailable
 from statemachines.common.fields import fail_malformed
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.caching import cache_by_class
@@ -47,7 +47,7 @@ class KeyReused(RequestFailed):
     """The idempotency key belongs to another command. Nothing was applied."""
 
 
-class ResultPurged(RequestFailed):
+class ResultPurged(ResultUnavailable):
     """An earlier command with this key **was applied**, but a purge has erased its result."""
 
     applied = True

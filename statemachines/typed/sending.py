@@ -11,7 +11,12 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Generic, TypeVar
 
 from paxos.core.state_machine import CommandFailed, request_name
-from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused, decode_request_error
+from paxos.errors import (
+    OutcomeUnknown,
+    RequestRefused,
+    ResultUnavailable,
+    decode_request_error,
+)
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 from statemachines.common.send_format import (
     EDGE_MACHINE,
@@ -39,7 +44,7 @@ class QueueFull(RequestRefused):
     """The edge's send queue is at its size limit, so the command was not accepted."""
 
 
-class ResultNotKept(RequestFailed):
+class ResultNotKept(ResultUnavailable):
     """The sent command **was applied**, but its result was too large to keep, or was purged."""
 
     applied = True

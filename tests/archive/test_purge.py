@@ -254,3 +254,25 @@ def test_node_deletes_only_the_old_logs_of_its_own_cluster(tmp_path):
     segments.create(tmp_path / "node-4", identity)
     assert remove_old_logs(tmp_path, identity, True) == [tmp_path / "node-2.old"]
     assert sorted(path.name for path in tmp_path.iterdir()) == ["node-2.old", "node-4"]
+
+
+@pytest.mark.slow
+async def test_retry_after_a_purge_returns_none_only_if_that_is_the_result_type(tmp_path):
+    async with open_cluster(tmp_path / "c", 1) as (_, client):
+        users = typed.Client(client, "users")
+        await users.submit(Register(1, EMAIL), key="register")
+        await users.submit(Delete(1), key="delete")
+        await client.purge()
+        assert await users.submit(Delete(1), key="delete") is None  # a second run would crash
+        with pytest.raises(paxos.ResultUnavailable):
+            await users.submit(Register(1, EMAIL), key="register")
+
+
+@pytest.mark.slow
+async def test_purge_names_the_archives_that_were_moved_or_turned_off(tmp_path):
+    first, second = str(tmp_path / "first"), str(tmp_path / "second")
+    async with open_cluster(tmp_path / "c", 1) as (nodes, client):
+        for words in (("--archive", first), ("--archive", second), ("--no-archive",)):
+            assert (await nodes.command("policy", *words)).exit_code == 0
+        kept = " ".join((await client.purge()).kept)
+        assert first in kept and second in kept

@@ -4,6 +4,8 @@
 """
 
 import re
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -46,6 +48,17 @@ def test_bug_that_chapter_2_suggests_gives_the_report_that_it_shows(tmp_path: Pa
         for name, text in files.items():
             (session.working_directory() / name).write_text(text, encoding="utf-8")
         session.run([Command(report.line, "! pytest -q test_shop.py --paxos-budget 20", shown)])
+
+
+@pytest.mark.slow
+def test_shop_reports_an_applied_command_without_a_result_as_a_success() -> None:
+    program = (
+        "import app, asyncio; from paxos import typed\n"
+        "for error in (typed.ResultPurged, typed.KeyReused):\n"
+        "    print(asyncio.run(app.explain(None, error('', 1))).status_code)"
+    )
+    output = subprocess.check_output([sys.executable, "-B", "-c", program], cwd=SHOP, text=True)
+    assert output.split() == ["208", "409"]
 
 
 def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() -> None:
