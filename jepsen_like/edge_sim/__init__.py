@@ -25,10 +25,13 @@ it. The properties are:
 - *no silent loss*: Each acknowledged command is applied, or is listed as a rejection until it is
   dismissed, or was named as lost in the hold that an operator decided about. An uploaded command
   can be sent again for a day, unless its space is needed.
+- *faithful resend*: A resent command draws the same UUID. If its result has changed, no later
+  command runs until an operator has decided.
 - *justified rejection*: Only a command's own code or an operator rejects it. Its outcome is
   uncertain only if the directory was copied.
 - *justified hold*: An edge reports a restore or a copy only after one of them.
 - *correct receipt*: A receipt waits for the cluster, and then reports what the cluster did.
 - *queues drain*: The edge never stops, and every queue is empty within 20 minutes of the last
-  fault. An operator helps only with conflicts, oversized commands and too many rejections.
+  fault. An operator helps only with conflicts, changed results, oversized commands and too many
+  rejections.
 """

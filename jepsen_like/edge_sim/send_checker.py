@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final, NoReturn
 
@@ -24,6 +24,8 @@ from statemachines.common.send_format import (
     Hold,
     HoldCause,
     Kind,
+    Outcome,
+    Verdict,
     decode_response,
     encode_request,
 )
@@ -79,7 +81,10 @@ class DirectoryChecker:
         self._final_rejections: set[int] = set()  # the numbers that must never be applied
         self._given_up: set[int] = set()  # the numbers that its own operator has given up
         self._decision = "", ""  # the last action for a conflict, and the conflict's description
-        self._settled_max = 0
+        self._settled = self._settled_max = 0
+        self._first_outcomes: dict[int, Outcome] = {}  # what receipts return, by number
+        self._accepted: set[int] = set()  # the numbers whose result may change in this resend
+        self._revoked: set[int] = set()  # the numbers that were listed as rejections
         self._queue_id = b""
         site.directories.append(self)
         edge.observe = self._observe
@@ -91,6 +96,8 @@ class DirectoryChecker:
         other._settled_max, other._queue_id = self._settled_max, self._queue_id
         other._given_up, other._decision = set(self._given_up), self._decision
         other._final_rejections = set(self._final_rejections)
+        other._settled, other._first_outcomes = self._settled, dict(self._first_outcomes)
+        other._accepted, other._revoked = set(self._accepted), set(self._revoked)
         self._site.shared = {command.id for command in self._commands}
         return other
 
@@ -130,15 +137,44 @@ class DirectoryChecker:
                 if kind == Kind.RESUME and self._head().hold is None:
                     self._note_resumption()
                 self._check_rejections()
-            case Kind.SETTLE | Kind.SET_ASIDE, *_:
+            case Kind.DECIDE_CHANGE, _, action:
+                self._note_decision_about_change(action)
+            case Kind.SETTLE, _, first, outcomes:
+                self._check_results(first, outcomes)
                 self._check_rejections()
+            case Kind.SET_ASIDE, *_:
+                self._check_rejections()
+
+    def _check_results(self, first: int, outcomes: Sequence[Outcome]) -> None:
+        """Check that the queue passes no changed result without an operator's decision."""
+        exempt = self._accepted | self._revoked | self._final_rejections
+        for number, outcome in enumerate(outcomes, first):
+            if number <= self._settled or number in exempt:
+                continue
+            told = self._first_outcomes.setdefault(number, outcome)
+            if outcome != told and (told[0] == Verdict.APPLIED or outcome[0] == Verdict.REJECTED):
+                self._fail("faithful resend", number, f"silently went from {told} to {outcome}")
+
+    def _note_decision_about_change(self, action: str) -> None:
+        self._record(f"operator decided: {action} if changed")
+        number = self._settled + 1
+        later = {each.id: n for n, each in enumerate(self._commands[number:], number + 1)}
+        applied = later.keys() & self._cloud.shop.machine.state.sales
+        if applied - self._site.shared:  # the other copy may upload the shared ones
+            self._fail("faithful resend", number, f"is held, but sales {sorted(applied)} have run")
+        self._accepted.add(number)
+        if action == Action.ACCEPT_ALL:
+            self._accepted.update(range(number, self._settled_max + 1))
+        elif action == Action.SKIP:
+            self._site.skipped.update(later)
+            self._final_rejections.update(later.values())
 
     def _check_hold(self, cause: str, why: str) -> None:
         self.edge.run.record(self.edge.site, f"queue held: {cause}", why=why)
         is_copied = len(self._site.directories) > 1
         # An edge that has forgotten the runs of a very old mark takes the restore for a copy.
         has_cause = self._cloud.restores or (cause == HoldCause.COPIED and is_copied)
-        if cause in HISTORY_CONFLICTS and not has_cause:
+        if cause in (*HISTORY_CONFLICTS, HoldCause.CHANGED) and not has_cause:
             raise Violation("justified hold", f"{self.edge.site} reports: {why}")
         for number in _named_numbers("no longer has", why):
             self._record("lost command was no longer kept")
@@ -167,6 +203,8 @@ class DirectoryChecker:
         (action, why), self._decision = self._decision, ("", "")
         numbers = _named_numbers("has lost" if action == Action.SKIP else "no longer has", why)
         self._given_up.update(numbers)
+        if action:
+            self._accepted.clear()
         self._final_rejections.update(numbers if action == Action.SKIP else ())
         named = (*numbers, *_named_numbers("may lack", why))
         self._site.given_up |= {self._commands[number - 1].id for number in named}
@@ -185,7 +223,9 @@ class DirectoryChecker:
             if rejection != self._rejections.get(number):
                 self._check_new_rejection(number, rejection)
         self._rejections = listed
-        self._settled_max = max(self._settled_max, self._head().settled)
+        self._revoked.update(listed)
+        self._settled = self._head().settled
+        self._settled_max = max(self._settled_max, self._settled)
 
     def _check_new_rejection(self, number: int, rejection: typed.Rejection) -> None:
         command = self._commands[number - 1]

@@ -19,7 +19,7 @@ from jepsen_like.edge_sim.send_checker import (
     DirectoryChecker,
     SiteRecord,
 )
-from jepsen_like.edge_sim.send_shop import SHOP, TASK_KIND, Behavior, Refund, Sell
+from jepsen_like.edge_sim.send_shop import SHOP, TASK, TASK_KIND, Behavior, Refund, Sell
 from jepsen_like.edge_sim.send_world import (
     SHOP_ERRORS,
     Cloud,
@@ -32,7 +32,6 @@ from paxos import typed
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import sender
 from paxos.errors import OutcomeUnknown, RequestInvalid, RequestRefused
-from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.common.send_format import EDGE_MACHINE, Action, HoldCause, Kind, encode_request
 from statemachines.config_copy import block_list, rejections, send_queue
 from statemachines.typed import marks, outbox
@@ -59,6 +58,7 @@ REQUIRED_EVENTS: Final = (
     *(f"queue held: {cause}" for cause in HoldCause),
     *("operator decided: resend if restored", "operator decided: skip if restored"),
     *("operator decided: resend if copied", "operator decided: skip if held"),
+    *(f"operator decided: {action} if changed" for action in ("accept", "accept-all", "skip")),
 )
 
 
@@ -84,7 +84,7 @@ def _small_limits(run: RunContext) -> Iterator[None]:
         ("RESULT_BYTES_MAX", [marks], [100]),
         ("SETTLE_BYTES_MAX", [sender], [150]),
         ("UNACKNOWLEDGED_BYTES_MAX", [sender], [0, 300]),
-        ("KIND_BYTES_MAX", [outbox], [ENTRY_OVERHEAD_BYTES, 3 * ENTRY_OVERHEAD_BYTES]),
+        ("KIND_BYTES_MAX", [outbox], [TASK.size, 3 * TASK.size]),
     ]
     with ExitStack() as patches:
         for name, modules, values in limits:
@@ -112,6 +112,7 @@ class _Scenario:
         if rng.random() < 0.3:  # the hardest cases combine a copy with several restores
             self._faults += ["directory copied", "cluster restored", "cluster restored"] * 3
         self._behaviors = [Behavior.SUCCEEDS] * 8 + [b for b in Behavior if rng.random() < 0.5]
+        self._behaviors += [Behavior.RETURNS_ITS_SLOT] * rng.choice([0, 2])
         self._refund_share, self._oversized_share = rng.choice([0, 0.1]), rng.choice([0, 0, 0.03])
         self._ids = count(1)
         self._has_worker = True
@@ -312,7 +313,9 @@ class _SiteProgram:
             # The disk may be full, or the hold may have changed meanwhile.
             with suppress(OutcomeUnknown, RequestRefused, CommandFailed):
                 if status.hold and (action := self._choose_action(status.hold[0])):
-                    command = encode_request(Kind.DECIDE, SHOP, action)
+                    is_change = status.hold[0] == HoldCause.CHANGED
+                    kind = Kind.DECIDE_CHANGE if is_change else Kind.DECIDE
+                    command = encode_request(kind, SHOP, action)
                     await self._client.execute(EDGE_MACHINE, command)
                 is_full = status.hold and status.hold[0] == HoldCause.REJECTIONS
                 if is_full:
@@ -327,5 +330,7 @@ class _SiteProgram:
             return Action.RESEND
         if cause == HoldCause.RESTORED:
             return self._rng.choice([Action.RESEND, Action.RESEND, Action.SKIP])
+        if cause == HoldCause.CHANGED:
+            return self._rng.choice([Action.ACCEPT, Action.ACCEPT, Action.ACCEPT_ALL, Action.SKIP])
         is_impatient = self._scenario.has_faults and self._rng.random() < 0.3
         return Action.SKIP if is_impatient or cause == HoldCause.TOO_LARGE else None

@@ -19,9 +19,11 @@ from paxos.core.config import FEATURE
 from paxos.core.serving.results import describe_failure
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from statemachines.typed import outbox
+from statemachines.typed.encoding import to_bytes
 
 SHOP: Final = "shop"
 TASK_KIND: Final = "invoice"
+TASK: Final = outbox.Entry(0, b"", to_bytes({}))
 SNAPSHOT_PROBABILITY: Final = 0.03
 
 
@@ -29,6 +31,8 @@ class Behavior(StrEnum):
     """What a command does, beside recording its ID."""
 
     SUCCEEDS = "succeeds"
+    RETURNS_ITS_SLOT = "returns its slot"
+    """Its result differs whenever it is sent again."""
     IS_REJECTED = "is rejected"
     MAY_BE_REJECTED = "may be rejected"
     """It depends on the slot, so the outcome can differ when the command is sent again."""
@@ -49,14 +53,15 @@ REJECTION_REASONS: Final = {
 
 @dataclass
 class Shop(typed.State):
-    """The IDs of the applied commands, in order."""
+    """The IDs of the applied commands, in order, and the UUID that the last one drew."""
 
     sales: list[int] = field(default_factory=list)
+    last_uuid: str = ""
 
 
 @dataclass(frozen=True)
 class Sell(typed.Command[Shop, str]):
-    """A command with an ID that is unique in the run. Its result names the ID and the slot."""
+    """A command with an ID that is unique in the run. Its result names the ID."""
 
     id: int
     behavior: Behavior
@@ -74,18 +79,20 @@ class Sell(typed.Command[Shop, str]):
     def apply(self, shop: Shop, at: Stamp) -> str:
         """Record the ID first, so that a failure must roll it back."""
         shop.sales.append(self.id)
+        shop.last_uuid = str(at.uuid())
         is_unlucky = self.behavior == Behavior.MAY_BE_REJECTED and at.slot % 2
         if is_unlucky or self.behavior == Behavior.IS_REJECTED:
             raise CommandFailed(REJECTION_REASONS[self.behavior].format(self.id))
         if self.behavior == Behavior.CRASHES:
             raise ZeroDivisionError
         if self.behavior == Behavior.ENQUEUES:
-            outbox.enqueue(TASK_KIND, b"", b"")
+            outbox.enqueue(TASK_KIND, TASK.payload, TASK.options)
         return self.result_at(at.slot)
 
     def result_at(self, slot: int) -> str:
         """Return the result of applying this command in a slot."""
-        return f"sale {self.id} in slot {slot}".ljust(self.result_size)
+        place = f" in slot {slot}" if self.behavior == Behavior.RETURNS_ITS_SLOT else ""
+        return f"sale {self.id}{place}".ljust(self.result_size)
 
 
 @dataclass(frozen=True)
@@ -129,6 +136,7 @@ class ShopReplica:
         self.slot = 0
         self.denied_paths: set[str] = set()
         self.applied_in: dict[int, int] = {}
+        self._uuids: dict[int, str] = {}  # by command ID; restored clusters share this
         self._run = run
         self._log: list[tuple[bytes, int]] = []  # the authorized commands and their slots
         self._snapshots = [_Snapshot(0, has_refunds, None)]
@@ -165,6 +173,10 @@ class ShopReplica:
         count = len(self.machine.state.sales)
         result = self.machine.apply(command, at)
         self.applied_in |= dict.fromkeys(self.machine.state.sales[count:], slot)
+        uuid = self.machine.state.last_uuid
+        for id_ in self.machine.state.sales[count:]:
+            if self._uuids.setdefault(id_, uuid) != uuid:
+                raise Violation("faithful resend", f"sale {id_} drew another UUID when resent")
         return result
 
     def _take_snapshot(self, has_refunds: bool) -> None:

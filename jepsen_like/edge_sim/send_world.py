@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, cast
 from unittest import mock
 
 import trio
@@ -29,6 +29,7 @@ from paxos.core.errors import PaxosError
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, Stamp
 from paxos.edge import send_gate
 from paxos.edge.conflicts import RULES
+from paxos.edge.disk_budget import DiskUsage
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.edge.send_gate import SendGate
 from paxos.errors import OutcomeUnknown, RequestForbidden
@@ -40,6 +41,7 @@ from statemachines.common.send_format import (
     decode_status,
     encode_request,
 )
+from statemachines.config_copy.machine import ConfigCopy
 from statemachines.typed.requests import NOT_KNOWN
 
 SHOP_ERRORS: Final = (f"{UNKNOWN_MACHINE_PREFIX} {SHOP!r}", NOT_KNOWN)
@@ -152,7 +154,9 @@ def simulated_gates(rng: random.Random) -> Iterator[None]:
         mock.patch.multiple(
             send_gate,
             secrets=SimpleNamespace(token_bytes=rng.randbytes),
-            _has_reserve=lambda faults: "disk nearly full" not in faults,
+            measure_disk=lambda faults: DiskUsage(
+                0 if "disk nearly full" in faults else 2**40, 0, ()
+            ),
             DISK_CHECK_INTERVAL_S=15.0,
         ),
     ):
@@ -173,7 +177,7 @@ class SiteClient(LocalClient):
         edge.stalled_commands.clear()
         log: Any = SimpleNamespace(warning=partial(edge.run.record, edge.site))
         directory: Any = edge.faults  # see ``simulated_gates``
-        self._gate = SendGate(directory, edge.queue_bytes_max, log)
+        self._gate = SendGate(directory, cast(ConfigCopy, edge.machine), edge.queue_bytes_max, log)
         client: Any = self
         await self._gate.run(lambda: nullcontext(client))
 

@@ -12,6 +12,7 @@ from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.storage import open_storage
 from paxos.core.errors import ConfigurationInvalid
+from paxos.edge.disk_budget import DISK_BYTES_MIN
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.fleet.key_layout import site_from_scope
 from paxos.forks import hold_flock
@@ -25,7 +26,7 @@ SITE_FILE_NAME: Final = "site.json"
 SCOPE_FILE_NAME: Final = "scope.json"
 """Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
 
-_NODE_DIRECTORY_NAME: Final = "node-1"
+NODE_DIRECTORY_NAME: Final = "node-1"
 _UNOPENED_LOG_FILE_STEMS: Final = frozenset({"lock", "identity", "segment-0000000001"})
 """The file stems of a log that was never opened. Opening a log creates its second segment."""
 
@@ -44,6 +45,7 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
             with hold_flock(data, os.O_RDONLY):
                 if not (data / FILE_NAME).exists():
                     _remove_interrupted_bootstrap(data)
+                    _require_space(data)
                     return cluster_file.bootstrap_cluster(
                         data, replicas=1, machines={CONFIG_MACHINE: EDGE_MACHINE_CLASS}
                     )
@@ -57,9 +59,17 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
     return cluster
 
 
+def _require_space(data: Path) -> None:
+    if (free := shutil.disk_usage(data).free) < DISK_BYTES_MIN:
+        raise StorageError(
+            f"{data}: a new edge needs {DISK_BYTES_MIN >> 20} MiB of disk space, but only"
+            f" {free >> 20} MiB are free: free some, or use another disk"
+        )
+
+
 def _remove_interrupted_bootstrap(data: Path) -> None:
     """Empty the directory if it holds nothing but an unused log and an unfinished cluster file."""
-    log, temp_path = data / _NODE_DIRECTORY_NAME, (data / FILE_NAME).with_suffix(".tmp")
+    log, temp_path = data / NODE_DIRECTORY_NAME, (data / FILE_NAME).with_suffix(".tmp")
     if not log.is_dir() or not set(data.iterdir()) <= {log, temp_path}:
         return
     if all(path.stem in _UNOPENED_LOG_FILE_STEMS for path in log.iterdir()):

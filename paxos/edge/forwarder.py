@@ -67,7 +67,7 @@ RETRY_DELAY_MS = 500
 """The delay after which a client should retry a rejected command."""
 
 QUEUE_RETRY_MS = 20
-"""The same delay for the first ``send``, which waits only for one write to the edge's log."""
+"""The same delay for a ``send``, which waits only for the edge's disk."""
 
 CERTIFICATE_RETRY_S = 5.0
 """The interval at which an unusable certificate is read again."""
@@ -78,7 +78,7 @@ UNACKED_REQUESTS_MAX = 10_000
 
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
-QUEUE_CLOSED_MESSAGE = "this edge has not opened its send queue; see its log"
+QUEUE_CLOSED_MESSAGE = "this edge is preparing its disk for sent commands; see its log"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 

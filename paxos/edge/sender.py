@@ -29,6 +29,7 @@ from statemachines.common.send_format import (
     EDGE_MACHINE,
     HISTORY_CONFLICTS,
     ID_BYTES,
+    ChangedResult,
     Head,
     Hold,
     HoldCause,
@@ -43,6 +44,7 @@ from statemachines.common.send_format import (
 from statemachines.config_copy.send_queue import UPLOADED_BY_COPY, entry_size
 from statemachines.typed import marks
 from statemachines.typed.requests import NOT_KNOWN
+from statemachines.typed.sending import describe_command, describe_outcome
 
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
 """The backoff of a held queue. It is long because even a refused attempt takes a log entry."""
@@ -60,6 +62,7 @@ REASON_BYTES_MAX: Final = 16 * 1024
 UNACKNOWLEDGED_BYTES_MAX: Final = 4096
 """What an idle site may leave in its mark. The next upload would acknowledge it at no cost."""
 
+_QUOTE_CHARS_MAX = 1000
 _OUTCOME_OVERHEAD_BYTES = 100  # in the memory of a replica
 _MARK_TIMEOUT_S = TIMEOUT_S + (marks.PAGE_BYTES + marks.ONE_RESULT_BYTES_MAX) / SLOWEST_BYTES_PER_S
 _HOLDS_ENDED_BY_A_MARK = (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED, HoldCause.OUTDATED)
@@ -125,7 +128,7 @@ class Sender:
         )
         self._batch_size.record(size, trio.current_time() - started_at)
         applied = [_to_outcome(each) for each in takewhile(_is_done, replies)]
-        await self._settle(batch[0].number, applied)
+        await self._settle(head, applied)
         if len(applied) < len(batch):
             replies_by_number = dict(enumerate(replies, batch[0].number))
             if (position := await self._reconcile(replies_by_number)) is None:
@@ -152,9 +155,12 @@ class Sender:
         else:
             await self._hold_and_wait(head, hold)
 
-    async def _settle(self, first: int, outcomes: Sequence[Outcome]) -> None:
-        """Store the outcomes of consecutive commands at the edge."""
+    async def _settle(self, head: Head, outcomes: Sequence[Outcome]) -> None:
+        """Store the outcomes of the commands after ``head`` at the edge."""
+        first = head.settled + 1
         for part in _split_outcomes(outcomes):
+            if first <= head.settled_max:
+                await self._hold_at_changes(first, part)
             await self._apply(Kind.SETTLE, first, part)
             first += len(part)
             self._retry_s = RETRY_MIN_S
@@ -164,6 +170,16 @@ class Sender:
                 machine=self._machine,
                 count=count,
             )
+
+    async def _hold_at_changes(self, first: int, outcomes: Sequence[Outcome]) -> None:
+        """Wait for a decision about each changed result. After a crash, the mark still has it."""
+        while (fields := await self._query(Kind.FIND_CHANGE, first, outcomes)) is not None:
+            change = ChangedResult(*fields)
+            index = change.number - first
+            await self._apply(Kind.SETTLE, first, outcomes[:index])
+            await self._hold(await self._read_head(), _describe_change(change, outcomes[index]))
+            await self._watch(Kind.DECISION)
+            await self._apply(Kind.SETTLE, change.number, [outcomes[index]])
 
     async def _acknowledge_if_idle(
         self, queue_id: bytes, last: int, replies: Sequence[events.Outcome]
@@ -206,9 +222,7 @@ class Sender:
             # The mark has the outcomes of its latest commands, and this is their first page.
             last = min(max(kept, default=mark.number), head.settled + BATCH_COMMANDS_MAX)
             numbers = range(head.settled + 1, last + 1)
-            await self._settle(
-                numbers.start, [_best_outcome(kept.get(n), replies.get(n)) for n in numbers]
-            )
+            await self._settle(head, [_best_outcome(kept.get(n), replies.get(n)) for n in numbers])
             if last >= mark.number:
                 return await self._read_head()
 
@@ -374,6 +388,24 @@ def _describe_hold(error: Exception, upload: Upload) -> Hold:
         case _:
             raise error
     return Hold(cause.value, f"command {upload.number} ({name}): {reason}", name)
+
+
+def _describe_change(change: ChangedResult, outcome: Outcome) -> Hold:
+    name = request_name(change.command).decode(errors="replace")
+    command, first, second = (
+        text if len(text) <= _QUOTE_CHARS_MAX else f"{text[:_QUOTE_CHARS_MAX]}..."
+        for text in (
+            describe_command(change.command),
+            describe_outcome(*change.first_outcome),
+            describe_outcome(*outcome),
+        )
+    )
+    return Hold(
+        HoldCause.CHANGED.value,
+        f"the resend has changed the result of command {change.number} ({name}), and later"
+        " commands may rely on the first one",
+        f"{command} first {first}, and now {second}",
+    )
 
 
 def _describe_unsupported(machine: str, reason: str) -> Hold:

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -141,6 +141,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         pass_on: The URL on which this edge acts as a relay for other edges.
         rate: The download rate limit for catching up, in bytes per second.
         queue_size: The size limit of the commands that ``typed.Client.send`` has stored, in bytes.
+            A small disk lowers it.
         rules: The conflict rule for each key prefix: ``"refuse"`` (the cluster wins; the default),
             ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
             the operation to apply. The longest matching prefix applies.
@@ -222,13 +223,26 @@ def _describe_first_failure(why: str) -> str:
     return f"this edge has no copy of its scope yet: {why}"
 
 
-def _refuse_corrupt_log(node: Node, data: Path) -> None:
+def _refuse_corrupt_log(node: Node) -> None:
     """Raise ``DataDamaged`` if slots are lost. A replica would wait for peers to repair them."""
     if lost := node.replica.acceptor.unknown:
+        raise DataDamaged(f"the log is corrupt at slot {lost[0][0]}")
+    if node.applied_through < node.replica.acceptor.compacted_through:
+        raise DataDamaged("no intact snapshot covers the compacted log")
+
+
+@contextmanager
+def _edge_corruption_errors(data: Path) -> Iterator[None]:
+    """Replace the advice for a replica, which would throw away an edge's only copy of its data."""
+    try:
+        yield
+    except DataDamaged as error:
         raise DataDamaged(
-            f"the log in {data} is corrupt at slot {lost[0][0]}, and an edge has no peer to repair"
-            " it from. `paxos recover` saves what precedes that slot; see docs/edge.md"
-        )
+            f"{data} is corrupt, and an edge has no peer to repair it from."
+            f" `paxos inspect {data / data_directory.NODE_DIRECTORY_NAME}` shows the damage."
+            f" `paxos recover {data}.new --from {data} --replicas 1` saves the pending writes and"
+            " sent commands that precede it; see docs/edge.md"
+        ) from error
 
 
 class _Edge:
@@ -250,30 +264,37 @@ class _Edge:
         self._network = MemoryNetwork()
         self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
-        self._send_gate = SendGate(cluster.data_directory(1), settings.queue_size, self._log)
+        self._send_gate = SendGate(
+            cluster.data_directory(1), self._machine, settings.queue_size, self._log
+        )
         self._forwarder: UpstreamForwarder
         self._is_serving = False
 
     @asynccontextmanager
     async def open_replica(self) -> AsyncIterator[Node]:
         """Run the local replica, which has replayed its log but accepts no external client yet."""
-        storage = await trio.to_thread.run_sync(data_directory.open_log, self._cluster)
-        async with (
-            service.open_node(
-                self._cluster,
-                1,
-                machines=self._machines,
-                storage=storage,
-                url=self._settings.listen,
-                prepare=self._configure_node,
-                transport_for=self._transport_for,
-            ) as node,
-            service.open_client(
-                [_INTERNAL_URL], watch_silence=_IDLE_TIMEOUT_S, transport_for=self._transport_for
-            ) as local,
-        ):
-            node.client = local
-            _refuse_corrupt_log(node, self._settings.data)
+        async with AsyncExitStack() as stack:
+            with _edge_corruption_errors(self._settings.data), unwrap_groups():
+                storage = await trio.to_thread.run_sync(data_directory.open_log, self._cluster)
+                node = await stack.enter_async_context(
+                    service.open_node(
+                        self._cluster,
+                        1,
+                        machines=self._machines,
+                        storage=storage,
+                        url=self._settings.listen,
+                        prepare=self._configure_node,
+                        transport_for=self._transport_for,
+                    )
+                )
+                _refuse_corrupt_log(node)
+            node.client = local = await stack.enter_async_context(
+                service.open_client(
+                    [_INTERNAL_URL],
+                    watch_silence=_IDLE_TIMEOUT_S,
+                    transport_for=self._transport_for,
+                )
+            )
             await local.read_barrier()
             if isinstance(storage, DeferredStartStorage):
                 storage.stop_deferring()

@@ -394,6 +394,8 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
 _SEND_HOLD_REMEDIES = {
     "restored": "Send them again with `paxos edge queue --resend`, or give them up with"
     " `paxos edge queue --discard`.",
+    "changed": "`paxos edge queue` shows both results. Add --accept to go on, --accept-all to"
+    " accept further changes too, or --skip to turn the later commands into rejections.",
     "copied": "If this edge should go on, run `paxos edge queue --resend`. Otherwise stop it.",
     "outdated": "The edge then uploads them by itself.",
     "unsupported": "Deploy the state machine. If its name is wrong, `paxos edge queue --skip` turns"

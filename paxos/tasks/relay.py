@@ -145,7 +145,7 @@ class Relay:
             return 0
         try:
             tasks = {
-                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each, origin)
+                each.number: function._enqueued_spec(f"{prefix}-{each.id_suffix}", each, origin)
                 for each in entries
             }
             assignment = assignment_command(kind, entries[0].number, self._log_name)

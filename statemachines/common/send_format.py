@@ -9,6 +9,7 @@ Requests of programs and operators::
     SEND (a command), machine, command           -> number, digest
     DISMISS (a command), machine, numbers or nil -> how many rejections were removed
     DECIDE (a command), machine, action          -> nil
+    DECIDE_CHANGE (a command), machine, action   -> nil; from feature level 11 on
     STATUS (a query)                             -> a QueueStatus for each machine
     REJECTIONS (a query), machine, after         -> the next page of StoredRejection
     OUTCOME (a watch), machine, number, digest   -> Verdict, data
@@ -23,6 +24,7 @@ Requests of the edge itself, which ``statemachines.config_copy.send_queue`` expl
     REJOIN (a command), machine, Mark of the former ID        -> nil
     HEAD (a query), machine                                   -> Head
     COMPARE (a query), machine, Mark                          -> Hold or nil
+    FIND_CHANGE (a query), machine, first number, outcomes    -> ChangedResult or nil
     MACHINES (a watch), count                                 -> the names, once there are more
     BATCH (a watch), machine, size limit                      -> Head, an Upload for each command
     DECISION (a watch), machine                               -> true, once an operator has decided
@@ -41,6 +43,10 @@ from statemachines.common.fields import fail_malformed
 
 EDGE_MACHINE: Final = "config"
 """The name of the only state machine that an edge runs."""
+
+FEATURE_RESEND: Final = 11
+"""The feature level at which a resent command keeps its random values and task IDs, and an edge
+stores decisions about changed results."""
 
 PREFIX: Final = b"\xc1"
 
@@ -67,10 +73,12 @@ class Kind(IntEnum):
     RESUME = 7
     SET_ASIDE = 8
     REJOIN = 9
+    DECIDE_CHANGE = 10
     STATUS = 20
     REJECTIONS = 21
     HEAD = 22
     COMPARE = 23
+    FIND_CHANGE = 24
     OUTCOME = 40
     MACHINES = 41
     BATCH = 42
@@ -109,6 +117,8 @@ class HoldCause(StrEnum):
     """The edge cannot keep more rejections."""
     RESTORED = "restored"
     COPIED = "copied"
+    CHANGED = "changed"
+    """A resent command has another outcome than the one that the site was given."""
 
 
 HISTORY_CONFLICTS: Final = (HoldCause.RESTORED, HoldCause.COPIED)
@@ -120,12 +130,16 @@ class Action(StrEnum):
 
     RESEND = "resend"
     SKIP = "skip"
+    ACCEPT = "accept"
+    ACCEPT_ALL = "accept-all"
 
 
 class Hold(NamedTuple):
     """A ``HoldCause``, its description, and what an operator's decision about it applies to.
 
     ``name`` is the wire name of the held command. For a conflict, it identifies the lost commands.
+    For a changed result, it quotes the command and both outcomes. ``why`` must not, because it
+    appears in logs and at the monitoring endpoints.
     """
 
     cause: str
@@ -159,6 +173,7 @@ class Head(NamedTuple):
         hold: The fields of its ``Hold``, or None.
         is_decided: Whether an operator has decided about that hold.
         former_id: The ID that the queue had before it was found to be a copy, or empty.
+        settled_max: The highest value that ``settled`` has had. Commands up to it are resent.
     """
 
     queue_id: bytes
@@ -168,6 +183,15 @@ class Head(NamedTuple):
     hold: tuple[str, str, str] | None
     is_decided: bool
     former_id: bytes
+    settled_max: int
+
+
+class ChangedResult(NamedTuple):
+    """A resent command whose outcome has changed, and the outcome that the site was given."""
+
+    number: int
+    command: bytes
+    first_outcome: Outcome
 
 
 class Upload(NamedTuple):
@@ -218,9 +242,9 @@ def encode_request(kind: Kind, *fields: object) -> bytes:
     return PREFIX + packer.pack((int(kind), *fields))
 
 
-def is_send(command: bytes) -> bool:
-    """Return whether a command is a ``Kind.SEND``, without decoding it."""
-    return command.startswith(PREFIX) and command[2:3] == bytes([Kind.SEND])  # after the length
+def has_kind(request: bytes, kind: Kind) -> bool:
+    """Return whether a request is of this kind, without decoding it."""
+    return request.startswith(PREFIX) and request[2:3] == bytes([kind])  # after the length
 
 
 def decode_request(data: bytes) -> tuple[Any, ...]:

@@ -3,7 +3,7 @@
 The commands of one site repeat their class and field names, so a block of them shrinks to a
 fraction, and a million need no million Python objects.
 
-Compressed bytes may differ between versions of zlib. Nothing here depends on them or on their size,
+Compressed bytes may differ between versions of zlib. No command depends on them or on their size,
 so a log replays alike with every version.
 """
 
@@ -46,6 +46,7 @@ class BlockList:
         self._blocks: list[_Block] = []  # consecutive, from ``first`` on
         self._tail: list[bytes] = []  # the items after the last block
         self._tail_size = 0
+        self._compressed_size = 0  # of ``_blocks``
         self._cached: tuple[_Block | None, tuple[bytes, ...]] = None, ()  # the last one read
 
     def append(self, item: bytes) -> None:
@@ -58,7 +59,13 @@ class BlockList:
         if self._tail_size >= BLOCK_BYTES:
             data = zlib.compress(packer.pack(self._tail), 1)
             self._blocks.append(_Block(self._tail_first, self.last, self._tail_size, data))
+            self._compressed_size += len(data)
             self._tail, self._tail_size = [], 0
+
+    @property
+    def stored_size(self) -> int:
+        """The bytes of the items that are held, after compression."""
+        return self._compressed_size + self._tail_size
 
     @property
     def _tail_first(self) -> int:
@@ -85,6 +92,7 @@ class BlockList:
             return False
         block = self._blocks.pop(0)
         self.first, self.size = block.last + 1, self.size - block.size
+        self._compressed_size -= len(block.data)
         return True
 
     def records(self) -> list[tuple[Any, ...]]:
@@ -100,6 +108,7 @@ class BlockList:
         items._blocks = [_Block(*next(records)) for _ in range(block_count)]
         items.last = items._blocks[-1].last if block_count else items.first - 1
         items.size = sum(block.size for block in items._blocks)
+        items._compressed_size = sum(len(block.data) for block in items._blocks)
         for item in unpackb(next(records)[0]):
             items.append(item)
         return items

@@ -166,6 +166,11 @@ class ConfigCopy(EdgeConfig):
             fmt.TRANSACTION: self._apply_transaction,
         }
 
+    @property
+    def copy_bytes(self) -> int:
+        """About the size of a snapshot without the send queues."""
+        return self._store.state_bytes + self._store.history_bytes + self._outbox.size
+
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
         if command.startswith(send_format.PREFIX) and at.feature >= FEATURE_SEND:

@@ -89,6 +89,11 @@ class Outbox:
         return len(self._writes)
 
     @property
+    def size(self) -> int:
+        """The bytes of the writes' keys and values."""
+        return self._total_bytes
+
+    @property
     def is_full(self) -> bool:
         """Whether the outbox has reached its count or size limit."""
         return len(self._writes) >= OUTBOX_WRITES_MAX or self._total_bytes >= OUTBOX_BYTES_MAX

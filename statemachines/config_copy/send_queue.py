@@ -16,6 +16,10 @@ the two histories conflict, and the queue is held until an operator decides:
 - The mark is at a command that this queue never had: the directory was *copied*, or restored from a
   backup. Two copies cannot share a run after the copying, so the runs show where the histories
   part, as terms do in Raft. The later commands can continue under a mark of their own.
+
+A resent command meets another state, so its result may change, while later commands still use the
+first one. For example, sale 2 comes back as sale 3, and the next command refunds sale 2. A resent
+command therefore ends its batch, and stays pending until an operator has seen a changed result.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ from statemachines.common.send_format import (
     HISTORY_CONFLICTS,
     ID_BYTES,
     Action,
+    ChangedResult,
     Head,
     Hold,
     HoldCause,
@@ -140,6 +145,10 @@ class SendQueue:
         self._lost_ranges: list[tuple[int, int]] = []
         self._hold: Hold | None = None
         self._decision: _Decision | None = None
+        # An operator has accepted all changed results up to this number, for the current resend.
+        self._accepted_through = 0
+        # The commands that an operator has skipped because they followed a changed result.
+        self._skipped = range(0)
         self.pending_bytes = 0
         self.rejections = Rejections()
 
@@ -198,7 +207,7 @@ class SendQueue:
         """Return the position from which the next upload starts."""
         position = self._queue_id, self._settled, self._mark_digest, self._entries.last
         former_id = self._former_ids[-1].queue_id if self._former_ids else b""
-        return Head(*position, self._hold, self.is_decided, former_id)
+        return Head(*position, self._hold, self.is_decided, former_id, self._outcomes.last)
 
     def batch(self, bytes_max: int) -> list[Upload]:
         """Return the first pending commands: at least one if there is any."""
@@ -210,12 +219,17 @@ class SendQueue:
                 break
             refusal = self._refusal(number)
             uploads.append(Upload(number, entry.digest, entry.run_id, entry.command, refusal))
+            if self._must_compare(number):
+                break
         return uploads
 
     def _refusal(self, number: int) -> str:
         """Return why a pending command must not be applied, or ``""``."""
-        if number == self._settled + 1 and self._hold is not None and self.is_decided:
-            return f"skipped by an operator: {self._hold.why}"
+        if number in self._skipped:
+            return f"skipped by an operator: the result of command {self._skipped[0] - 1} changed"
+        hold = self._hold if number == self._settled + 1 and self.is_decided else None
+        if hold is not None and hold.cause != HoldCause.CHANGED:
+            return f"skipped by an operator: {hold.why}"
         if number > self._outcomes.last:
             return ""
         # It is sent again after a restore. The site was told of a rejection, and may have sent a
@@ -259,6 +273,11 @@ class SendQueue:
     def size(self) -> int:
         """The bytes of everything that the queue holds, before compression."""
         return self._entries.size + self._outcomes.size + self.rejections.size
+
+    @property
+    def stored_size(self) -> int:
+        """About the bytes that the queue takes in a snapshot. No command may depend on it."""
+        return self._entries.stored_size + self._outcomes.stored_size + self.rejections.size
 
     def _expire(self, time: int) -> None:
         """Drop what was settled a day ago.
@@ -315,6 +334,8 @@ class SendQueue:
         if self._hold is None:
             fail_request(f"the queue is not held, so there is nothing to {action}")
         cause = self._hold.cause
+        if cause == HoldCause.CHANGED:
+            fail_request("a result has changed: accept it, or skip the commands after it")
         if action == Action.RESEND and cause not in HISTORY_CONFLICTS:
             fail_request(f"the edge retries by itself, once this is corrected: {self._hold.why}")
         if action == Action.SKIP and cause == HoldCause.COPIED:
@@ -342,6 +363,39 @@ class SendQueue:
         while self._settled < last and not self.rejections.is_full:
             self._settle_next(verdict, reason)
         return self._settled >= last
+
+    # --- changed results --------------------------------------------------------------------------
+
+    def _must_compare(self, number: int) -> bool:
+        """Return whether a command was applied before, and a change would hold the queue."""
+        return (
+            max(self._settled, self._accepted_through) < number <= self._outcomes.last
+            and number not in self._skipped
+            and self._known_outcome(number)[0] in (Verdict.APPLIED, Verdict.RESULT_NOT_KEPT)
+        )
+
+    def find_change(self, first: int, outcomes: Sequence[Outcome]) -> ChangedResult | None:
+        """Return the first of these commands whose outcome contradicts what the site was told."""
+        for number, outcome in enumerate(outcomes, first):
+            if not self._must_compare(number):
+                continue
+            known = self._known_outcome(number)
+            # The site cannot have used a result that it never got.
+            adds_result = (known[0], outcome[0]) == (Verdict.RESULT_NOT_KEPT, Verdict.APPLIED)
+            if outcome != known and not adds_result:
+                return ChangedResult(number, self._entry(number).command, known)
+        return None
+
+    def decide_change(self, action: str) -> None:
+        """Accept the changed result of the next command, and decide about the later commands."""
+        hold, number = self._hold, self._settled + 1
+        if hold is None or hold.cause != HoldCause.CHANGED:
+            fail_request("the queue is not held for a changed result")
+        self._decision = _Decision(Action.ACCEPT.value, hold.cause, hold.name, number)
+        if action == Action.ACCEPT_ALL:
+            self._accepted_through = self._outcomes.last
+        elif action == Action.SKIP:
+            self._skipped = range(number + 1, self._entries.last + 1)
 
     # --- conflicts between the queue and its mark -------------------------------------------------
 
@@ -441,6 +495,7 @@ class SendQueue:
         elif shared < self._settled:
             self._give_up(shared + 1, self._settled)
         self._mark_digest = mark.digest
+        self._accepted_through = 0
         if conflict.cause == HoldCause.COPIED:
             self._branch_off(shared, new_queue_id)
         self._hold = self._decision = None
@@ -486,10 +541,12 @@ class SendQueue:
 
     def records(self) -> Iterator[tuple[Any, ...]]:
         """Capture the queue as snapshot records. Each list follows its length."""
-        header = (
+        header: tuple[Any, ...] = (
             *(self._queue_id, self._id_starts_after, self._settled, self._mark_digest),
             *(self._last_digest, self.pending_bytes, self._hold, self._decision),
         )
+        if self._accepted_through or self._skipped:
+            header += (self._accepted_through, self._skipped.start, self._skipped.stop)
         lists: list[Sequence[tuple[Any, ...]]] = [
             *(self._former_ids, self._runs, self._settle_times),
             *(self._lost_ranges, list(self.rejections)),
@@ -504,8 +561,11 @@ class SendQueue:
         def read_list() -> Iterator[Any]:
             return islice(records, next(records)[0])
 
-        queue_id, *position, hold, decision = next(records)
+        header = next(records)
+        queue_id, *position, hold, decision = header[:8]
         queue = cls(queue_id)
+        if header[8:]:
+            queue._accepted_through, queue._skipped = header[8], range(*header[9:])
         queue._id_starts_after, queue._settled, queue._mark_digest = position[:3]
         queue._last_digest, queue.pending_bytes = position[3:]
         queue._hold, queue._decision = hold and Hold(*hold), decision and _Decision(*decision)

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from paxos.codec.packer import packer
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.send_format import (
+    FEATURE_RESEND,
     ID_BYTES,
     QUEUE_FULL_PREFIX,
     Action,
@@ -44,7 +45,7 @@ class SendQueues:
     def __init__(self) -> None:
         self._queues: dict[str, SendQueue] = {}
         # Both come from ``START_RUN``, which each process applies before its first ``SEND``.
-        # It repeats that with a limit of 0 while its disk is nearly full.
+        # It repeats that when its disk allows another limit, which is 0 on a nearly full one.
         self._run_id = b""
         self._bytes_max = 0
 
@@ -58,6 +59,11 @@ class SendQueues:
         """The fraction of the limit that pending commands and rejections take, up to 1."""
         used = sum(each.pending_bytes + each.rejections.size for each in self._queues.values())
         return min(1.0, used / self._bytes_max) if self._bytes_max else float(not self.is_unused)
+
+    @property
+    def by_machine(self) -> Mapping[str, SendQueue]:
+        """The queues, for reading only."""
+        return self._queues
 
     def _queue(self, machine: str) -> SendQueue:
         if machine not in self._queues:
@@ -85,6 +91,12 @@ class SendQueues:
                 result = self._rejections(machine).dismiss(numbers)
             case Kind.DECIDE, str(machine), Action.RESEND | Action.SKIP as action:
                 self._queue(machine).decide(action)
+            case Kind.DECIDE_CHANGE, str(
+                machine
+            ), Action.ACCEPT | Action.ACCEPT_ALL | Action.SKIP as action if (
+                at.feature >= FEATURE_RESEND
+            ):
+                self._queue(machine).decide_change(action)
             case Kind.HOLD, str(machine), None | (str(), str(), str()) as hold:
                 self._queue(machine).set_hold(None if hold is None else Hold(*hold))
             case Kind.RESUME, str(machine), tuple(mark), bytes(queue_id):
@@ -150,6 +162,8 @@ class SendQueues:
                 result = self._rejections(machine).page(after)
             case Kind.HEAD, str(machine):
                 result = self._queue(machine).head()
+            case Kind.FIND_CHANGE, str(machine), int(first), tuple(outcomes):
+                result = self._queue(machine).find_change(first, outcomes)
             case Kind.COMPARE, str(machine), tuple(mark):
                 result = self._queue(machine).compare(Mark(*mark))
             case _:

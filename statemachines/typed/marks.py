@@ -86,6 +86,14 @@ class SentCommand(NamedTuple):
                 return sent
         fail_malformed("invalid command from an edge")
 
+    @property
+    def seed(self) -> str:
+        """The source of the command's random values and task IDs. Logs replay with it.
+
+        A resend must have the same seed, so it omits ``queue_id``, which a copied queue changes.
+        """
+        return f"sent {self.run_id.hex()} {self.number} {self.digest.hex()}"
+
     def encode(self) -> bytes:
         """Return the wrapping request."""
         return to_bytes((SENT_COMMAND, tuple(self)))

@@ -13,7 +13,8 @@ so it is not stored either: a replica adds the origin in its own code when it an
 
 from __future__ import annotations
 
-from collections import deque
+from base64 import b32encode
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from itertools import chain, islice
@@ -22,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
-from statemachines.typed.encoding import to_bytes
+from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.state import StateError
 
 OUTBOX_WATCH: Final = "\0outbox"
@@ -54,6 +55,25 @@ class Entry(NamedTuple):
     def size(self) -> int:
         """The bytes that it is charged."""
         return ENTRY_OVERHEAD_BYTES + len(self.payload) + len(self.options)
+
+    @property
+    def id_suffix(self) -> str:
+        """What tells the task's ID from the others of its kind and machine."""
+        return str(from_bytes(self.options).get("id") or self.number)
+
+
+def _with_seeded_ids(tasks: list[tuple[str, Entry]], at: Stamp) -> Iterator[tuple[str, Entry]]:
+    """Give the tasks of a sent command the IDs that a resend will give them too.
+
+    Each kind is counted separately, so code that adds a task of another kind changes no ID. The ID
+    is an option and not a field, because a worker of release 0.9.0 could not decode another field.
+    """
+    counts: Counter[str] = Counter()
+    for kind, entry in tasks:
+        counts[kind] += 1
+        bits = at._derive(f"task {kind} {counts[kind]}").to_bytes(16)
+        suffix = b32encode(bits[:10]).decode().lower()  # as long as a sequence number
+        yield kind, entry._replace(options=to_bytes({**from_bytes(entry.options), "id": suffix}))
 
 
 def enqueue(kind: str, payload: bytes, options: bytes) -> None:
@@ -109,7 +129,7 @@ class Outbox:
 
     def commit(self, at: Stamp) -> None:
         """Keep the tasks of a call that has succeeded."""
-        for kind, entry in self.staged:
+        for kind, entry in _with_seeded_ids(self.staged, at) if at._seed else self.staged:
             # The time keeps the numbers rising if a machine of this name is created again.
             self._last_number = max(self._last_number + 1, at.time)
             self._append(kind, entry._replace(number=self._last_number))

@@ -29,7 +29,7 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.typed.defaults import DEFAULT_VALUE_MARKER
-from statemachines.typed.encoding import Mismatch
+from statemachines.typed.encoding import Mismatch, from_bytes
 from statemachines.typed.names import wire_name
 from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR, decode_rejection
 from statemachines.typed.requests import Command, decode_request, decode_request_result, parse
@@ -87,12 +87,30 @@ class Rejection:
         return command
 
     def _describe_command(self) -> str:
-        """Return the command with its wire names, for an operator who has no classes."""
-        try:
-            _, fields, _ = parse(self._command)
-        except CommandFailed:
-            return repr(self._command)
-        return self.name + _describe_value(fields)
+        return describe_command(self._command)
+
+
+def describe_command(command: bytes) -> str:
+    """Return a command with its wire names, for an operator who has no classes."""
+    try:
+        name, fields, _ = parse(command)
+    except CommandFailed:
+        return repr(command)
+    return name + _describe_value(fields)
+
+
+def describe_outcome(verdict: int, data: bytes) -> str:
+    """Return what a command did, such as ``returned 2``."""
+    if verdict == Verdict.REJECTED:
+        return f"was rejected: {data.decode(errors='replace').partition(ERROR_CLASS_SEPARATOR)[0]}"
+    if verdict == Verdict.RESULT_NOT_KEPT:
+        return "returned a result that was not kept"
+    if verdict != Verdict.APPLIED:
+        return "had an unknown outcome"
+    try:
+        return f"returned {_describe_value(from_bytes(data))}"
+    except Mismatch:  # the cluster's release may have types that this one lacks
+        return f"returned {data!r}"
 
 
 def _describe_value(value: object) -> str:
@@ -141,7 +159,8 @@ def queue_errors() -> Iterator[None]:
 def _convert_queue_error(failure: CommandFailed) -> Exception:
     reason = str(getattr(failure, "reason", failure))
     if reason.startswith(QUEUE_FULL_PREFIX):
-        return QueueFull(reason)
+        note = ". A small disk lowers the limit too" if reason.endswith("(--queue-size)") else ""
+        return QueueFull(reason + note)
     if reason.startswith(ERROR_PREFIX):
         return RequestInvalid(reason.removeprefix(ERROR_PREFIX))
     return RequestInvalid(

@@ -112,6 +112,15 @@ async def held(edge, machine="shop"):
     return Hold(*await until(hold, "the queue is held"))
 
 
+async def held_at(edge, number):
+    """Wait until the queue is held because the result of this command has changed."""
+
+    async def is_held():
+        return f"result of command {number} " in (await held(edge)).why
+
+    await until(is_held, f"command {number} holds the queue")
+
+
 async def drained(edge, machine="shop"):
     async def is_drained():
         status = await queue_status(edge, machine)

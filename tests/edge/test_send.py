@@ -16,6 +16,7 @@ from paxos import cluster, typed
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.edge import follower, send_gate, sender
+from paxos.edge.disk_budget import DiskUsage, measure_disk
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.edge.upstream import find_routes
@@ -36,6 +37,7 @@ from tests.edge.shop import (
     decide,
     drained,
     held,
+    held_at,
     queue_status,
     shop_at,
     with_refunds,
@@ -290,6 +292,51 @@ async def resolve(edge, cause, action="resend"):
 
 
 @trio_test
+@pytest.mark.parametrize(
+    ("flags", "sales", "rejected"),
+    [
+        (["--accept", "--accept"], ["web", "a", "-a", "b", "-b"], []),
+        (["--accept-all"], ["web", "a", "-a", "b", "-b"], []),
+        (["--skip"], ["web", "a"], [2, 3, 4]),
+    ],
+)
+async def test_changed_result_holds_the_queue_before_the_next_command_also_after_a_restart(
+    cloud, tmp_path, flags, sales, rejected
+):
+    async def run_queue_command(*options):
+        arguments = ("edge", "queue", "--endpoints", edge.url, *options)
+        return await trio.to_thread.run_sync(run_paxos, *arguments)
+
+    await cloud.create_edge(with_refunds)
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    async with cloud.up(with_refunds), cloud.edge() as edge:
+        for command in (Sell("a"), Refund("a"), Sell("b"), Refund("b")):
+            await shop_at(edge).send(command)
+        await drained(edge)
+    restore(tmp_path, "cloud", "earlier")
+    async with cloud.up(with_refunds) as node:
+        await shop_at(node).submit(Sell("web"))
+        async with cloud.edge() as edge:
+            await held(edge)
+            assert (await run_queue_command("--accept")).exit_code != 0
+            await decide(edge, "resend")
+            await held_at(edge, 1)
+        async with cloud.edge() as edge:
+            shown = (await run_queue_command("--json")).stdout
+            assert "Sell(item='a') first returned 1, and now returned 2" in shown
+            assert "item=" not in str(edge.status())
+            for flag in ("--resend", "--discard"):
+                assert (await run_queue_command(flag)).exit_code == 1
+            for number, flag in zip((1, 3), flags, strict=False):
+                await held_at(edge, number)
+                assert await shop_at(node).read(Sales()) == sales[: number + 1]
+                assert (await run_queue_command(flag)).exit_code == 0
+            await result_of(*await sell(edge, "later"))
+            assert await shop_at(node).read(Sales()) == [*sales, "later"]
+            assert [each.number for each in await shop_at(edge).rejections()] == rejected
+
+
+@trio_test
 async def test_held_directory_that_is_restored_twice_resends_its_commands_once(cloud, tmp_path):
     async with cloud.up(), cloud.edge() as edge:
         await result_of(*await sell(edge, "a"))
@@ -322,7 +369,11 @@ async def test_former_copy_reports_a_restore_that_lost_its_earlier_commands(clou
             await result_of(*await sell(copy, "c"))
     restore(tmp_path, "cloud", "earlier")
     async with cloud.up() as node, cloud.edge("copy") as copy:
-        await resolve(copy, "restored")
+        assert (await held(copy)).cause == "restored"
+        await decide(copy, "resend")
+        await held_at(copy, 3)  # without the other copy's sale, it is no longer the fourth
+        await copy.client.submit(EDGE_MACHINE, encode_request(Kind.DECIDE_CHANGE, "shop", "accept"))
+        await drained(copy)
         assert await shop_at(node).read(Sales()) == list("abc")
 
 
@@ -359,7 +410,7 @@ async def test_too_many_rejections_hold_the_queue_until_they_are_dismissed(cloud
 @trio_test
 async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(cloud, monkeypatch):
     monkeypatch.setattr(send_gate, "DISK_CHECK_INTERVAL_S", 0.01)
-    monkeypatch.setattr(send_gate, "RESERVE_FILES", 2**40)
+    monkeypatch.setattr(send_gate, "measure_disk", lambda _: DiskUsage(2**20, 2**25, ()))
 
     async def try_send():
         with suppress(typed.QueueFull):
@@ -368,7 +419,7 @@ async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(
     async with cloud.up(), cloud.edge() as edge:
         with pytest.raises(typed.QueueFull, match="disk"):
             await sell(edge, "a")
-        monkeypatch.setattr(send_gate, "RESERVE_FILES", 0)
+        monkeypatch.setattr(send_gate, "measure_disk", measure_disk)
         assert await result_of(*await until(try_send)) == 1
 
 
@@ -395,6 +446,25 @@ async def test_corrupt_directory_is_refused_and_its_intact_commands_can_be_recov
         assert await shop_at(node).read(Sales()) == ["a", "b", "e"]
         await node.client.config.put("site/fps", 25)
         await wait_for_value(edge.client, "site/fps", 25, "site/")
+
+
+@trio_test
+@pytest.mark.parametrize("part", ["last batch", "snapshot"])
+async def test_any_corruption_names_recover_and_not_the_remedy_of_a_replica(cloud, tmp_path, part):
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        await sell(edge, "a")
+        if part == "snapshot":
+            await edge.client.take_snapshot(edge.url)
+        await sell(edge, "b")
+    path = max((tmp_path / "site").rglob("snapshot-*" if part == "snapshot" else "segment-*.log"))
+    data = bytearray(path.read_bytes())
+    data[len(data.rstrip(b"\0")) - 2] ^= 1
+    path.write_bytes(data)
+    with pytest.raises(DataDamaged, match="paxos recover") as raised:
+        async with cloud.edge():
+            pass
+    assert "replace" not in str(raised.value)
 
 
 @trio_test

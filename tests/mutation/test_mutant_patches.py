@@ -51,7 +51,7 @@ def test_every_invariant_has_a_mutant() -> None:
     edge_properties = {
         *("exactly-once upload", "progress", "read-your-writes", "bounded staleness"),
         *("exactly-once send", "no silent loss", "justified rejection", "correct receipt"),
-        *("queues drain", "send order", "justified hold"),
+        *("queues drain", "send order", "justified hold", "faithful resend"),
     }
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing"),

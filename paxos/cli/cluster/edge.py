@@ -149,7 +149,8 @@ class _EdgeCommand(CommandWithExamples):
     default="1GiB",
     show_default=True,
     metavar="SIZE",
-    help="Size limit of the commands that programs have sent and the cluster has not taken.",
+    help="Size limit of the commands that programs have sent and the cluster has not taken. A "
+    "small disk lowers it.",
 )
 @click.option(
     "--rule",
@@ -202,7 +203,11 @@ def edge(
         "not contain pending writes and sent commands that were never uploaded. Keep the old "
         "directory if it had any."
     )
-    with translate_node_errors(remedy, remedy):
+    corruption_remedy = (
+        "After `paxos recover`, start the edge on the new directory with its --site. Use an empty"
+        " directory only if the edge had nothing left to upload."
+    )
+    with translate_node_errors(corruption_remedy, remedy):
         if "://" in upstream:
             configure_endpoint_tls(url.strip() for url in upstream.split(","))
         else:

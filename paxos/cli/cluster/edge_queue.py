@@ -38,6 +38,12 @@ REJECTIONS_SHOWN_MAX: Final = 20
 
 _COMMAND_CHARS_MAX = 100
 
+_PLANS_AFTER_CHANGE = {
+    Action.ACCEPT: "go on, and hold the queue again if another result changes",
+    Action.ACCEPT_ALL: "go on, and accept every changed result of this resend",
+    Action.SKIP: "turn the later commands that are now in the queue into rejections",
+}
+
 EXAMPLES = [
     ("show what waits at this site, and why", "paxos edge queue"),
     ("delete the rejections that you have dealt with", "paxos edge queue shop --dismiss all"),
@@ -83,7 +89,18 @@ def _parse_dismissals(_context: object, _option: object, values: Sequence[str]) 
     "--skip",
     is_flag=True,
     help="Go on without the held command. It becomes a rejection, and so do the queued commands of "
-    "its class that are held for the same cause.",
+    "its class that are held for the same cause. After a changed result, all later commands in the "
+    "queue become rejections instead.",
+)
+@click.option(
+    "--accept",
+    is_flag=True,
+    help="After a resend has changed a result: go on until the next changed result.",
+)
+@click.option(
+    "--accept-all",
+    is_flag=True,
+    help="Like --accept, but also accept every later change in this resend.",
 )
 @click.option(
     "--discard",
@@ -98,6 +115,8 @@ def queue(
     dismissals: list[int] | None,
     resend: bool,
     skip: bool,
+    accept: bool,
+    accept_all: bool,
     discard: bool,
     as_json: bool,
 ) -> None:
@@ -109,10 +128,16 @@ def queue(
 
     MACHINE selects one queue. The options that change something need it if several qualify.
     """
-    flags = {"resend": resend, "skip": skip, "discard": discard}
+    flags = {
+        "resend": resend,
+        "skip": skip,
+        "discard": discard,
+        "accept": accept,
+        "accept-all": accept_all,
+    }
     decisions = [name for name, is_given in flags.items() if is_given]
     if len(decisions) > 1:
-        raise click.UsageError("give only one of --resend, --skip and --discard")
+        raise click.UsageError(f"give only one of --{' and --'.join(decisions)}")
     target = resolve_target(None, (url,), TIMEOUT_S, as_json)
 
     async def execute() -> None:
@@ -132,7 +157,15 @@ def queue(
 
 
 async def _read_queues(client: Client) -> list[QueueStatus]:
-    return decode_status((await client.read(EDGE_MACHINE, encode_request(Kind.STATUS))).data)
+    response = await client.read(EDGE_MACHINE, encode_request(Kind.STATUS))
+    return list(map(_quote_changed_result, decode_status(response.data)))
+
+
+def _quote_changed_result(status: QueueStatus) -> QueueStatus:
+    if status.hold is None or status.hold[0] != HoldCause.CHANGED:
+        return status
+    cause, why, quote = status.hold
+    return status._replace(hold=(cause, f"{why}: {quote}", quote))
 
 
 def _select(queues: list[QueueStatus], machine: str | None) -> list[QueueStatus]:
@@ -170,13 +203,19 @@ async def _decide(target: Target, client: Client, held: QueueStatus, decision: s
         raise CommandError(Exit.REFUSED, why, "Run --resend, or --discard to give them up.")
     if decision == "discard" and cause != HoldCause.RESTORED:
         raise CommandError(Exit.REFUSED, "--discard is only for a queue that is held as restored")
-    action = Action.RESEND if decision == "resend" else Action.SKIP
-    await client.submit(EDGE_MACHINE, encode_request(Kind.DECIDE, held.machine, action))
+    if decision == "resend" and cause == HoldCause.CHANGED:
+        raise CommandError(Exit.REFUSED, why, "Run --accept, --accept-all or --skip.")
+    action = Action.SKIP if decision == "discard" else Action(decision)
+    if cause == HoldCause.CHANGED or action in (Action.ACCEPT, Action.ACCEPT_ALL):
+        kind, plan = Kind.DECIDE_CHANGE, _PLANS_AFTER_CHANGE[action]
+    else:
+        kind, plan = Kind.DECIDE, f"{decision} them as soon as it reaches the cluster"
+    await client.submit(EDGE_MACHINE, encode_request(kind, held.machine, action))
     if target.json:
         print_json({"machine": held.machine, "decided": decision})
     else:
         print_line(f"{held.machine}: {why}")
-        print_line(f"the edge will {decision} them as soon as it reaches the cluster")
+        print_line(f"the edge will {plan}")
 
 
 async def _read_rejections(client: Client, machine: str) -> AsyncIterator[Rejection]:

@@ -14,6 +14,7 @@ from paxos.replay.descriptions import decode_command
 from paxos.replay.record import chunks_digest
 from statemachines.common.send_format import Verdict
 from statemachines.typed import marks, outbox
+from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.outbox import removal_command
 from tests.edge.shop import Refund, Sell, Shop, without_refunds
 
@@ -65,7 +66,7 @@ class Fail(typed.Command[Shop, None]):
 @dataclass(frozen=True)
 class Enqueue(typed.Command[Shop, None]):
     def apply(self, shop, at):
-        outbox.enqueue("mail", b"payload", b"")
+        outbox.enqueue("mail", b"payload", to_bytes({}))
 
 
 def test_only_a_command_that_may_succeed_later_leaves_the_mark(monkeypatch):
@@ -128,3 +129,28 @@ def test_sent_commands_are_unknown_below_feature_level_10():
 
 def test_history_shows_a_sent_command_without_its_wrapper():
     assert decode_command(without_refunds(), sent(1, Sell("a"))) == Sell("a")
+
+
+@dataclass(frozen=True)
+class Draw(typed.Command[Shop, list[str]]):
+    def apply(self, shop, at):
+        for kind in ("mail", "mail", "charge"):
+            outbox.enqueue(kind, b"", to_bytes({}))
+        return [str(at.uuid()), str(at.uuid()), str(at.random.random())]
+
+
+def drawn_values(at, **place):
+    machine = typed.Machine(Shop, Draw, version=at.version)
+    command = marks.SentCommand(QUEUE, 1, b"", b"1", RUN, 0, typed.request_bytes(Draw()))
+    values = from_bytes(machine.apply(command._replace(**place).encode(), at))
+    rows = from_bytes(machine.watch(outbox.watch_query(("mail", "charge"))))
+    return [*values, *(outbox.Entry(*each).id_suffix for *_, entries in rows for each in entries)]
+
+
+def test_resent_command_keeps_its_random_values_and_task_ids_in_any_slot_version_and_queue():
+    assert drawn_values(AT) == drawn_values(Stamp(9, 3, 77).at_version(2), queue_id=b"c" * 12)
+
+
+@pytest.mark.parametrize("other", [{"number": 2}, {"digest": b"2"}, {"run_id": b"s" * 12}])
+def test_different_sent_commands_share_no_random_value_or_task_id(other):
+    assert len({*drawn_values(AT), *drawn_values(AT, **other)}) == 12
