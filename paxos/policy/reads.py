@@ -39,7 +39,11 @@ async def follow_policy(
     client: Client, known: Policy, on_change: Callable[[Policy], None]
 ) -> NoReturn:
     """Report each policy after ``known``, until cancelled."""
+    cluster = client.cluster
     while True:
+        if cluster and client.cluster != cluster:
+            known = Policy()  # a restored cluster may have another policy of the same slot
+        cluster = client.cluster
         # Without a timeout of its own, so that a read is waiting when an outage ends.
         if (policy := await try_read_policy(client, known, float("inf"))) is not known:
             on_change(known := policy)
