@@ -8,7 +8,9 @@ import trio
 
 import paxos
 from paxos.cluster.lineage import derive_origin
+from paxos.core.serving.policy import POLICY_MACHINE, REVOKED, Policy, Rule, policy_command
 from paxos.exception_groups import unwrap_groups
+from paxos.policy.reads import follow_policy
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec
 from statemachines.worker.worker import TaskWorker
@@ -130,3 +132,18 @@ async def test_worker_follows_a_successor(first):
 async def test_pinned_worker_fails_instead_of_idling(first):
     with pytest.raises(paxos.ConnectionDenied, match=first.cluster):
         await run_worker_through_restore(first, first)
+
+
+async def test_reader_of_the_policy_notices_another_policy_of_the_same_slot(first):
+    seen = []
+    async with paxos.open_client(first.urls[1]) as client, trio.open_nursery() as nursery:
+        nursery.start_soon(follow_policy, client, Policy(), seen.append)
+        for cluster, serial in ((first, "1"), (restored(first), "2")):
+            async with serve(cluster) as node:
+                await node.client.submit(
+                    POLICY_MACHINE, policy_command(add=[Rule(REVOKED, serial)])
+                )
+                await trio.sleep(10)
+        nursery.cancel_scope.cancel()
+    assert [each.values(REVOKED) for each in seen] == [["1"], ["2"]]
+    assert seen[0].slot == seen[1].slot

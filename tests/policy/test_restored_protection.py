@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
+from dataclasses import replace
 
 import pytest
 
 import paxos
 from paxos.archive.files import ClusterArchive
 from paxos.archive.sources import list_clusters
+from paxos.cli.data.newer_archive import find_newer, read_sequel
+from paxos.cluster import load
+from paxos.operations.disaster_recovery import merge_sources, read_sources
 from tests.formation.deployment import TIMEOUT_S, Deployment
 from tests.golden import release
 
@@ -142,3 +146,16 @@ def test_recover_refuses_to_replace_a_cluster_whose_archive_is_newer(hosts):
     assert "retention stays 90d" in recover("c", "c", "--discard-archived")
     assert "NEWER" in recover("c", "f")
     assert "NEWER" not in recover("a", "a")
+
+
+def test_archive_is_newer_than_a_survivor_whose_accepted_value_was_not_chosen(hosts):
+    hosts.start("a")
+    first, second = hosts.archived_write("first"), hosts.archived_write("second")
+    hosts.kill("a")
+    file = load(hosts.root / "a" / "cluster.toml")
+    (source,) = read_sources(file, [file.data_directory(1)])
+    for slot in (second, first):
+        recovered = merge_sources(file, [source])
+        values = recovered.values | {second: source.entries[slot].value}
+        recovered = replace(recovered, values=values, decided_through=second - 1)
+        assert bool(find_newer(file, recovered, read_sequel(file, recovered))) == (slot == first)
