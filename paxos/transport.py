@@ -92,8 +92,9 @@ class BufferingChannel(Protocol):
     """An optional interface for channels that buffer partially received frames.
 
     The node uses this interface to limit the total memory that its clients' partial frames occupy.
-    The poller also returns such a channel when only part of a frame has arrived. That counts as
-    liveness, so that a large frame on a slow link does not look like a dead peer.
+    The poller also returns such a channel when only part of a frame has arrived. While
+    ``is_amid_frame`` is true, that counts as a sign of life, so that a slow link does not look like
+    a dead peer.
     """
 
     @property
@@ -119,7 +120,7 @@ class StandbyChannel(Protocol):
         Another thread calls this, and only while the event loop is blocked in a call that does not
         use the channel. The frames are within the size limit. The rest stays buffered, and is sent
         by the next call or once the event loop resumes. It never raises: the poller reports a
-        failure. It must not wake the poller otherwise, because that counts as the peer's liveness.
+        failure.
 
         Returns:
             False if this or an earlier send has found the connection closed.

@@ -226,6 +226,22 @@ class TransportSuite:
             for end in (channel_pair.near, channel_pair.far):
                 expect(end.channel.remote, "the channel's remote is empty")
 
+    @_trio_test
+    async def test_channel_between_frames_reports_no_partial_frame(self) -> None:
+        # A node takes a partial frame for a sign of life, so a false one would delay failover.
+        async with self.wired() as (near, far, *_):
+            for size in (8, 300_000):
+                for sender, receiver in ((near, far), (far, near)):
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(_send_all, sender, [numbered(1, size)])
+                        await receiver.take(1)
+                    expect(
+                        not any(
+                            getattr(end.channel, "is_amid_frame", False) for end in (near, far)
+                        ),
+                        "is_amid_frame is true, although every frame has arrived whole",
+                    )
+
     # --- limits -------------------------------------------------------------------------------
 
     @_trio_test

@@ -42,6 +42,7 @@ from paxos.gateway.wire.rpc import RpcError
 from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
 from paxos.net import handshake
+from paxos.net.fragments import Fragmenter
 from paxos.operations.backups import BackupInvalid, verify_backup
 from paxos.policy.memory import decode_memory
 from paxos.replay import record as results_record
@@ -53,6 +54,7 @@ from paxos.storage.batch_body import frame_record, read_records
 from paxos.storage.recovery import Segment, scan_log
 from paxos.tasks.schedule import Schedule, to_recurrence
 from paxos.testing.disk import ModelDisk
+from paxos.transport import FrameInvalid
 from statemachines.edge_config.client import RequestInvalid, put_command
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log import requests as task_requests
@@ -378,6 +380,11 @@ _POLICY_COMMAND = policy_command(propose=[Rule("retention", "1")], remove=[Rule(
 
 TARGETS: dict[str, Target] = {
     "frames": Target(_frames, (), [encode_frames(_messages[:9])]),
+    "fragments": Target(
+        lambda data: Fragmenter(8).reassemble(FrameDecoder().feed(data)),
+        (FrameInvalid,),
+        [encode_frames(Fragmenter(8).split(_messages[:9]))],
+    ),
     "messages": Target(
         _all_parsers(codec.decode_peer, codec.decode_client, codec.decode_answer), (), _messages
     ),

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from paxos.testing.transport_suite import TransportSuite
 from paxos.transport import Transport
 from tests.security.certificates import Certificates
-from transports.memory import MemoryNetwork, MemoryTransport
+from transports.memory import MemoryChannel, MemoryNetwork, MemoryTransport
 from transports.tcp import TcpTransport
 from transports.tls.transport import TlsTransport
 from transports.websocket import WebSocketTransport
@@ -80,6 +80,15 @@ class TestMemory(TransportSuite):
 class TestMemoryOnVirtualTime(TestMemory):
     def clock(self) -> trio.abc.Clock | None:
         return MockClock(autojump_threshold=0)
+
+
+def test_channel_that_always_reports_a_partial_frame_fails_the_suite(monkeypatch):
+    monkeypatch.setattr(MemoryChannel, "is_amid_frame", True, raising=False)
+    suite = TestMemory()
+    suite.setup_method()
+    with pytest.raises(ExceptionGroup) as failure:
+        suite.test_channel_between_frames_reports_no_partial_frame()
+    assert failure.group_contains(AssertionError, match="is_amid_frame")
 
 
 @pytest.mark.usefixtures("gc_disabled")

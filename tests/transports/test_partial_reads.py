@@ -49,7 +49,8 @@ async def test_every_piece_of_a_message_wakes_the_poller(scheme, side, frames, t
         for count in (1, 1, 1, 10, 1_400, 1_400, 14_000, 1):
             valve.allow(count)
             arrived = await next_wakeup(receiver)
-            assert not arrived or receiver.channel.is_amid_frame
+            # Otherwise the wake-up is no sign of life. A few bytes of a header need not be.
+            assert receiver.channel.is_amid_frame or (count == 1 and not arrived)
             received += arrived
         valve.allow(math.inf)
         async with trio.open_nursery() as nursery:

@@ -55,9 +55,15 @@ class TlsChannel(TcpChannel):
         self._session = session
         self._eof_reason = ""
         """Why no more data can be read. Data received earlier is returned first."""
+        self._is_amid_record = False
         session.watch(self)
         if session.incoming.pending:
             poller.wake(self)  # data read along with the handshake will not wake the poller
+
+    @property
+    def is_amid_frame(self) -> bool:
+        """Whether a frame, or a TLS record that hides the start of one, is partially received."""
+        return self._is_amid_record or self._decoder.is_amid_frame
 
     @property
     def who(self) -> Identity:
@@ -114,8 +120,9 @@ class TlsChannel(TcpChannel):
                     self._eof_reason = self._eof_reason or "closed by the other side"
                     break
                 length += count
+                self._is_amid_record = False
         except ssl.SSLWantReadError:
-            pass  # the TLS record is incomplete
+            self._is_amid_record = True
         except ssl.SSLError as error:
             self._eof_reason = self._session.describe_error(error)
         return length

@@ -19,13 +19,19 @@ if TYPE_CHECKING:
     from transports.tls.session import Session
     from transports.websocket.stream import BufferedStream
 
-BATCH_BYTES_MAX = 256 * 1024
-"""Pending frames are batched into messages of up to this size. A larger frame is sent alone."""
+BATCH_BYTES_MAX = 32 * 1024
+"""Pending frames are batched into messages of up to this size. A larger frame is sent alone.
+
+A proxy may forward only whole messages, so a batch must not join the fragments of a frame again.
+"""
+
+RECEIVED_BATCH_BYTES_MAX = 256 * 1024
+"""The largest batch that any release sends."""
 
 
 def message_bytes_max(frame_bytes_max: int) -> int:
     """Return the maximum message size for a given maximum frame size."""
-    return max(frame_bytes_max + HEADER_BYTES_MAX, BATCH_BYTES_MAX)
+    return max(frame_bytes_max + HEADER_BYTES_MAX, RECEIVED_BATCH_BYTES_MAX)
 
 
 class MessageSender:
