@@ -302,6 +302,7 @@ class Busy:
 
     ``machine`` and ``query_name`` name a query that the sender has failed to interrupt, if any. The
     receiver runs such queries in the background, so that they do not block each leader in turn.
+    Without ``machine``, every release ignores ``query_name``. A link probe puts its padding there.
 
     With ``is_candidate``, the sender campaigns with ``ballot``, and a promise may still be arriving
     on a slow link. The receiver postpones its own campaign, which would restart that transfer.

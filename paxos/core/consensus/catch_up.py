@@ -73,7 +73,7 @@ class CatchUpTracker:
         if sender == self._source_peer:
             self._messages_since_request += 1
             threshold += PEER_RETRY_THRESHOLD
-        elif self._source_peer not in self._elector.liveness.alive(now.monotonic):
+        elif self._source_peer not in self._elector.detector.alive(now.monotonic):
             self._messages_since_request = PEER_SWITCH_THRESHOLD
         if self._messages_since_request >= threshold:
             self.request_values(sender, out)

@@ -27,7 +27,6 @@ from paxos.core.consensus.membership import (
     Waiter,
     find_change_blockers,
 )
-from paxos.core.consensus.slow_disk import SlowDiskDetector
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.messages import (
@@ -61,7 +60,6 @@ class AdminHandler:
         is_acceptor: Whether this node is an acceptor. An acceptor may lead only as a full voter.
         agreement: Proposes changes, and tracks promises and voters.
         elector: Tracks which nodes are reachable and could lead.
-        slow_disk: Tracks whether this node's disk is much slower than its peers'.
         election_timeout_s: See ``Timing``.
     """
 
@@ -71,7 +69,6 @@ class AdminHandler:
         is_acceptor: bool,
         agreement: Agreement,
         elector: Elector,
-        slow_disk: SlowDiskDetector,
         election_timeout_s: float,
     ) -> None:
         self._me = me
@@ -80,7 +77,6 @@ class AdminHandler:
         self._configurations = agreement.configurations
         self._proposer = agreement.proposer
         self._elector = elector
-        self._slow_disk = slow_disk
         self._request_timeout_s = REQUEST_TIMEOUT_FACTOR * election_timeout_s
         self._membership = MembershipChangeTracker(self._request_timeout_s)
         self._timeout_s = election_timeout_s
@@ -336,15 +332,15 @@ class AdminHandler:
             to = self._choose_successor(successors, now)
         elif not self._may_transfer_unasked():
             return []
-        elif successors := self._slow_disk.faster_successors(now.monotonic):
+        elif successors := self._elector.faster_successors(ballot, self._decided_through, now):
+            vote_s = self._elector.detector.vote_s
             to = self._choose_successor(successors, now)
             cause = (
-                f", because this node's disk is slow: a vote takes {self._slow_disk.vote_s:.2f} s"
+                f", because this node's disk is slow: a vote takes {vote_s:.2f} s"
                 " to become durable, far longer than on a quorum of its peers"
             )
         else:
-            is_too_slow = self._slow_disk.is_too_slow_to_lead
-            to = self._elector.preferred_leader(ballot, self._decided_through, now, is_too_slow)
+            to = self._elector.preferred_leader(ballot, self._decided_through, now)
         if to is None:
             return []
         self.takeover_cause = cause

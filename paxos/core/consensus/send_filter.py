@@ -1,20 +1,25 @@
-"""The rule that a message is sent again on a live connection only if it was lost.
+"""The send filter, which keeps the queue to each peer short.
+
+New Accepts must fit the peer's window (see ``peer_window``), and a catch-up response is sized to
+the peer's link. A message is sent again on a live connection only if it was lost.
 
 A timeout cannot tell a lost message from one that is still queued on a slow link, where a second
 copy would only add to the delay. But a connection keeps its order. If the peer has responded to a
 later heartbeat, and not to the message, then the message was dropped, for example by a full send
-buffer or a full disk. This module only withholds duplicates, so it cannot affect safety.
+buffer or a full disk. This module only withholds messages, so it cannot affect safety.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.elector import Elector
+from paxos.core.consensus.peer_window import PeerWindow
 from paxos.core.effects import Effect, Persist, Send
-from paxos.core.ids import Instant, NodeId, Slot
+from paxos.core.ids import Instant, NodeId, Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import Accept, Decided
 
@@ -30,6 +35,9 @@ A vote waits for an fsync, so the response to a later heartbeat can overtake it.
 CATCH_UP_TIMEOUT_FACTOR = 60
 """A peer that gets no heartbeats may fetch the same values again after this many timeouts."""
 
+CATCH_UP_BYTES_MIN, CATCH_UP_GROWTH_FACTOR = 64 * 1024, 4
+"""The size of the first catch-up response, and its largest growth. New slots wait behind it."""
+
 _PREPARE: Slot = 0
 
 
@@ -41,8 +49,8 @@ class _Suspicion:
     proofs: int = 0
 
 
-class RetransmissionFilter:
-    """Withholds the duplicates of one node's requests and catch-up responses.
+class SendFilter:
+    """Decides which of one node's requests and catch-up responses are sent now.
 
     Args:
         me: This node, whose messages to itself cross no link.
@@ -58,7 +66,33 @@ class RetransmissionFilter:
         self._timing = timing
         self._ballot = agreement.proposer.ballot  # of the suspicions
         self._suspicions: dict[tuple[NodeId, Slot], _Suspicion] = {}
-        self._catch_ups: dict[NodeId, tuple[Slot, float]] = {}  # the first slot, and the send time
+        self._catch_ups: dict[NodeId, tuple[Slot, float, int]] = {}  # first slot, send time, bytes
+        self._windows: defaultdict[NodeId, PeerWindow] = defaultdict(PeerWindow)
+
+    def on_elected(self) -> None:
+        """Forget the Accepts of earlier ballots."""
+        self._windows.clear()
+
+    def admit(self, peer: NodeId, m: Accept, now: Instant) -> bool:
+        """Return whether a new Accept fits a voter's window, and if so, count it."""
+        return self._windows[peer].admit(m, self._elector.number, now.monotonic)
+
+    def acknowledge(
+        self, peer: Voter, now: Instant, out: list[Effect], *, slot: Slot = 0, heartbeat: int = 0
+    ) -> None:
+        """Record a vote or a heartbeat response, and send the withheld Accepts that now fit."""
+        window = self._windows[peer.node]
+        window.acknowledge(slot, heartbeat, now.monotonic)
+        if not window.is_behind:
+            return
+        window.is_behind = slot not in self._agreement.proposer.in_flight
+        first, window.withheld_from = window.withheld_from, 0
+        # Retransmission would send them too, but so late that leases could expire.
+        for send in self._agreement.resend_to(peer) if first else ():
+            m = send.message if isinstance(send, Send) else None
+            if isinstance(m, Accept) and m.slot >= first and self.admit(peer.node, m, now):
+                self._suspicions[peer.node, m.slot] = _Suspicion(now.monotonic)
+                out.append(send)
 
     def resend(self, now: Instant) -> Iterator[Effect]:
         """Yield the overdue requests that were lost."""
@@ -85,6 +119,8 @@ class RetransmissionFilter:
         slot, proofs_needed = _PREPARE, 1
         if isinstance(send.message, Accept):
             slot = send.message.slot
+            if 0 < self._windows[send.to].withheld_from <= slot:
+                return False
             if send.message.value.size > LARGE_VALUE_BYTES:
                 proofs_needed = LARGE_VALUE_PROOFS
         # The request is a whole interval old. The first half of that is left for the fsync.
@@ -95,20 +131,27 @@ class RetransmissionFilter:
             return suspicion.proofs % proofs_needed == 0
         return False
 
+    def catch_up_bytes(self, peer: NodeId, now: Instant) -> float:
+        """Return what a peer can fetch in an election timeout, judging by its previous request."""
+        _, sent_at, size = self._catch_ups.get(peer, (0, 0.0, 0))
+        timeouts = (now.monotonic - sent_at) / self._timing.election_timeout_s
+        return max(CATCH_UP_BYTES_MIN, size / max(timeouts, 1 / CATCH_UP_GROWTH_FACTOR))
+
     def may_send_values(self, peer: NodeId, m: Decided, now: Instant) -> bool:
         """Whether to send a catch-up response, or the same one is still on its way."""
-        first, sent_at = self._catch_ups.get(peer, (0, 0.0))
+        first, sent_at, _ = self._catch_ups.get(peer, (0, 0.0, 0))
         if (
             first == m.first
             and not self._elector.has_responded_since(peer, sent_at)
             and now.monotonic < sent_at + CATCH_UP_TIMEOUT_FACTOR * self._timing.election_timeout_s
         ):
             return False
-        if sum(value.size for value in m.values) > LARGE_VALUE_BYTES:
-            self._catch_ups[peer] = (m.first, now.monotonic)
+        if (size := sum(value.size for value in m.values)) > LARGE_VALUE_BYTES:
+            self._catch_ups[peer] = (m.first, now.monotonic, size)
         return True
 
     def on_connected(self, peer: NodeId) -> None:
         """Forget what was sent on the previous connection."""
         self._catch_ups.pop(peer, None)
+        self._windows.pop(peer, None)
         self._suspicions = {key: each for key, each in self._suspicions.items() if key[0] != peer}

@@ -6,10 +6,17 @@ import pytest
 
 from paxos.core.config import FEATURE_BUSY
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
-from paxos.core.consensus.elector import BUSY_STALL_TIMEOUT_FACTOR, STALL_TIMEOUT_FACTOR
+from paxos.core.consensus.failure_detector import (
+    BUSY_TIMEOUT_FACTOR,
+    LINK_BYTES_PER_S_MIN,
+    PROBE_TIMEOUT_FACTOR,
+    STALL_TIMEOUT_FACTOR,
+    SUSPICION_TIMEOUT_FACTOR,
+    FailureDetector,
+)
 from paxos.core.consensus.proposer import Phase
 from paxos.core.events import PeerConnected, PeerDisconnected, Received, Receiving, Stalled
-from paxos.core.ids import Instant
+from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Limits
 from paxos.core.messages import (
     Accept,
@@ -72,6 +79,11 @@ class Cluster(HostedCluster):
     @property
     def uplinks(self):
         return [(self.leader, self.follower), (self.leader, self.other)]
+
+    @property
+    def slow_network(self):
+        """The links that carry values or probes."""
+        return [*self.uplinks, (self.follower, self.other), (self.other, self.follower)]
 
 
 def count(messages, kind):
@@ -200,17 +212,101 @@ def test_candidate_on_a_slow_link_keeps_its_ballot_and_tells_every_peer():
 def test_slow_links_cause_no_election_and_no_second_copy():
     cluster = Cluster()
     cluster.write(size=900_000)
-    cluster.messages = delayed = cluster.run_on_slow_links(8.0, cluster.uplinks)
+    cluster.messages = delayed = cluster.run_on_slow_links(8.0, cluster.slow_network)
     assert count(delayed, Accept) == 2
     cluster.run(1.0)
     assert cluster.machine(cluster.follower).count == 1
     assert cluster.reasons(True) == cluster.reasons(False) == []
 
 
-def test_leader_steps_down_if_its_links_deliver_nothing_for_long():
+@pytest.mark.parametrize("size", [0, 10_000])
+def test_leader_waits_for_a_busy_quorum_by_the_size_of_its_values_but_not_forever(size):
     cluster = Cluster()
+    cluster.write(size=size)
+    excused_s = BUSY_TIMEOUT_FACTOR * TIMEOUT_S + size / LINK_BYTES_PER_S_MIN
+    cluster.run_on_slow_links(excused_s, cluster.slow_network)
+    assert cluster.reasons(False) == []
+    cluster.run_on_slow_links(STALL_TIMEOUT_FACTOR * TIMEOUT_S + 0.5, cluster.slow_network)
+    assert "has made no progress" in cluster.reasons(False)[0]
+
+
+def test_followers_with_fast_links_replace_a_leader_with_a_slow_uplink():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.run_on_slow_links(PROBE_TIMEOUT_FACTOR * TIMEOUT_S, cluster.uplinks)
+    assert cluster.reasons(True) == []
+    # This harness delays a probe by one step, which suggests 6.4 s for the largest submission.
+    cluster.run_on_slow_links(6.0, cluster.uplinks)
+    assert cluster.reasons(True) == [f"leader n{cluster.leader} has a slow link"]
+    assert set(cluster.leaders()) < {cluster.follower, cluster.other}
+
+
+def test_one_follower_on_a_slow_link_does_not_depose_the_leader():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.run_on_slow_links(10.0, cluster.uplinks[:1])
+    assert cluster.reasons(True) == cluster.reasons(False) == []
+    assert cluster.machine(cluster.follower).count == 1  # from the other follower
+
+
+def test_follower_without_another_quorum_keeps_a_slow_leader():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.run_on_slow_links(3.0, cluster.slow_network)
+    cluster.stop(cluster.other)
+    cluster.handle(cluster.follower, PeerDisconnected(cluster.identity[cluster.other]))
+    cluster.run_on_slow_links(10.0, cluster.uplinks[:1])
+    assert cluster.replicas[cluster.follower].leader(cluster.now) == cluster.leader
+    assert cluster.reasons(False) == []
+
+
+def test_followers_with_fast_links_stop_waiting_for_the_promises_of_a_slow_candidate():
+    cluster = Cluster()
+    del cluster.replicas[cluster.leader]
+    busy = Busy(Ballot(cluster.ballot.round + 1, cluster.leader), is_candidate=True)
+    for step in range(40):
+        for node in cluster.replicas:
+            cluster.send(cluster.leader, node, busy)
+        cluster.run(0.1)
+        assert step > 20 or not cluster.reasons(True)
+    assert len(cluster.leaders()) == 1
+
+
+def is_excused_beside_a_fast_probe(detector, ballot, now):
+    assert detector.excuse_transfer(ballot, now)
+    detector.transfer.probe.seconds_to_send = lambda size: 0.1
+    return detector.excuse_transfer(ballot, now + 3.0)
+
+
+def test_probe_is_distrusted_for_a_time_if_the_next_leader_is_as_slow():
+    detector = FailureDetector(Voter(3, 1), DEFAULT_TIMING, 0.0)
+    assert not is_excused_beside_a_fast_probe(detector, Ballot(1, 1), 0.0)
+    assert is_excused_beside_a_fast_probe(detector, Ballot(2, 2), 5.0)
+    later = 10.0 + SUSPICION_TIMEOUT_FACTOR * TIMEOUT_S
+    assert not is_excused_beside_a_fast_probe(detector, Ballot(3, 2), later)
+
+
+def test_data_of_an_older_ballot_is_no_excuse():
+    detector = FailureDetector(Voter(3, 1), DEFAULT_TIMING, 0.0)
+    assert detector.excuse_transfer(Ballot(2, 2), 0.0)
+    assert not detector.excuse_transfer(Ballot(1, 1), 0.0)
+
+
+def test_own_stall_does_not_count_as_the_time_of_a_transfer():
+    detector = FailureDetector(Voter(3, 1), DEFAULT_TIMING, 0.0)
+    detector.excuse_transfer(Ballot(1, 1), 0.0)
+    detector.on_stalled(10.0)
+    assert detector.transfer_to_probe(11.0) is None
+    assert detector.transfer_to_probe(12.0) is not None
+
+
+def test_busy_quorum_does_not_excuse_a_leader_that_waits_for_its_own_disk():
+    cluster = Cluster()
+    cluster.pause_sync(cluster.leader)
     cluster.write()
-    cluster.run_on_slow_links(BUSY_STALL_TIMEOUT_FACTOR * TIMEOUT_S + 0.5, cluster.uplinks)
+    cluster.run(0.1)
+    cluster.write()
+    cluster.run_on_slow_links(STALL_TIMEOUT_FACTOR * TIMEOUT_S + 0.3, cluster.slow_network)
     assert "has made no progress" in cluster.reasons(False)[0]
 
 
@@ -226,7 +322,7 @@ def test_accepts_keep_the_leader_while_its_heartbeats_are_queued_behind_them():
     cluster = Cluster()
     for _ in range(30):
         cluster.write()
-        cluster.run(0.1, lambda m: m.source != cluster.leader or isinstance(m.message, Accept))
+        cluster.run(0.1, lambda m: m.target == cluster.leader or isinstance(m.message, Accept))
         for node in (cluster.follower, cluster.other):  # these have no large frames in the way
             assert cluster.replicas[node].leader(cluster.now) == cluster.leader
     assert cluster.reasons(True) == cluster.reasons(False) == []
@@ -306,6 +402,65 @@ def test_large_catch_up_response_is_not_repeated_while_it_is_on_its_way():
     assert [ask(), ask()] == [1, 0]
     cluster.run(0.2)  # the follower responds to a later heartbeat
     assert ask() == 1
+
+
+# --- flow control for each peer ---
+
+
+def import_without_the_follower(cluster):
+    """Decide 2 MB while the follower's link delivers nothing. Return its queue."""
+    for _ in range(20):
+        cluster.write(size=100_000)
+        cluster.settle(lambda each: each.target != cluster.follower)
+    assert cluster.machine(cluster.leader).count == 20
+    return cluster.messages
+
+
+def test_queue_to_a_slow_follower_is_bounded_and_the_follower_catches_up():
+    cluster = Cluster()
+    assert count(import_without_the_follower(cluster), Accept) == 3
+    cluster.run(0.5)
+    assert cluster.machine(cluster.follower).count == 20
+
+
+def test_withheld_accept_is_sent_once_and_as_soon_as_the_follower_has_room():
+    cluster = Cluster()
+    import_without_the_follower(cluster)
+    cluster.stop(cluster.other)
+    cluster.write()
+    cluster.messages = cluster.run_on_slow_links(1.0, cluster.uplinks[:1])
+    assert count(cluster.messages, Accept) == 3
+    cluster.settle()  # no time passes, so nothing is retransmitted
+    assert cluster.machine(cluster.leader).count == 21
+
+
+def test_follower_that_is_behind_gets_only_the_withheld_accepts_that_fit():
+    cluster = Cluster()
+    first, *_ = import_without_the_follower(cluster)
+    cluster.stop(cluster.other)
+    for _ in range(12):
+        cluster.write(size=60_000)
+        cluster.messages = cluster.run_on_slow_links(0.1, cluster.uplinks[:1])
+    cluster.messages = [first]
+    cluster.settle(lambda each: each is first or each.target == cluster.leader)
+    in_flight = cluster.replicas[cluster.leader].proposer.in_flight
+    assert 0 < count(cluster.messages, Accept) < len(in_flight)
+
+
+@pytest.mark.parametrize(("response_s", "counts"), [(0.0, [2, 8, 32]), (0.5, [2, 2, 2])])
+def test_catch_up_responses_grow_only_on_a_fast_link(response_s, counts):
+    cluster = Cluster()
+    after = cluster.replicas[cluster.leader].learner.decided_through
+    for _ in range(50):
+        cluster.write(size=30_000)
+        cluster.settle()
+    for expected in counts:
+        cluster.send(cluster.follower, cluster.leader, CatchUp(after))
+        (response,) = (m for *_, m in cluster.messages if isinstance(m, Decided))
+        assert len(response.values) == expected
+        after += expected
+        cluster.messages.clear()
+        cluster.run(response_s)
 
 
 # --- a follower's backlog ---
