@@ -1,7 +1,7 @@
 """How long each command, query and migration takes in simulated time.
 
 A command's cost is a hash of the seed and the command, so every node finds the same commands slow.
-The election protocol relies on that; see ``paxos.core.consensus.liveness``.
+The election protocol relies on that; see ``paxos.core.consensus.failure_detector``.
 """
 
 from __future__ import annotations
@@ -24,15 +24,23 @@ SLOW_QUERY_PROBABILITY = 0.04
 
 
 class CodeCosts:
-    """The durations of user code on one node, in seconds."""
+    """The durations of user code on one node, in seconds.
+
+    Attributes:
+        hang_s: If not 0, the duration of the next command on this node alone.
+    """
 
     def __init__(self, world: World, node: NodeId) -> None:
+        self.hang_s = 0.0
         self._world = world
         self._plan = world.plan
         self._slowdown: float = SPEED_RATIO_MAX ** stream(world.seed, "speed", node).uniform(-1, 1)
 
     def command(self, machine: str, command: bytes, slot: Slot) -> float:
         """Return the duration of a command."""
+        if self.hang_s:
+            seconds, self.hang_s = self.hang_s, 0.0
+            return seconds
         if machine == LOAD_MACHINE:
             return self._slowdown * declared_seconds(command)
         plan = self._plan

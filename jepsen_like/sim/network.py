@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.sim.bandwidth import SEGMENT_BYTES, Transmitter
 from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import FaultRecord
+from jepsen_like.sim.shaper import Flow, Shaper
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.ids import Voter
@@ -82,6 +83,7 @@ class _DirectedLink:
         self.buffered_frames: list[Sequence[PeerMessage]] = []
         self.buffered_bytes = 0
         self.transmitter: Transmitter | None = None  # if the plan limits the bandwidth
+        self.flow: Flow | None = None  # if a lasting fault limits it instead
         self.bytes_per_s = 0.0  # the bandwidth limit of a fault; 0 for unlimited
         self.draining = False  # a slow link is transmitting the first held frames
         self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
@@ -103,6 +105,13 @@ class _DirectedLink:
             self._route = route
             self._distance = round_trip * (share if self.sender < self.to else 1 - share)
         return self._distance
+
+    def take_receiving(self, now: float) -> bool:
+        """Return whether a part of a message has arrived since the last call."""
+        if self.flow is not None:
+            is_receiving, self.flow.is_receiving = self.flow.is_receiving, False
+            return is_receiving
+        return self.transmitter is not None and self.transmitter.take_receiving(now)
 
     def _make_rng(self, purpose: str) -> random.Random:
         return stream(self._seed, purpose, self.sender, self.to)
@@ -181,13 +190,21 @@ class Network:
         return [
             self._nodes[link.sender].voter
             for link in self._links.values()
-            if link.to == to and link.transmitter is not None
-            if link.transmitter.take_receiving(self._world.now) and not link.cuts
+            if link.to == to and link.take_receiving(self._world.now) and not link.cuts
         ]
+
+    def is_replaced(self, leader: int) -> bool:
+        """Whether most of a busy leader's peers would have closed their connections to it."""
+        peers = [node for number, node in self._nodes.items() if number != leader and node.up]
+        return 2 * sum(leader in peer.replica.replaced_peers for peer in peers) > len(peers)
 
     def _transmit(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Transmit frames immediately, or queue them if the link has a bandwidth limit."""
-        if channel.bytes_per_s:
+        if channel.flow is not None:
+            self._world.effects["slow link"] += len(messages)
+            for message in messages:
+                channel.flow.shaper.send(channel.flow, message)
+        elif channel.bytes_per_s:
             self._queue(channel, messages)
         else:
             self._schedule_delivery(channel, messages)
@@ -200,7 +217,7 @@ class Network:
             latency_min_s += plan.link_spread_s * channel.distance(route)
         jitter_s = jitter_mean_s * channel.latency_random() * 2
         first, sent_at = 0, now
-        if channel.transmitter is not None:
+        if channel.transmitter is not None and channel.flow is None:
             for end, message in enumerate(messages):
                 size = len(codec.encode(message))
                 if size > SEGMENT_BYTES and first < end:  # the earlier frames do not wait for it
@@ -391,6 +408,8 @@ class Network:
             channel.last_arrival_at = 0.0
             if channel.transmitter is not None:
                 channel.transmitter.reset()
+            if channel.flow is not None:
+                channel.flow.frames.clear()
             channel.draining = False
             channel.buffered_frames.clear()
             channel.buffered_bytes = 0
@@ -448,6 +467,12 @@ class Network:
             if not bytes_per_s:
                 self._release(channel)
 
+    def shape(self, links: Iterable[Link], shaper: Shaper) -> None:
+        """Put ``links`` behind one shaper."""
+        for link in links:
+            channel = self._links[link]
+            channel.flow = Flow(shaper, partial(self._schedule_delivery, channel))
+
     def set_loss_rate(self, sender: int, rate: float) -> None:
         """Set the fraction of a node's outgoing messages that is dropped."""
         for channel in self._links.values():
@@ -461,6 +486,8 @@ class Network:
                 for cut in list(channel.cuts):
                     self.repair([link], cut)
                 channel.bytes_per_s, channel.loss_rate = 0.0, 0.0
+                if channel.flow is not None:
+                    channel.flow.shaper.bytes_per_s = self._plan.link_bytes_per_s[1]
                 channel.faults_enabled = False
                 self._release(channel)
 

@@ -67,6 +67,7 @@ from paxos.core.messages import (
     PeerMessage,
     Read,
     Reconfigure,
+    Redirect,
     Submit,
     SubscribeResults,
     TakeSnapshot,
@@ -374,6 +375,11 @@ class SimNode(SimHost):
         if self._snapshot_io is not None:
             self._snapshot_io.paused = True
 
+    def hang(self, seconds: float) -> None:
+        """Make the next command hang, on this node alone. User code must take time in the plan."""
+        assert self._code_host is not None
+        self._code_host.costs.hang_s = seconds
+
     def resume(self) -> None:
         """Resume the process and handle all events that arrived during the pause."""
         if self.up and self.paused:
@@ -656,7 +662,13 @@ class SimNode(SimHost):
             outgoing[busy.to] = self._peer_outboxes.pop(busy.to)
         # A leader inside commands holds all its clients; see ``paxos.runtime.held_clients``.
         clients = list(self._client_links) if self.leading and not client else [client]
-        return partial(self._send, outgoing, [Reply(each, STILL_WORKING) for each in clients])
+        return partial(self._announce, outgoing, clients)
+
+    def _announce(self, outgoing: dict[int, list[PeerMessage]], clients: list[ClientId]) -> None:
+        # Only a lasting fault holds the clients for so long that the redirect matters.
+        is_replaced = self._plan.lasting_fault and self._network.is_replaced(self.voter.node)
+        message = Redirect(0) if is_replaced else STILL_WORKING
+        self._send(outgoing, [Reply(each, message) for each in clients])
 
     def on_code_finished(self) -> None:
         """Run the rest of the iteration, and start the next."""

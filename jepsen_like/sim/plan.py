@@ -38,13 +38,14 @@ ADMIN_TASKS = (
 )
 """Administrative tasks. They are scheduled like faults, but each one succeeds or is refused."""
 
-PROFILES = ("swarm", "churn", "tasks", "outbox", "locks", "rights", "versions", "load")
+PROFILES = ("swarm", "churn", "tasks", "outbox", "locks", "rights", "versions", "load", "gray")
 """Simulation profiles.
 
 "swarm" is the general mix and "churn" changes membership constantly. "tasks", "locks" and "rights"
 replace the register workload with the task log, a leased lock, or ACL checks. "versions" deploys
 and rolls back the releases of a typed state machine. "outbox" sends commands that have idempotency
 keys and enqueue tasks. "load" has no faults, but slow user code and large writes on slow links.
+"gray" has one degraded node or link that is not healed while progress is checked.
 """
 
 LOAD_KINDS = ("bursts", "long commands", "slow queries", "large writes")
@@ -55,6 +56,12 @@ LOAD_CLIENTS = 3
 
 LOAD_START_S = 2.0
 """When they start. Nodes that start together may compete for the first leadership until then."""
+
+LASTING_FAULTS = (
+    *("slow uplink", "slow leader", "slow link", "slow follower", "slow candidate"),
+    *("slow network", "hung leader"),
+)
+"""The faults of the profile "gray"; see ``jepsen_like.sim.faults.lasting``."""
 
 CODE_TIME_PROBABILITY = 0.25
 """Fraction of the other profiles' seeds in which user code takes time."""
@@ -162,6 +169,31 @@ REAL_LOG_LIMITS = Limits(submission_bytes_max=8_192, batch_bytes_max=8_192)
 
 
 @dataclass(frozen=True, slots=True)
+class LastingFault:
+    """A fault that lasts, and the large writes that make it matter.
+
+    Attributes:
+        kind: One of ``LASTING_FAULTS``.
+        bytes_per_s: The bandwidth of each degraded link.
+        shared_uplinks: Whether a node's degraded links share the sum of their bandwidths.
+        whole_frames: Whether those links deliver only whole frames.
+        value_bytes: The size of a large write.
+        writes: The number of large writes.
+        writes_in_flight: How many of them are sent at a time.
+        pause_s_max: The longest time that a small write may take.
+    """
+
+    kind: str
+    bytes_per_s: float
+    shared_uplinks: bool
+    whole_frames: bool
+    value_bytes: int
+    writes: int
+    writes_in_flight: int
+    pause_s_max: float
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """The parameters of one run. Durations are in simulated seconds; rates are per message.
 
@@ -227,6 +259,7 @@ class Plan:
         large_value_bytes: The size of the large writes, or 0 for none.
         load: The kinds of load, if the run has no faults and checks invariant 28.
         duels: Whether nodes campaign without waiting for each other's campaigns.
+        lasting_fault: The fault during which the run checks invariant 29, if any.
     """
 
     nodes: int
@@ -290,6 +323,7 @@ class Plan:
     large_value_bytes: int = 0
     load: tuple[str, ...] = ()
     duels: bool = False
+    lasting_fault: LastingFault | None = None
 
     @property
     def has_slow_work(self) -> bool:
@@ -298,7 +332,9 @@ class Plan:
 
     @property
     def load_clients(self) -> int:
-        """The number of clients that hold a lease and send the load."""
+        """The number of clients that send the load, or that write during a lasting fault."""
+        if self.lasting_fault is not None:
+            return 2
         return LOAD_CLIENTS if self.load else 0
 
     @property
@@ -329,6 +365,8 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
         return generate_plan(seed)
     if profile == "load":
         return _generate_load_plan(seed)
+    if profile == "gray":
+        return _generate_gray_plan(seed)
     plan = _generate_common_plan(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
@@ -487,6 +525,7 @@ def without_slow_work(plan: Plan) -> Plan:
         link_bytes_per_s=(0.0, 0.0),
         client_bytes_per_s=0.0,
         large_value_bytes=0,
+        lasting_fault=None,
     )
 
 
@@ -541,6 +580,53 @@ def _generate_load_plan(seed: int) -> Plan:
         permanent=False,
         faults_s=(15.0, 15.0),
         deliveries=10**9,  # only the time ends the load
+    )
+
+
+def _generate_gray_plan(seed: int) -> Plan:
+    """Generate a plan with the default settings, fast links, and one lasting fault."""
+    rng, base = stream(seed, "gray"), _generate_load_plan(seed)
+    fault = _random_lasting_fault(rng, LASTING_FAULTS[seed % len(LASTING_FAULTS)])
+    nodes = 5 if fault.kind == "slow candidate" else base.nodes
+    healthy_bytes_per_s = rng.choice((100, 1000)) * 1e6 / 8
+    import_s = 0.1 * fault.writes / fault.writes_in_flight
+    end_s = LOAD_START_S + import_s + fault.pause_s_max + 3.0
+    return replace(
+        base,
+        lasting_fault=fault,
+        load=(),
+        nodes=nodes,
+        phase1=nodes // 2 + 1,
+        phase2=nodes // 2 + 1,
+        link_bytes_per_s=(healthy_bytes_per_s, healthy_bytes_per_s),
+        client_bytes_per_s=healthy_bytes_per_s,
+        large_value_bytes=0,
+        slow_query_s=0.0,
+        faults_s=(end_s, end_s),
+    )
+
+
+def _random_lasting_fault(rng: random.Random, kind: str) -> LastingFault:
+    """Choose a fault's parameters. The limits on the pause are those of ``docs/overload.md``."""
+    kbit_per_s, value_bytes = rng.choice((64, 200, 480)), rng.choice((300_000, 900_000))
+    writes, in_flight, pause_s_max = 1, 1, 5.0
+    if kind == "slow follower":
+        kbit_per_s, value_bytes = rng.choice((2_000, 5_000)), rng.choice((30_000, 100_000))
+        writes, in_flight, pause_s_max = rng.choice((50, 100)), rng.choice((1, 4)), 4.0
+    elif kind in ("slow link", "slow candidate"):
+        writes = rng.randint(1, 5)
+    elif kind == "slow network":
+        kbit_per_s, value_bytes = rng.choice((200, 1_000, 2_000)), 900_000
+        pause_s_max = 1.25 * value_bytes / (kbit_per_s * 125)
+    return LastingFault(
+        kind,
+        bytes_per_s=kbit_per_s * 125,
+        shared_uplinks=rng.random() < 0.5,
+        whole_frames=rng.random() < 0.5,
+        value_bytes=value_bytes,
+        writes=writes,
+        writes_in_flight=in_flight,
+        pause_s_max=pause_s_max,
     )
 
 

@@ -274,7 +274,8 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     yield lambda p: replace(
         p, edge_config=False, watchers=0, codec=False, impatient=0.0, permanent=False
     )
-    for nodes in (1, 2, 3):
+    # Fewer than three nodes would have no healthy quorum beside a lasting fault.
+    for nodes in (3,) if plan.lasting_fault else (1, 2, 3):
         if nodes < plan.nodes:
             majority = nodes // 2 + 1
             yield lambda p, node_count=nodes, quorum_size=majority: (  # type: ignore[misc]

@@ -24,6 +24,7 @@ from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.cluster import Cluster, MachinesFactory
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.clocks import randomize_wall_clocks
+from jepsen_like.sim.faults.lasting import LastingFaultInjector
 from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.invariants.exclusion import MutualExclusionChecker
@@ -37,6 +38,7 @@ from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.orders_client import OrdersClient
 from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
 from jepsen_like.sim.plan import LOAD_START_S, Plan, generate_plan
+from jepsen_like.sim.progress_client import BulkClient, ProgressClient
 from jepsen_like.sim.reader import PinnedReadClient, ReadOnlyClient
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
@@ -172,7 +174,7 @@ class Simulation:
         )
         if plan.kv:
             machines = partial(with_kv_store, machines)
-        elif plan.load:
+        elif plan.load_clients:
             machines = make_load_machines
         self._cluster = Cluster(
             world, factory, partial(machines_for_release, 1) if plan.versions else machines
@@ -197,6 +199,8 @@ class Simulation:
         self._fencing_checker = FencingChecker()
         self._exclusion_checker = MutualExclusionChecker()
         self._acl_checker = AclChecker()
+        fault = plan.lasting_fault
+        self._injector = LastingFaultInjector(world, self._cluster, fault) if fault else None
         self._clients = [self._make_client(driver, schedule) for driver in drivers]
         for number, endpoint in enumerate(plan.read_replica_endpoints, len(drivers) + 1):
             driver = ClientDriver(
@@ -215,7 +219,11 @@ class Simulation:
 
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
-        if driver.number > self._plan.clients + self._plan.reader:
+        load_number = driver.number - self._plan.clients - self._plan.reader
+        if load_number > 0 and self._injector is not None:
+            writer = BulkClient if load_number == 1 else ProgressClient
+            return writer(self.world, driver, schedule, histories, self._injector)
+        if load_number > 0:
             return LoadClient(self.world, driver, schedule, histories)
         if driver.number > self._plan.clients:
             extra = SchedulerClient if self._plan.task_log else ReadOnlyClient

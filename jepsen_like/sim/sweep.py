@@ -95,7 +95,7 @@ class Summary:
             ("deliveries", self.deliveries, DELIVERIES_MIN),
             ("completed commands", self.commands, COMMANDS_MIN),
         ]
-        if self.profile != "load":  # it has no faults
+        if self.profile not in ("load", "gray"):  # they have at most one fault
             targets += [
                 ("leader changes", self.leader_changes, LEADER_CHANGES_MIN),
                 ("kinds of fault with effect", self.faults, FAULTS_MIN),

@@ -35,6 +35,7 @@ INVARIANT_NAMES = {
     26: "a committed command creates each task that it enqueues exactly once",
     27: "an idempotency key applies one command once",
     28: "load causes no election and ends no lease",
+    29: "a healthy quorum makes progress while a fault continues",
 }
 
 

@@ -40,6 +40,7 @@ SEEDS = {
     "rights": Seeds(gate=0, batch=15, batches=2),  # test_acl_client.py has its gate seeds
     "versions": Seeds(gate=16, batch=8, batches=4),
     "load": Seeds(gate=8, batch=12, batches=1),
+    "gray": Seeds(gate=7, batch=14, batches=2),
     "edges": Seeds(gate=60, batch=60, batches=5),
     "formation": Seeds(gate=150, batch=100, batches=3),
     "deployments": Seeds(gate=100, batch=50, batches=6),

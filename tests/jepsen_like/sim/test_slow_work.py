@@ -36,7 +36,7 @@ def test_campaign_without_a_fault_is_a_violation():
         cluster.wins(LOW._replace(round=2))
 
 
-@pytest.mark.parametrize("profile", [name for name in PROFILES if name != "load"])
+@pytest.mark.parametrize("profile", [name for name in PROFILES if name not in ("load", "gray")])
 def test_every_profile_combines_faults_with_slow_code_and_bandwidth(profile):
     plans = [generate_profile_plan(profile, seed) for seed in range(100)]
     assert any(plan.faults and plan.command_s for plan in plans)
