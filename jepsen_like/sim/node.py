@@ -514,6 +514,8 @@ class SimNode(SimHost):
             if self._plan.has_slow_work and self.replica.elector.is_heartbeat_due(self._now):
                 self._before_heartbeat()
             self._handle(DeadlinePassed(self.disk.log_end))
+            while self.replica.blocked_peers:
+                self._network.break_connection(self.voter.node, self.replica.blocked_peers.pop())
         deadline = self._deferred_send_deadline()
         if self._now.monotonic >= deadline - CLOCK_TOLERANCE_S:
             self._now = self._now._replace(monotonic=max(self._now.monotonic, deadline))

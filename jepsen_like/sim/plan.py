@@ -590,7 +590,7 @@ def _generate_gray_plan(seed: int) -> Plan:
     nodes = 5 if fault.kind == "slow candidate" else base.nodes
     healthy_bytes_per_s = rng.choice((100, 1000)) * 1e6 / 8
     import_s = 0.1 * fault.writes / fault.writes_in_flight
-    end_s = LOAD_START_S + import_s + fault.pause_s_max + 3.0
+    end_s = LOAD_START_S + import_s + fault.pause_s_max + 5.0  # a second node may stop late
     return replace(
         base,
         lasting_fault=fault,

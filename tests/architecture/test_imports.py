@@ -126,6 +126,8 @@ BOUNDARIES = (
             "paxos.input",
             "paxos.storage",
             "paxos.testing.disk",
+            # Simulated links must carry the real fragments.
+            "paxos.net.fragments",
             # The simulated log must use the real group commit and free-space checks.
             "paxos.runtime.log_writer",
             "statemachines",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.network import Link
 from jepsen_like.sim.node import SimNode
@@ -20,7 +22,7 @@ class LastingFaultInjector:
         self._cluster = cluster
         self.fault = fault
         self._rng = stream(world.seed, "lasting fault")
-        self._to_stop: list[SimNode] = []
+        self._to_stop: Callable[[], list[SimNode]] = list
 
     def start(self) -> None:
         """Degrade the node or the links."""
@@ -32,25 +34,26 @@ class LastingFaultInjector:
         self._world.trace(f"nemesis: {kind} begins while {leader.voter} leads")
         if kind == "hung leader":
             leader.hang(self._world.plan.faults_s[1] - self._world.now)
-        elif kind == "slow uplink":
+        elif kind == "slow uplink":  # of a leader whose votes its successor will need
             self._shape([(ids[0], other) for other in ids[1:]])
+            self._to_stop = lambda: [node for node in followers if not node.leading][:spare_count]
         elif kind == "slow leader":
             self._shape(links_between(ids[:1], ids[1:]))
         elif kind == "slow link":
             self._shape(links_between(ids[:1], ids[1:2]))
         elif kind == "slow follower":  # which the quorum will need
             self._shape(links_between(ids[-1:], ids[:-1]))
-            self._to_stop = followers[:spare_count]
+            self._to_stop = lambda: followers[:spare_count]
         elif kind == "slow candidate":  # which the quorum will not need
             self._shape(links_between(ids[-1:], ids[:-1]))
-            self._to_stop = [leader] if spare_count > 1 else []
+            self._to_stop = lambda: [leader] if spare_count > 1 else []
         else:
             self._shape([(one, other) for one in ids for other in ids if one != other])
 
     def on_bulk_written(self) -> None:
         """Stop the healthy nodes that the fault calls for, now that the slow one is far behind."""
         if self._world.now < self._world.plan.faults_s[1]:
-            for node in self._to_stop:
+            for node in self._to_stop():
                 node.crash(power_cut=self._rng.random() < 0.5)
 
     def _shape(self, links: list[Link]) -> None:

@@ -28,6 +28,7 @@ class PeerWindow:
     """The unacknowledged Accepts of one ballot on one connection.
 
     Attributes:
+        unacknowledged_bytes: Their size.
         withheld_from: The slot from which all Accepts are withheld, or 0.
         is_behind: Whether an Accept was withheld since the voter last voted for an undecided slot.
     """
@@ -36,7 +37,7 @@ class PeerWindow:
         self.withheld_from: Slot = 0
         self.is_behind = False
         self._sent: deque[tuple[Slot, int, int]] = deque()  # slot, preceding heartbeat, bytes
-        self._sent_bytes = 0
+        self.unacknowledged_bytes = 0
         self._period_bytes = self._last_period_bytes = 0  # acknowledged
         self._period_end = -math.inf
 
@@ -44,12 +45,12 @@ class PeerWindow:
         """Return whether to send ``m`` now, and if so, count it."""
         if self.withheld_from:
             return False
-        if self._sent_bytes > WINDOW_BYTES_MIN and self._is_full(m.decided_through, now):
+        if self.unacknowledged_bytes > WINDOW_BYTES_MIN and self._is_full(m.decided_through, now):
             self.withheld_from, self.is_behind = m.slot, True
             return False
         size = len(m.value.commands) + ACCEPT_OVERHEAD_BYTES
         self._sent.append((m.slot, preceding_heartbeat, size))
-        self._sent_bytes += size
+        self.unacknowledged_bytes += size
         return True
 
     def acknowledge(self, slot: Slot, heartbeat: int, now: float) -> None:
@@ -59,13 +60,13 @@ class PeerWindow:
         sent = self._sent
         while sent and (sent[0][0] <= slot or sent[0][1] < heartbeat):
             size = sent.popleft()[2]
-            self._sent_bytes -= size
+            self.unacknowledged_bytes -= size
             self._period_bytes += size
 
     def _is_full(self, decided_through: Slot, now: float) -> bool:
         if now >= self._period_end:
             self._start_period(now)
-        counted_bytes = self._sent_bytes
+        counted_bytes = self.unacknowledged_bytes
         for slot, _, size in reversed(self._sent):
             if self.is_behind or slot <= decided_through:
                 break

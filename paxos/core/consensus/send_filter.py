@@ -38,6 +38,9 @@ CATCH_UP_TIMEOUT_FACTOR = 60
 CATCH_UP_BYTES_MIN, CATCH_UP_GROWTH_FACTOR = 64 * 1024, 4
 """The size of the first catch-up response, and its largest growth. New slots wait behind it."""
 
+OBSOLETE_BYTES_MAX = 64 * 1024
+"""A former leader reconnects to discard a longer queue of its Accepts."""
+
 _PREPARE: Slot = 0
 
 
@@ -93,6 +96,25 @@ class SendFilter:
             if isinstance(m, Accept) and m.slot >= first and self.admit(peer.node, m, now):
                 self._suspicions[peer.node, m.slot] = _Suspicion(now.monotonic)
                 out.append(send)
+
+    def take_obsolete_queues(self, now: Instant) -> list[NodeId]:
+        """Return the peers whose connections are blocked by the Accepts of a replaced leader.
+
+        900 KB would keep its votes from the new leader for two minutes at 64 kbit/s. Only a new
+        connection discards what the kernel has buffered.
+        """
+        if self._agreement.proposer.can_confirm_reads or not self._elector.leader(now).node:
+            return []
+        since = now.monotonic - self._timing.election_timeout_s
+        peers = [
+            peer
+            for peer, window in self._windows.items()
+            if window.unacknowledged_bytes > OBSOLETE_BYTES_MAX
+            and not self._elector.has_responded_since(peer, since)
+        ]
+        for peer in peers:
+            del self._windows[peer]
+        return peers
 
     def resend(self, now: Instant) -> Iterator[Effect]:
         """Yield the overdue requests that were lost."""

@@ -241,6 +241,15 @@ def test_followers_with_fast_links_replace_a_leader_with_a_slow_uplink():
     assert set(cluster.leaders()) < {cluster.follower, cluster.other}
 
 
+@pytest.mark.parametrize("size", [10, 900_000])
+def test_replaced_leader_reconnects_once_if_its_queues_are_long(size):
+    cluster = Cluster()
+    cluster.write(size=size)
+    cluster.run_on_slow_links(10.0, cluster.uplinks)
+    expected = [cluster.follower, cluster.other] if size > 10 else []
+    assert sorted(cluster.replicas[cluster.leader].blocked_peers) == expected
+
+
 def test_one_follower_on_a_slow_link_does_not_depose_the_leader():
     cluster = Cluster()
     cluster.write(size=900_000)
