@@ -32,6 +32,7 @@ from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import ClientFactory
+from paxos.edge.upstream_view import UpstreamView
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, report_key
 from paxos.logging.setup import NodeLog
@@ -135,10 +136,10 @@ class Follower:
         rng: The source of jitter.
         rules: Resolve write conflicts.
         on_result: Called with the result of each upload; see ``Uploader``.
+        view: The view that ``cluster`` uses, to be kept current. None for a modeled upstream.
 
     Attributes:
         synced: Set once the copy has this scope and has caught up with the cluster.
-        replicas: The last known replica URLs.
     """
 
     def __init__(
@@ -157,7 +158,9 @@ class Follower:
         rng: random.Random,
         rules: Rules,
         on_result: Callable[[UploadResult], object],
+        view: UpstreamView | None = None,
     ) -> None:
+        self._view = view
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
@@ -174,7 +177,6 @@ class Follower:
         self._rules = rules
         self._on_result = on_result
         self.synced = trio.Event()
-        self.replicas: tuple[str, ...] = ()
         self._query_format = FORMAT  # in which the current connection replicates
         self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
         self._copy_updated_at = trio.current_time()  # when the copy was last updated
@@ -220,15 +222,18 @@ class Follower:
 
     async def _connect(self) -> None:
         """Connect, resynchronize if necessary, and follow the cluster until an error occurs."""
+        if self._view is not None:
+            await self._view.refresh()
         async with AsyncExitStack() as clients:
             cluster = await clients.enter_async_context(self._cluster())
-            # Use a second connection, because writes go to the leader and reads to any replica.
-            writer = await clients.enter_async_context(self._cluster())
             if await upstream_cluster_id(cluster) is not None:
                 raise RequestRefused(
                     "the upstream is an edge, not a replica: use via (--via) to follow it"
                 )
-            self.replicas = cluster.urls
+            if self._view is not None:
+                await clients.enter_async_context(self._view.tracking(cluster, self._uplink))
+            # Use a second connection, because writes go to the leader and reads to any replica.
+            writer = await clients.enter_async_context(self._cluster())
             source = cluster
             is_relayed = self._relay is not None and trio.current_time() >= self._bypass_relay_until
             if self._relay is not None and is_relayed:
@@ -267,7 +272,9 @@ class Follower:
                 nursery.start_soon(self._upload, uploader)
                 nursery.start_soon(run_senders, writer, self._local_client, self._log, self._rng)
                 nursery.start_soon(_close_when_idle, writer)
-                nursery.start_soon(self._reporter.run, writer, lambda: self._change_event)
+                nursery.start_soon(
+                    self._reporter.run, writer, cluster.cluster, lambda: self._change_event
+                )
                 nursery.start_soon(self._follow, source, position, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._verify_relay, cluster, position.scope)
@@ -462,7 +469,6 @@ class Follower:
                 continue  # the cluster or the copy has since compacted that revision
             if mismatch:
                 raise _RelayMismatch(mismatch)
-            self.replicas = cluster.urls
             self._mark_caught_up(requested_at)
             await trio.sleep(VERIFY_INTERVAL_S * (0.75 + self._rng.random() / 2))
 

@@ -9,6 +9,9 @@ so each command is applied at most once.
 Client sessions are kept only in memory. A session that may have been lost, through eviction or a
 restart, is reported as expired. The client then opens a new session, and reports the outcome of its
 in-flight commands as unknown.
+
+The upstream client is replaced when the edge's view has moved on, for example after a restore. The
+outcome of its in-flight commands is then unknown: the restored state may already include them.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.edge.send_gate import SendGate
-from paxos.edge.upstream import ClientFactory
+from paxos.edge.upstream_view import UpstreamView
 from paxos.errors import RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
 from paxos.security.settings import CredentialsInvalid
@@ -78,6 +81,7 @@ UNACKED_REQUESTS_MAX = 10_000
 
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
+REPLACED_MESSAGE = "this edge has moved to a restored cluster, or to new hosts"
 QUEUE_CLOSED_MESSAGE = "this edge is preparing its disk for sent commands; see its log"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
@@ -134,25 +138,57 @@ class UpstreamForwarder:
         self._first_request_event = trio.Event()  # set by the first request to forward
         self._ready_event = trio.Event()
 
-    async def run(self, cluster: ClientFactory, connect: NodeConnector) -> NoReturn:
-        """Forward requests until cancelled. The upstream client opens on the first request.
+    @property
+    def trouble(self) -> str | None:
+        """Why requests are not forwarded, as of the last attempt, or None."""
+        silence = f"the leader has not responded within {PROBE_TIMEOUT_S:g} s"
+        return self._open_error or (silence if self._is_offline else None)
+
+    async def run(self, view: UpstreamView, connect: NodeConnector) -> NoReturn:
+        """Forward requests until cancelled. The upstream client connects on the first request.
 
         Args:
-            cluster: Opens a client of the replicas.
+            view: Opens a client of the replicas, and says when it must be replaced.
             connect: Opens a connection to the edge's node.
         """
-        async with trio.open_nursery() as self._nursery:
-            await self._first_request_event.wait()
-            self._max_evicted_session_id = await _new_session(connect)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._expire_earlier_sessions, connect)
             while True:
                 try:
-                    async with cluster() as self._cluster:
-                        self._open_error = ""
-                        self._ready_event.set()
-                        await trio.sleep_forever()
+                    async with view.open_client() as cluster:
+                        await self._forward_until_outdated(view, cluster)
                 except CredentialsInvalid as error:
                     self._open_error = f"{UNREACHABLE_MESSAGE}: {error}"
-                await trio.sleep(CERTIFICATE_RETRY_S)
+                    await trio.sleep(CERTIFICATE_RETRY_S)
+
+    async def _expire_earlier_sessions(self, connect: NodeConnector) -> None:
+        await self._first_request_event.wait()  # it takes a write, and the disk may be full
+        self._max_evicted_session_id = await _new_session(connect)
+        self._ready_event.set()
+
+    async def _forward_until_outdated(self, view: UpstreamView, cluster: Client) -> None:
+        self._cluster, self._open_error, self._is_offline = cluster, "", False
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            try:
+                while not view.is_outdated(cluster):
+                    if self._is_offline:  # so that ``trouble`` ends without a further request
+                        nursery.start_soon(self._probe)
+                    await view.wait_for_contact()
+            finally:
+                self._nursery = None
+            nursery.cancel_scope.cancel()
+        self._end_cancelled_requests()
+
+    def _end_cancelled_requests(self) -> None:
+        """Make clients repeat their reads, and keep their commands from being forwarded twice."""
+        reads, self._pending_reads = self._pending_reads, {}
+        for client, number in reads:
+            self._refuse(client, number, REPLACED_MESSAGE)
+        for session in self._sessions.values():
+            for number, result in session.results.items():
+                if result is None:
+                    session.results[number] = _outcome_to_result(number, Unknown(REPLACED_MESSAGE))
 
     # --- called by the node -----------------------------------------------------------------------
 

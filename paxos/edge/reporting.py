@@ -22,6 +22,7 @@ from paxos.edge.formats import detect_query_format
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.fleet.backlog import Backlog
 from paxos.fleet.reports import EdgeReport
+from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from paxos.logging.setup import NodeLog
 from statemachines.common import send_format
@@ -59,6 +60,8 @@ BACKLOG_POLL_S: Final = 10.0
 BACKLOG_COMMANDS_MIN: Final = 100
 """Fewer pending commands cause no report of their own. A busy site always has some in flight."""
 
+_HOLDS_FOR_AN_OPERATOR = (*send_format.HISTORY_CONFLICTS, send_format.HoldCause.CHANGED)
+
 
 class Reporter:
     """Reports the sync status of one edge. Its state persists across reconnections.
@@ -87,6 +90,7 @@ class Reporter:
         self._staleness_tracker = staleness
         self._log = log
         self._rng = rng
+        self._cluster_id = ""  # of the last connection
         self._next_report_at = 0.0  # the earliest time of the next report
         self._was_report_refused = False  # the cluster refused the last report
         self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
@@ -100,16 +104,25 @@ class Reporter:
         # As of the last run, and since when.
         self._previous_status: tuple[SyncStatus, float] | None = None
 
-    async def run(self, upstream: MachineClient, next_change: Callable[[], trio.Event]) -> None:
+    async def run(
+        self, upstream: MachineClient, cluster_id: str, next_change: Callable[[], trio.Event]
+    ) -> None:
         """Send reports until the connection fails.
 
         Args:
             upstream: A client of the cluster.
+            cluster_id: Its ID. A restored cluster may have an outdated report, or none.
             next_change: Returns an event that is set on the next change to the copy.
         """
         config = EdgeConfigClient(upstream, self._machine)
         if self._last_report is None:
             await self._load_last_report()
+        if cluster_id != self._cluster_id:
+            self._cluster_id, self._next_heartbeat_at, self._next_report_at = (
+                cluster_id,
+                -math.inf,
+                0.0,
+            )
         last_revision = -1
         while True:
             changed = next_change()  # get the event before reading, so that no change is missed
@@ -122,9 +135,32 @@ class Reporter:
             changed_at = _now()
             await trio.sleep(DEBOUNCE_S + self._rng.random() * JITTER_S)
             last_revision = await self._refresh_sync_status(changed_at)
+            if await self._is_superseded():
+                self._next_heartbeat_at = -math.inf
             if self._is_report_due:
-                await trio.sleep(max(0.0, self._next_report_at - _now()))
+                await self._wait_for_rate_limit()
                 await self._send_report(config)
+
+    async def _is_superseded(self) -> bool:
+        """Return whether a new edge of this site has made the cluster ignore this one's report."""
+        store = EdgeConfigClient(self._local_client, self._machine)
+        items = (await store.page(f"{self._key.rpartition('/')[0]}/")).items
+        current = without_superseded(items)
+        return any(item.key == self._key and item not in current for item in items)
+
+    async def _wait_for_rate_limit(self) -> None:
+        """Wait until a report is allowed. An operator must hear at once of a restore's holds."""
+        remaining_s = self._next_report_at - _now()
+        with trio.move_on_after(max(0.0, remaining_s)):
+            while self._was_report_refused or not self._has_decision_news:
+                await trio.sleep(BACKLOG_POLL_S)
+                await self._refresh_backlog()
+
+    @property
+    def _has_decision_news(self) -> bool:
+        """Whether a hold that needs a decision has begun or ended. Such a hold cannot flap."""
+        causes = {self._last_report.backlog.held if self._last_report else "", self._backlog.held}
+        return len(causes) > 1 and not causes.isdisjoint(_HOLDS_FOR_AN_OPERATOR)
 
     async def report_stop(self, upstream: MachineClient) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""

@@ -39,8 +39,10 @@ from paxos.edge.relay_proxy import RelayProxy
 from paxos.edge.scope import choose_site, normalize_scope, validate_scope
 from paxos.edge.send_gate import SendGate
 from paxos.edge.staleness import EdgeStalenessTracker
+from paxos.edge.stalls import StallDetector
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
+from paxos.edge.upstream_view import UpstreamView
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
@@ -192,6 +194,7 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
         log_setup.logger(node="edge").warning("check the site's name", site=site, why=warning)
     cluster = await trio.to_thread.run_sync(data_directory.bootstrap_or_load, settings.data)
     edge = _Edge(settings, cluster, site)
+    await trio.to_thread.run_sync(edge.view.load)
     with unwrap_groups():
         async with edge.open_replica() as node, trio.open_nursery() as nursery:
             if site != stored:
@@ -201,7 +204,7 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
             if settings.relay_listen:
                 local_address = address.parse(node.url, urlsplit(node.url).scheme)
                 proxy = RelayProxy(
-                    local_address, lambda: follower.replicas, settings.routes.dialer_factory
+                    local_address, lambda: edge.view.urls, settings.routes.dialer_factory
                 )
                 await nursery.start(proxy.run, settings.relay_listen)
             try:
@@ -264,6 +267,8 @@ class _Edge:
         self._network = MemoryNetwork()
         self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
+        self.view = UpstreamView(settings.routes, settings.data, self._log)
+        self._stall_detector = StallDetector(self._machine)
         self._send_gate = SendGate(
             cluster.data_directory(1), self._machine, settings.queue_size, self._log
         )
@@ -308,10 +313,10 @@ class _Edge:
         settings, routes = self._settings, self._settings.routes
         has_copy = set(normalize_scope(self._copy_status().position.scope)) == set(settings.scope)
         if not has_copy:
-            async with routes.cluster():
+            async with self.view.open_client():
                 pass  # there is nothing to serve yet, so an unusable certificate is an error
         follower = Follower(
-            routes.cluster,
+            self.view.open_client,
             routes.relay,
             settings.scope,
             site=self._site,
@@ -324,11 +329,13 @@ class _Edge:
             rng=SystemRandom(),
             rules=settings.rules,
             on_result=settings.on_result,
+            view=self.view,
         )
         nursery.start_soon(follower.run)
+        nursery.start_soon(self._stall_detector.run)
         nursery.start_soon(self._open_send_gate)
         connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
-        nursery.start_soon(self._forwarder.run, routes.cluster, connect)
+        nursery.start_soon(self._forwarder.run, self.view, connect)
         if not has_copy:
             await self._wait_for_copy(follower)
         self._is_serving = True
@@ -396,5 +403,8 @@ class _Edge:
             "pending_writes": copy.pending_count,
             "send_queues": [each.fields(now) for each in queues.status()],
             "send_fill": queues.fill,
+            "stalls": self._stall_detector.stalls(),
+            "forward_trouble": self._forwarder.trouble,
+            "moved_to": list(self.view.moved_to),
             **self._uplink.fields(),
         }

@@ -13,6 +13,7 @@ import transports
 from paxos import service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
+from paxos.cluster.model import NodeEntry
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
@@ -33,18 +34,51 @@ class UpstreamRoutes:
     """The upstream connections of one edge.
 
     Attributes:
-        cluster: Opens a client of the replicas.
+        target: The configured cluster file or URLs.
+        transport_for: Returns the transport for a replica's URL.
         relay: Opens a client of the relay's copy. None if there is no relay.
         dialer_factory: Returns the function that connects to replicas, for a URL scheme.
         source: A description of the upstream, for error messages.
         is_secure: Whether the cluster uses TLS.
     """
 
-    cluster: ClientFactory
+    target: ClusterFile | Sequence[str]
+    transport_for: service.TransportFor
     relay: ClientFactory | None
     dialer_factory: Callable[[str], address.Dial]
     source: str
     is_secure: bool = False
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """The configured URLs."""
+        target = self.target
+        return tuple(target.urls.values() if isinstance(target, ClusterFile) else target)
+
+    @property
+    def pinned_cluster(self) -> str:
+        """The cluster ID in the cluster file, or ``""``."""
+        return self.target.cluster if isinstance(self.target, ClusterFile) else ""
+
+    @asynccontextmanager
+    async def cluster(self, cluster_id: str, preferred: Sequence[str]) -> AsyncIterator[Client]:
+        """Open a client that tries the ``preferred`` URLs, and then the configured ones."""
+        urls = list(dict.fromkeys((*preferred, *self.urls)))
+        SystemRandom().shuffle(urls)  # to balance the load from edges
+        # A configured URL may be a proxy, which the edge should not bypass while it works.
+        urls.sort(key=lambda url: (url not in preferred, url not in self.urls))
+        target: ClusterFile | Sequence[str] = urls
+        if isinstance(self.target, ClusterFile):  # the client needs the file's size limits
+            nodes = (NodeEntry(number, url, "", 0) for number, url in enumerate(urls, 1))
+            target = replace(self.target, nodes=tuple(nodes), joined=())
+        async with service.open_client(
+            target,
+            cluster=cluster_id,
+            transport_for=self.transport_for,
+            watch_silence=IDLE_TIMEOUT_S,
+        ) as client:
+            client._identity.pin()  # a successor gets no upload before the edge has checked it
+            yield client
 
 
 def find_routes(
@@ -67,7 +101,8 @@ def find_routes(
     is_secure = any(map(is_encrypted, urls))
     if not via:
         return UpstreamRoutes(
-            partial(_open_cluster, target, transport_for),
+            target,
+            transport_for,
             None,
             transports.dialler_for,
             ", ".join(urls),
@@ -76,7 +111,8 @@ def find_routes(
     dial: address.Dial = partial(dial_via_proxy, Proxy(address.parse(via, "tcp")))
     relayed_transport = partial(cast(Any, transport_for), dial=dial)
     return UpstreamRoutes(
-        partial(_open_cluster, target, relayed_transport),
+        target,
+        relayed_transport,
         partial(
             service.open_client,
             [f"tcp://{LOCAL_COPY_ADDRESS}"],
@@ -87,20 +123,3 @@ def find_routes(
         via,
         is_secure,
     )
-
-
-@asynccontextmanager
-async def _open_cluster(
-    target: ClusterFile | Sequence[str], transport_for: service.TransportFor
-) -> AsyncIterator[Client]:
-    """Open a client that tries the replicas in random order, to balance the load from edges."""
-    sample = SystemRandom().sample
-    if isinstance(target, ClusterFile):
-        target = replace(target, nodes=tuple(sample(target.nodes, len(target.nodes))))
-    else:
-        target = sample(target, len(target))
-    async with service.open_client(
-        target, transport_for=transport_for, watch_silence=IDLE_TIMEOUT_S
-    ) as client:
-        client._identity.pin()  # a successor gets no upload before the edge has checked it
-        yield client

@@ -17,6 +17,7 @@ from paxos.fleet.reports import EdgeReport, ProgramReport
 from paxos.fleet.rollout_plan import backup_prefix
 from paxos.fleet.rollout_steps import ObservedRollout
 from paxos.fleet.sites import READ_BATCH_MAX, FleetClient
+from paxos.fleet.superseded import without_superseded
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, decode_page, range_query
 
 SUMMARY_SITES_MAX: Final = 3
@@ -139,7 +140,7 @@ def _bad_health_detail(items: Sequence[KeyValue], after: int) -> str | None:
 
 def _is_lagging(items: Sequence[KeyValue], revision: int) -> bool:
     """Return True if any edge of the site has not reached ``revision`` yet."""
-    for item in items:
+    for item in without_superseded(items):
         reporter = parse_report_key(item.key)
         if reporter is not None and reporter.is_edge:
             report = EdgeReport.decode(item.value)

@@ -19,6 +19,7 @@ from paxos.errors import RequestRefused
 from paxos.fleet.backlog import Backlog
 from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
+from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
 from statemachines.common.client import Level
 from statemachines.edge_config.client import (
@@ -175,7 +176,8 @@ class SiteStatusReader:
         keys: dict[str, KeySummary] = {item.key: item for item in listing.items}
         report_keys = await self._run(_find_report_keys, keys, prefix)
         values = await self._read(listing.revision, report_keys)
-        reports = [each for each in map(_decode_report, values.values()) if each is not None]
+        current = await self._run(without_superseded, values.values())
+        reports = [each for each in map(_decode_report, current) if each is not None]
         settings = await self._run(_setting_sources, reports, keys)
         configured_items = await self._read(
             listing.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))

@@ -44,6 +44,8 @@ STUCK_NODE_HINT = (
     " memory: its log names the command, and so does `paxos doctor` on its machine, with PAXOS_DATA"
 )
 
+_EDGE_LEADER_REMEDY = "See the edge's log, and check that it and any relay can reach the leader."
+
 _EDGE_REMEDIES = {
     "unreachable": "check the network and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
@@ -374,6 +376,23 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     if failure := edge["upload_trouble"]:
         yield Diagnostic(
             f"the cluster refuses its pending writes: {failure['why']}", is_urgent=True
+        )
+    for stall in edge.get("stalls", ()):  # an edge of release 0.9.0 lacks this and the next fields
+        machine = stall["machine"]
+        work = f"the commands sent to {machine}" if machine else "its pending writes"
+        yield Diagnostic(
+            f"{work} have made no progress for {stall['for_s']:.0f}s",
+            _EDGE_LEADER_REMEDY,
+            is_urgent=True,
+        )
+    if edge["connected"] and (why := edge.get("forward_trouble")):
+        yield Diagnostic(
+            f"it cannot forward queries and tasks: {why}", _EDGE_LEADER_REMEDY, is_urgent=True
+        )
+    if urls := edge.get("moved_to"):
+        yield Diagnostic(
+            "its --upstream names no current member, so it relies on its stored member list",
+            f"Set --upstream {','.join(urls)} before you replace its data directory.",
         )
     if (fill := edge.get("send_fill", 0)) >= SEND_FILL_WARNING:
         yield Diagnostic(

@@ -171,6 +171,11 @@ class ConfigCopy(EdgeConfig):
         """About the size of a snapshot without the send queues."""
         return self._store.state_bytes + self._store.history_bytes + self._outbox.size
 
+    @property
+    def oldest_pending_write(self) -> int | None:
+        """The number of the next write to upload, or None."""
+        return None if (head := self._outbox.head) is None else head.number
+
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
         if command.startswith(send_format.PREFIX) and at.feature >= FEATURE_SEND:

@@ -137,3 +137,14 @@ def test_edge_without_permission_to_report_keeps_replicating() -> None:
             assert edge.errors == []
 
     run_with_edge(scenario)
+
+
+def test_running_edge_reports_once_more_when_a_new_edge_joins_its_site() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
+        await trio.sleep(100)
+        for _ in range(2):
+            cluster.put("a/.edge/reports/edges/new", cluster.reports[0][1].encode())
+            await trio.sleep(100)
+            assert len(cluster.reports) == 2
+
+    run_with_edge(scenario)

@@ -59,6 +59,11 @@ async def test_backlog_hold_and_rejections_are_shown_everywhere_until_they_are_r
         assert (site.backlog.pending, site.backlog.rejected) == (2, 1)
         summary = "held (unknown_command), 2 pending, the oldest for"
         assert summary in (await paxos("fleet", node)).stdout
+        at_cluster = await paxos("status --check", node)
+        assert "held at site (unknown_command)" in at_cluster.stderr
+        assert at_cluster.exit_code == 0
+        document = json.loads((await paxos("status --json", node)).stdout)
+        assert document["held_sites"] == {"site": "unknown_command"}
         assert summary in await get(edge_http, "/healthz")
         dashboard = json.loads(await get(cloud_http, "/status.json"))
         assert "commands of 1 site" in dashboard["findings"][-1]["text"]

@@ -302,10 +302,10 @@ async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
     store = FakeStore()
     config = EdgeConfigClient(FakeConnection(store))
 
-    async def edge(site: str) -> None:
+    async def edge(site: str, name: str = "e") -> None:
         through = (await config.stats()).revision
         value = EdgeReport(SyncStatus(1, 1), through, (f"{site}/",), 0, 0).encode()
-        await config.put(report_key(site, "e", is_edge=True), value, JSON)
+        await config.put(report_key(site, name, is_edge=True), value, JSON)
 
     await edge(CANARY[0])
     rollouts = Rollouts(FakeConnection(store))
@@ -323,6 +323,9 @@ async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
     assert (await rollouts.get("y")).stage.name == "100%"
     await rollouts.start("z", {"fps": 5}, sites=SITES, canary=CANARY, stages=[100], tolerate=0.5)
     assert (await rollouts.drive("z")).phase == "done"
+    assert (await rollouts.health("z")).lacking == (CANARY[0],)
+    await edge(CANARY[0], "replacement")
+    assert (await rollouts.health("z")).lacking == ()
 
 
 @trio_test

@@ -266,3 +266,17 @@ async def test_thousand_sites_with_hundred_keys_each_are_read_in_seconds() -> No
         await world.fleet.report(f"site-{site}", runs={"5/fps": "30"})
     with trio.fail_after(30):
         assert len(await world.fleet.sites()) == 1000
+
+
+@trio_test
+async def test_new_edge_supersedes_the_earlier_ones_of_its_site_until_they_report_again() -> None:
+    world = FakeFleet()
+    await world.edge("a", name="old")
+    await world.edge("b")
+    await world.put(a__fps="25", b__fps="25")
+    await world.edge("a", name="new")
+    assert await world.states() == {"a": "fine", "b": "changing"}
+    await world.edge("a", name="old")
+    await world.put(a__fps="30")
+    await world.edge("a", name="new")
+    assert (await world.states())["a"] == "changing"

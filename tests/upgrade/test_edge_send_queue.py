@@ -1,15 +1,22 @@
-"""The first ``send`` in the directory of an earlier release, which must then refuse it."""
+"""Send queues in the directories of earlier releases, and what those releases make of them."""
 
 from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 import trio
 
 import paxos
+from paxos.testing.processes import free_base_port
 from tests.edge.shop import Sell, held, queue_status, shop_at
 from tests.golden import release
 from tests.golden.make_edges import SITES, open_site
-from tests.waiting import until
+from tests.waiting import HANG_GUARD_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -68,3 +75,44 @@ def test_release_0_8_refuses_a_directory_with_a_queue_and_leaves_it_whole(
             assert edge.status()["edge"]["pending_writes"] == len(SITE.values)
 
     trio.run(reopen)
+
+
+def site_command(directory, url, *steps):
+    program = Path(__file__).with_name("sending_site.py")
+    return [sys.executable, "-P", program, directory, url, *steps]
+
+
+def run_steps(directory, url, *steps, env=None):
+    command = site_command(directory, url, *steps)
+    ended = subprocess.run(
+        command, env=env, capture_output=True, text=True, timeout=HANG_GUARD_S, check=False
+    )
+    assert ended.returncode == 0, ended.stderr
+    return list(map(json.loads, ended.stdout.splitlines()))
+
+
+@pytest.mark.gate
+def test_queue_of_release_0_9_continues_and_its_logged_commands_keep_their_ids(tmp_path, unpacked):
+    old, url = release.environment(unpacked(release.V0_9)), f"tcp://127.0.0.1:{free_base_port(1)}"
+    data, control = tmp_path / "data", tmp_path / "control"
+    old_ids, _ = run_steps(data, url, "sell", "sell_offline", env=old)
+    assert not list((data / "cloud").rglob("snapshot-*")), "the sale must be replayed from the log"
+    shutil.copytree(data, control)
+    (old_tasks,) = run_steps(control, url, "serve_and_work", env=old)
+    _, ids, tasks = run_steps(data, url, "upgrade", "sell", "serve_and_work")
+    assert (ids[:1], tasks[:1]) == (old_ids, old_tasks)
+    assert len(ids) == len(set(ids)) == len(set(tasks)) == 4
+
+
+def test_release_0_9_takes_back_its_queue_and_relays_tasks_with_seeded_ids(tmp_path, unpacked):
+    old, url = release.environment(unpacked(release.V0_9)), f"tcp://127.0.0.1:{free_base_port(1)}"
+    run_steps(tmp_path, url, "sell", env=old)
+    ids, _ = run_steps(tmp_path, url, "sell", "sell_offline")
+    (after_rollback,) = run_steps(tmp_path, url, "sell", env=old)
+    assert (after_rollback[:2], len(after_rollback)) == (ids, 5)
+    run_steps(tmp_path, url, "upgrade", "sell")
+    with subprocess.Popen(
+        site_command(tmp_path, url, "serve_until_input_ends"), stdin=subprocess.PIPE
+    ):
+        (tasks,) = run_steps(tmp_path, url, "work", env=old)
+    assert len(set(tasks)) == 6

@@ -19,6 +19,7 @@ import transports
 from paxos.cli.access.scope import check_unscoped_grants
 from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.fleet.held_sites import describe_held_sites, read_held_sites
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
@@ -72,8 +73,8 @@ EXAMPLES = [
     is_flag=True,
     help="Exit with status 1 if there is no leader, a voter is down, the cluster tolerates fewer "
     "failures than its peer list should, a peer is in another cluster, a disk or quota is full, "
-    "the archive fails, lags by a minute or has a gap, or an edge cannot follow its cluster or "
-    "upload.",
+    "the archive fails, lags by a minute or has a gap, or an edge cannot follow its cluster, "
+    "upload or forward.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
@@ -87,10 +88,12 @@ def status(target: Target, check: bool) -> None:
     sent commands.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
+    They include the edge sites whose sent commands are held, as of their last reports.
     Exits with status 7 if replica states have diverged.
     """
     responses = run(fetch_statuses, target)
     document = cluster_document(target.cluster, responses)
+    document["held_sites"] = None
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
             print_json(document)
@@ -114,6 +117,11 @@ def status(target: Target, check: bool) -> None:
             Exit.UNREACHABLE, f"no replica responded ({format_url_errors(reasons)})", hint
         )
     diagnostics = diagnose(document, responses)
+    for node in document["nodes"]:
+        if node["role"] == "leader" and not node["is_edge"]:
+            document["held_sites"] = run(read_held_sites, target, node["url"])
+            diagnostics += describe_held_sites(document["held_sites"])
+            break
     divergence = check_divergence(document)
     if target.json:
         print_json(document)

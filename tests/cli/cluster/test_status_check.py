@@ -25,7 +25,8 @@ def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse], *options
             each.document["configuration"] = {"version": 1, "members": MEMBERS}
             each.document.setdefault("peers", [])
 
-    monkeypatch.setattr(status, "run", lambda *_: answers)
+    results = {status.fetch_statuses: answers, status.read_held_sites: {}}
+    monkeypatch.setattr(status, "run", lambda function, *_: results[function])
     return paxos("status", "--endpoints", "tcp://127.0.0.1:7001", *options)
 
 

@@ -121,13 +121,18 @@ def test_replication_lag_is_measured_from_the_highest_decided_slot() -> None:
     assert [node["lag"] for node in document["nodes"]] == [0, 6, 1]
 
 
+def fake_cluster(monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse]) -> None:
+    results = {status.fetch_statuses: answers, status.read_held_sites: {}}
+    monkeypatch.setattr(status, "run", lambda function, *_: results[function])
+
+
 def test_witness_lag_is_based_on_its_decided_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     witness = answer(3, 8, 0)
     assert witness.document is not None
     witness.document["part"] = "witness"
     answers = [answer(1, 9, 9, "leader"), witness]
     assert [node["lag"] for node in cluster_document(None, answers)["nodes"]] == [0, 1]
-    monkeypatch.setattr(status, "run", lambda *_: answers)
+    fake_cluster(monkeypatch, answers)
     shown = CliRunner().invoke(main, ["status", "--endpoints", "tcp://127.0.0.1:7001"])
     assert shown.stdout.splitlines()[2].split()[2:8] == ["witness", "4.1", "8", "-", "1", "-"]
 
@@ -152,7 +157,7 @@ def test_status_flags_a_replica_with_a_full_disk(
     full = answer(2, 7, 7)
     assert full.document is not None
     full.document["disk_full"] = True
-    monkeypatch.setattr(status, "run", lambda *_: [answer(1, 7, 7, "leader"), full])
+    fake_cluster(monkeypatch, [answer(1, 7, 7, "leader"), full])
     shown = CliRunner().invoke(main, ["status", "--endpoints", "tcp://127.0.0.1:7001"])
     assert shown.exit_code == 0
     lines = shown.stdout.splitlines()
@@ -184,11 +189,7 @@ def test_status_reports_divergence_and_exits_7(monkeypatch, fields, said) -> Non
     first, second = answer(1, 7, 7, "leader"), answer(2, 7, 7)
     assert second.document is not None
     second.document.update(fields)
-
-    async def ask(_target: object) -> list[NodeResponse]:
-        return [first, second]
-
-    monkeypatch.setattr(status, "fetch_statuses", ask)
+    fake_cluster(monkeypatch, [first, second])
     for options in ([], ["--json"]):
         shown = CliRunner().invoke(main, ["status", "--endpoints", URL.format(1), *options])
         assert shown.exit_code == (7 if said else 0), shown.output

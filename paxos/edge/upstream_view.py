@@ -1,0 +1,207 @@
+"""An edge's stored view of its upstream: which cluster it follows, and where its members are.
+
+The follower refreshes the view before each connection, and keeps it current while it is connected.
+Every upstream client is pinned to the view's cluster, and the relay admits the view's members. All
+parts of an edge therefore move together to new hosts, and to a restored cluster.
+
+The operator vouches only for the configured URLs. A remembered address may have gone to a staging
+cluster since, so there the edge accepts only its own cluster or a successor.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import trio
+
+from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
+from paxos.client.client import Client
+from paxos.cluster import write_durably
+from paxos.edge.uplink import Uplink
+from paxos.edge.upstream import UpstreamRoutes
+from paxos.logging.setup import NodeLog
+from paxos.net.succession import Succession, read_succession
+
+FILE_NAME: Final = "upstream.json"
+
+SURVEY_TIMEOUT_S: Final = 5.0
+STRAGGLER_TIMEOUT_S: Final = 0.5
+"""How long a survey waits for a usable replica, and then for the others."""
+
+TRACK_INTERVAL_S: Final = 1.0
+"""The interval at which the view takes over the members that the follower's client has learned."""
+
+
+class UpstreamView:
+    """The view of one edge.
+
+    Args:
+        routes: The configured routes.
+        data: The edge's data directory.
+        log: Logs changes of the cluster, and problems with the file.
+
+    Attributes:
+        cluster: The cluster's place in its line. Its ID is empty until a replica has responded.
+    """
+
+    def __init__(self, routes: UpstreamRoutes, data: Path, log: NodeLog) -> None:
+        self._routes = routes
+        self._path = data / FILE_NAME
+        self._log = log
+        self.cluster = Succession((routes.pinned_cluster,))
+        self._members: tuple[str, ...] = ()
+        self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
+        self._stored: dict[str, Any] | None = None  # the content of the file
+        self._has_store_failed = False
+        self._contact_event = trio.Event()
+
+    @property
+    def cluster_id(self) -> str:
+        """The ID of the cluster that the edge follows, or ``""``."""
+        return self.cluster.line[-1]
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """The configured URLs, and those of the last known members."""
+        return tuple(dict.fromkeys((*self._routes.urls, *self._members)))
+
+    @property
+    def moved_to(self) -> tuple[str, ...]:
+        """The members' URLs if none of them is configured, and otherwise nothing."""
+        return self._members if set(self._members).isdisjoint(self._routes.urls) else ()
+
+    def open_client(self) -> AbstractAsyncContextManager[Client]:
+        """Open a client of the view's cluster. It learns the other members when it connects."""
+        return self._routes.cluster(self.cluster_id, self._reachable)
+
+    def is_outdated(self, client: Client) -> bool:
+        """Return whether a client has another cluster, or none of the URLs that last responded."""
+        if not self._reachable:
+            return False
+        is_lost = set(self._reachable).isdisjoint(client.urls)
+        return is_lost or client.cluster not in ("", self.cluster_id)
+
+    async def wait_for_contact(self) -> None:
+        """Wait until the view is next confirmed. That does not happen while the edge is offline."""
+        await self._contact_event.wait()
+
+    # --- updates by the follower ------------------------------------------------------------------
+
+    async def refresh(self) -> None:
+        """Ask every known URL for its cluster, and choose the one to follow."""
+        answers: dict[str, Succession] = {}
+
+        async def ask(url: str) -> None:
+            # If no URL responds, the follower's client reports the reasons.
+            with suppress(NodeConnectionFailed):
+                async with connect_to_node(
+                    url, self._routes.transport_for, cluster=self._routes.pinned_cluster
+                ) as connection:
+                    answers[url] = read_succession(connection.welcome)
+                if self._continues(answers[url]):
+                    scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_TIMEOUT_S)
+
+        with trio.move_on_after(SURVEY_TIMEOUT_S) as scope:
+            async with trio.open_nursery() as nursery:
+                for url in self.urls:
+                    nursery.start_soon(ask, url)
+        if (chosen := self._choose(answers)) is not None:
+            urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
+            self._confirm(chosen, tuple(urls))
+
+    def _continues(self, other: Succession) -> bool:
+        return self.cluster_id in ("", other.line[-1]) or other.replaces(self.cluster)
+
+    def _choose(self, answers: Mapping[str, Succession]) -> Succession | None:
+        ours = list(filter(self._continues, answers.values()))
+        configured = [answers[url] for url in self._routes.urls if url in answers]
+        return max(ours or configured, key=lambda each: each.created_at, default=None)
+
+    def _confirm(self, cluster: Succession, reachable: tuple[str, ...]) -> None:
+        is_new = cluster.line[-1] != self.cluster_id
+        if is_new and self.cluster_id:
+            self._log.warning("upstream replaced", old=self.cluster_id, new=cluster.line[-1])
+        # During an upgrade, some nodes of a cluster do not report its predecessors.
+        if is_new or cluster.created_at > self.cluster.created_at:
+            self.cluster = cluster
+        self._reachable = reachable
+        self._contact_event.set()
+        self._contact_event = trio.Event()
+
+    @asynccontextmanager
+    async def tracking(self, client: Client, uplink: Uplink) -> AsyncIterator[None]:
+        """Keep the view and its file in step with a client that has connected."""
+
+        async def track() -> NoReturn:
+            while True:
+                await trio.sleep(TRACK_INTERVAL_S)
+                await self._learn(client, uplink)
+
+        await self._learn(client, uplink)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(track)
+                yield
+                nursery.cancel_scope.cancel()
+        finally:  # the members may have changed just before the edge stops
+            with trio.CancelScope(shield=True):
+                await self._learn(client, uplink)
+
+    async def _learn(self, client: Client, uplink: Uplink) -> None:
+        connector = client._connector
+        # Until the copy has caught up, the replica may be one that has missed the new members.
+        members = (*(() if uplink.is_up else self._members), *connector.urls.learned)
+        self._members = tuple(sorted(set(filter(None, members))))
+        if connector.connection is not None and connector.is_connected:
+            self._confirm(client._identity.current, (connector.connection.endpoint,))
+        await self._store()
+
+    # --- the file ---------------------------------------------------------------------------------
+
+    def _fields(self) -> dict[str, Any]:
+        return {
+            "configured": [self._routes.pinned_cluster, *sorted(self._routes.urls)],
+            "line": list(self.cluster.line),
+            "created_at": self.cluster.created_at,
+            "members": list(self._members),
+        }
+
+    def load(self) -> None:
+        """Read the stored view, unless the operator has configured another upstream. Blocking."""
+        try:
+            stored = json.loads(self._path.read_bytes())
+            line, created_at, members = stored["line"], stored["created_at"], stored["members"]
+            if not (line and _is_texts(line) and _is_texts(members) and type(created_at) is int):
+                raise ValueError("a field has the wrong type")
+            if stored["configured"] == self._fields()["configured"]:
+                self.cluster, self._members = Succession(tuple(line), created_at), tuple(members)
+                self._stored = stored
+        except FileNotFoundError:
+            pass  # the edge is new, or an earlier release has run it so far
+        except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:
+            event = "stored members unreadable: this edge dials only its configured upstream"
+            self._log.warning(event, file=str(self._path), why=repr(error))
+
+    async def _store(self) -> None:
+        if (fields := self._fields()) == self._stored:
+            return
+        try:
+            await trio.to_thread.run_sync(self._write, json.dumps(fields))
+        except OSError as error:  # an edge keeps running on a full disk
+            if not self._has_store_failed:
+                self._log.warning("members not stored yet", file=str(self._path), why=str(error))
+            self._has_store_failed = True
+        else:
+            self._stored, self._has_store_failed = fields, False
+
+    def _write(self, text: str) -> None:
+        self._path.with_suffix(".tmp").unlink(missing_ok=True)  # left by a failed write
+        write_durably(self._path, text)
+
+
+def _is_texts(value: object) -> bool:
+    return isinstance(value, list) and all(isinstance(each, str) for each in value)

@@ -1,0 +1,199 @@
+"""Edges and relays follow their cluster to new hosts and through restores, or say what is stuck."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+from trio.testing import trio_test
+
+import paxos
+from paxos.client.client import Client
+from paxos.edge import follower, sender, stalls, upstream_view
+from paxos.edge.uploader import Uploader
+from paxos.edge.upstream import find_routes
+from paxos.edge.upstream_view import FILE_NAME, UpstreamView
+from paxos.logging.setup import logger
+from paxos.operations.diagnostics import check_edge
+from paxos.testing.processes import free_base_port
+from tests.cli.replicas import paxos as run_paxos
+from tests.edge.shop import Cloud, Sales, Sell, shop_at, without_refunds
+from tests.waiting import HANG_GUARD_S, until
+from transports import transport_for
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch):
+    monkeypatch.setattr(follower, "RETRY_MIN_S", 0.02)
+    monkeypatch.setattr(follower, "RETRY_MAX_S", 0.2)
+    monkeypatch.setattr(follower, "POLL_INTERVAL_S", 0.2)
+    monkeypatch.setattr(upstream_view, "TRACK_INTERVAL_S", 0.05)
+
+
+async def sell(edge, item):
+    return await (await shop_at(edge).send(Sell(item))).result(timeout=HANG_GUARD_S)
+
+
+async def sales(edge):
+    return await shop_at(edge).read(Sales(), timeout=HANG_GUARD_S)
+
+
+async def operate(line, *urls):
+    async def succeeds():
+        arguments = (*line.split(), "--endpoints", ",".join(urls))
+        return (await trio.to_thread.run_sync(run_paxos, *arguments)).exit_code == 0
+
+    await until(succeeds, line)
+
+
+def problems(edge):
+    return "; ".join(each.text for each in check_edge(edge.status()["edge"]) if each.is_urgent)
+
+
+@pytest.mark.slow
+@trio_test
+async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_restart(tmp_path):
+    old, new = Cloud(tmp_path), Cloud(tmp_path)
+    relay_url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    options = {"machines": {"shop": without_refunds}, "builtins": True}
+
+    async def run_old_host(task_status):
+        with trio.CancelScope() as scope:
+            async with old.up():
+                task_status.started(scope)
+                await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        old_host = await nursery.start(run_old_host)
+        async with old.edge("relay", pass_on=relay_url), old.edge(via=relay_url) as edge:
+            assert await sales(edge) == []
+            peers = [old.url, new.url]
+            async with paxos.open_node(data=tmp_path / "new", url=new.url, peers=peers, **options):
+                await operate("member promote 2", old.url)
+                await operate("transfer-leader --to 2", old.url)
+                assert await sell(edge, "a") == 1
+                await operate("member remove 1", new.url)
+                old_host.cancel()
+                assert await sales(edge) == ["a"]
+    async with (
+        new.up(data="new"),
+        old.edge("relay", pass_on=relay_url),
+        old.edge(via=relay_url) as edge,
+    ):
+        assert await sell(edge, "b") == 2
+        assert await sales(edge) == ["a", "b"]
+        await until(lambda: edge.status()["edge"]["moved_to"] == [new.url])
+
+
+@pytest.mark.slow
+@trio_test
+async def test_forwarding_resumes_in_a_new_cluster_without_repeating_a_command(
+    tmp_path, monkeypatch
+):
+    cloud, is_applied, submit_many = Cloud(tmp_path), trio.Event(), Client.submit_many
+
+    async def lose_reply(client, machine, commands, **options):
+        outcomes = await submit_many(client, machine, commands, **options)
+        if machine == "shop" and not is_applied.is_set():
+            is_applied.set()
+            await trio.sleep_forever()
+        return outcomes
+
+    async def submit_in_doubt():
+        with pytest.raises(paxos.OutcomeUnknown):
+            await shop_at(edge).submit(Sell("in doubt"), timeout=HANG_GUARD_S)
+        has_ended.set()
+
+    has_ended = trio.Event()
+    monkeypatch.setattr(Client, "submit_many", lose_reply)
+    await cloud.create_edge()
+    async with cloud.edge() as edge, trio.open_nursery() as nursery:
+        async with cloud.up():
+            nursery.start_soon(submit_in_doubt)
+            await is_applied.wait()
+        async with cloud.up(data="second"):
+            await has_ended.wait()
+            await shop_at(edge).submit(Sell("a"), timeout=HANG_GUARD_S)
+            assert await sales(edge) == ["a"]
+            await until(lambda: not problems(edge))
+
+
+def load_view(directory, *urls):
+    view = UpstreamView(find_routes(urls, "", transport_for), directory, logger())
+    view.load()
+    return view
+
+
+def store_view(directory, configured, cluster_id, member):
+    fields = {"configured": ["", configured], "line": [cluster_id], "created_at": 0}
+    (directory / FILE_NAME).write_text(json.dumps({**fields, "members": [member]}))
+
+
+@pytest.mark.slow
+@trio_test
+async def test_remembered_address_is_trusted_for_a_successor_but_not_for_a_stranger(tmp_path):
+    gone, host, archive = Cloud(tmp_path), Cloud(tmp_path), str(tmp_path / "archive")
+    async with host.up(archive=archive) as node:
+        await shop_at(node).submit(Sell("a"))
+        await until(lambda: (node.status()["archive"] or {}).get("lag_s") == 0)
+        first_id = node.status()["cluster_id"]
+    store_view(tmp_path, gone.url, first_id, host.url)
+    view = load_view(tmp_path, gone.url)
+    async with host.up(data="staging"):
+        await view.refresh()
+        assert view.cluster_id == first_id
+    async with host.up(data="restored", archive=archive, restore="latest") as node:
+        await view.refresh()
+        async with view.open_client() as client:
+            await client.read_barrier()
+            assert client.cluster == node.status()["cluster_id"] != first_id
+
+
+def test_stored_view_is_dropped_if_the_operator_configures_another_upstream(tmp_path):
+    first, second, member = (f"tcp://127.0.0.1:{port}" for port in (1, 2, 3))
+    store_view(tmp_path, first, "c" * 32, member)
+    assert load_view(tmp_path, first).urls == (first, member)
+    view = load_view(tmp_path, second)
+    assert (view.urls, view.cluster_id) == ((second,), "")
+
+
+@pytest.mark.parametrize(
+    "content", [b"", b"\xff", b"[]", b"{}", b'{"line": [], "created_at": 0, "members": [1]}']
+)
+def test_corrupt_view_leaves_the_configured_urls(tmp_path, content):
+    (tmp_path / FILE_NAME).write_bytes(content)
+    assert load_view(tmp_path, "tcp://127.0.0.1:1").urls == ("tcp://127.0.0.1:1",)
+
+
+@pytest.mark.slow
+@trio_test
+async def test_check_names_each_kind_of_stuck_work_while_the_uplink_is_up(tmp_path, monkeypatch):
+    cloud, is_repaired = Cloud(tmp_path), trio.Event()
+
+    def block(cls, name):
+        async def blocked(*arguments):
+            await is_repaired.wait()
+            return await method(*arguments)
+
+        method = getattr(cls, name)
+        monkeypatch.setattr(cls, name, blocked)
+
+    async def refuse(*_, **__):
+        raise paxos.RequestRefused("no leader")
+
+    block(sender.Sender, "run")
+    block(Uploader, "send_next")
+    monkeypatch.setattr(stalls, "STALL_S", 0.05)
+    monkeypatch.setattr(stalls, "SAMPLE_INTERVAL_S", 0.01)
+    async with cloud.up(), cloud.edge() as edge:
+        await shop_at(edge).send(Sell("a"))
+        await edge.client.config.put("site/fps", 25)
+        with monkeypatch.context() as patches:
+            patches.setattr(Client, "read_barrier", refuse)
+            with pytest.raises(paxos.RequestRefused):
+                await shop_at(edge).read(Sales(), timeout=0.5)
+            names = ("sent to shop have made no", "pending writes have made no", "cannot forward")
+            await until(lambda: all(each in problems(edge) for each in names))
+        is_repaired.set()
+        await until(lambda: not problems(edge))
