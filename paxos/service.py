@@ -280,7 +280,7 @@ async def run_from_file(
             record_machines(directory, machines)
         policy.attach(replica)
         lineage = cluster.lineage
-        replica._succession = encode_succession(lineage.line[:-1], lineage.rank[0])
+        replica._get_succession = partial(encode_succession, lineage.line[:-1], lineage.rank[0])
         prepare(replica)
 
     def open_archiver(settings: ArchiveSettings) -> AbstractAsyncContextManager[None]:

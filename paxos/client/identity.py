@@ -35,11 +35,6 @@ class ClusterIdentity:
         """The cluster ID. If none was given, it is empty until the first handshake."""
         return self.current.line[-1]
 
-    @property
-    def line(self) -> str:
-        """The ID of the first cluster of the line, which a restore does not change."""
-        return self.current.line[0]
-
     def pin(self) -> None:
         """Stay with the current cluster, or with the first one that responds."""
         self.is_pinned = True

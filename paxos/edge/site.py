@@ -45,6 +45,7 @@ from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.edge.upstream_view import UpstreamView
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
+from paxos.net.succession import encode_edge_succession
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
@@ -373,6 +374,8 @@ class _Edge:
         node.forward_to(self._forwarder)
         node.set_staleness_tracker(self._staleness_tracker)
         node.edge_status = self._status
+        now_us = time.time_ns() // 1000
+        node._get_succession = lambda: encode_edge_succession(self._site, self.view.cluster, now_us)
         node.url = _INTERNAL_URL
 
     def _transport_for(self, url: str) -> Transport:

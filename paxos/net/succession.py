@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from hashlib import blake2b
 from typing import NamedTuple
 
 from paxos.net.handshake import Welcome
@@ -36,6 +37,18 @@ def encode_succession(predecessors: Sequence[str], created_at: int) -> str:
     # The settings have a size limit. The first ID is enough for a client that missed any restores.
     ends = dict.fromkeys([*predecessors[:1], *predecessors[-1:]])
     return f"replaces={created_at}:{','.join(ends)}" if ends else ""
+
+
+def encode_edge_succession(site: str, upstream: Succession, started_at: int) -> str:
+    """Return the item for an edge, or "" if it does not know its upstream yet.
+
+    An edge on an empty directory cannot name the one before it. So the edges of one site and one
+    upstream line share a made-up predecessor, and the one that started last replaces the others.
+    """
+    if not upstream.line[0]:
+        return ""
+    name = f"{upstream.line[0]}/{site}".encode(errors="surrogatepass")
+    return encode_succession([blake2b(name, digest_size=16).hexdigest()], started_at)
 
 
 def read_succession(welcome: Welcome) -> Succession:
