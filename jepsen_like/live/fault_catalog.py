@@ -54,6 +54,11 @@ def _make_bandwidth_limit(rng: random.Random, nodes: int) -> Fault:
     )
 
 
+def _make_slow_link(rng: random.Random, nodes: int) -> Fault:
+    conditions = LinkConditions(bytes_per_s=rng.choice((4_000, 8_000, 25_000)))
+    return DegradeLinks("slow-link", conditions, _random_target(rng))
+
+
 def _make_client_partition(rng: random.Random, nodes: int) -> Fault:
     return ClientPartition(rng.choice(("hold", "reset")))
 
@@ -92,6 +97,7 @@ FAULT_FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
     "delay": (_make_delay,),
     "loss": (_make_packet_loss,),
     "bandwidth": (_make_bandwidth_limit,),
+    "slow-link": (_make_slow_link,),
     "client-cut": (_make_client_partition,),
     "edge-reboot": (lambda rng, nodes: EdgeReboot(rng.choice(("hold", "reset"))),),
     "disk-full": (lambda rng, nodes: DiskFull(_random_target(rng)),),
@@ -127,6 +133,7 @@ KINDS: tuple[str, ...] = tuple(FAULT_FACTORIES)
 FAULT_GROUPS: Mapping[str, Sequence[str]] = {
     "processes": ("kill", "kill-all", "restart-storm", "pause", "failed-sync"),
     "links": ("partition", "delay", "loss", "bandwidth", "client-cut", "edge-reboot"),
+    "lasting": ("slow-link",),
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
     "years": ("churn", "damage", "wipe"),
     "gateways": ("kill-gateway",),
@@ -144,6 +151,7 @@ FAULT_DURATIONS_S: Mapping[str, tuple[float, float]] = {
     "pause": (0.4, 1.4),
     "failed-sync": (0.1, 0.6),
     "partition": (0.5, 1.8),
+    "slow-link": (15.0, 45.0),
     "churn": (0.0, 0.2),
     "damage": (0.0, 0.2),
     "wipe": (0.0, 0.2),
@@ -154,6 +162,7 @@ DEFAULT_FAULT_DURATION_S = (0.8, 2.5)
 FAULT_INTERVALS_S: Mapping[str, tuple[float, float]] = {
     "processes": (1.1, 1.9),
     "links": (3.5, 6.0),
+    "lasting": (20.0, 50.0),
     "inside": (2.0, 4.0),
     "years": (0.8, 1.6),
     "gateways": (2.0, 4.0),
@@ -168,7 +177,8 @@ FAULT_GAP_MIN_S = 0.1
 """Minimum gap between faults in a lane, even if the run is behind schedule."""
 
 IN_PROCESS_FAULT_KINDS = frozenset({*FAULT_GROUPS["inside"], "failed-sync"})
-PROXY_FAULT_KINDS = frozenset({"delay", "bandwidth"})
+PROXY_FAULT_KINDS = frozenset({"delay", "bandwidth", "slow-link"})
+NETWORK_FAULT_KINDS = frozenset({*FAULT_GROUPS["links"], *FAULT_GROUPS["lasting"]})
 MEMBERSHIP_FAULT_KINDS = frozenset(FAULT_GROUPS["years"])
 """Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
@@ -202,7 +212,9 @@ def validate_faults(kinds: Sequence[str], network: NetworkKind, nodes: int = NOD
                 f"{kind!r} cannot be combined with 'wipe'; these can:"
                 f" {', '.join(WIPE_COMPATIBLE_KINDS[1:])}"
             )
-        if kind in FAULT_GROUPS["links"] and network == "direct":
+        if "slow-link" in kinds and kind in ("delay", "loss", "bandwidth"):
+            return f"{kind!r} cannot be combined with 'slow-link': it would lift the rate limit"
+        if kind in NETWORK_FAULT_KINDS and network == "direct":
             return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
         if kind in PROXY_FAULT_KINDS and network != "proxy":
             return f"{kind!r} needs the proxy network: the packet filter does not support it"

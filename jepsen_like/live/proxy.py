@@ -41,6 +41,9 @@ RETRANSMIT_TIMEOUT_MAX_S = 1.6
 
 PACKET_BYTES = 1400
 
+BURST_S = 0.02
+"""A rate-limited link delivers the data of this interval at once."""
+
 _LINGER_RESET_OPTION = struct.pack("ii", 1, 0)  # SO_LINGER with timeout 0: close sends a TCP RST
 
 
@@ -73,18 +76,29 @@ class _DirectedLink:
             await self._change_event.wait()
 
     def delivery_time(self, size: int, now: float) -> float:
-        """Return the delivery time for ``size`` bytes sent at ``now``."""
+        """Return the delivery time for ``size`` bytes sent at ``now``, without a rate limit."""
         conditions = self.conditions
         if conditions is NORMAL_CONDITIONS:
             return now
-        at = now
-        if conditions.bytes_per_s:
-            at = self._busy_until = max(self._busy_until, now) + size / conditions.bytes_per_s
-        at += conditions.delay_s + conditions.jitter_s * self._rng.random()
+        at = now + conditions.delay_s + conditions.jitter_s * self._rng.random()
         at += self._retransmit_delay_s(size)
-        if at > now:
+        if at > now or conditions.bytes_per_s:
             self.degraded_traffic += size
         return at
+
+    async def transmit(self, size: int, due: float) -> int:
+        """Wait until some of ``size`` bytes have passed the rate limit, and return their number.
+
+        The link is reserved for a packet or a short burst at a time. So data trickles as on a real
+        link, and a backlog ends with its connection or with the limit.
+        """
+        if rate := self.conditions.bytes_per_s:
+            size = min(size, max(PACKET_BYTES, int(rate * BURST_S)))
+            # A timer that fires a little late must not lower the rate.
+            start = max(self._busy_until, due, trio.current_time() - BURST_S)
+            self._busy_until = start + size / rate
+            await trio.sleep_until(self._busy_until)
+        return size
 
     def _retransmit_delay_s(self, size: int) -> float:
         """Return the simulated retransmission delay for ``size`` bytes."""
@@ -153,8 +167,12 @@ class _Flow:
             if not data:
                 await self._sink.send_eof()
                 return
-            await self._sink.send_all(data)
-            self._buffered_bytes -= len(data)
+            size = await self._link.transmit(len(data), due)
+            await self._link.wait_until_healed()
+            await self._sink.send_all(data[:size])
+            if size < len(data):
+                self._queue.appendleft((due, data[size:]))
+            self._buffered_bytes -= size
             self._notify()
 
     def _notify(self) -> None:

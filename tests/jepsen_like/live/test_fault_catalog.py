@@ -58,6 +58,9 @@ def test_every_fault_kind_belongs_to_exactly_one_scheduling_lane() -> None:
         (["kill", "lightning"], "proxy", "unknown fault 'lightning'; choose from: kill, "),
         (["delay"], "namespaces", "'delay' needs the proxy network"),
         (["churn", "damage", "kill", "failed-sync"], "direct", ""),
+        (["slow-link", "kill", "partition"], "proxy", ""),
+        (["slow-link", "loss"], "proxy", "'loss' cannot be combined with 'slow-link'"),
+        (["slow-link", "churn"], "direct", "'slow-link' cannot be combined with 'churn'"),
         (["churn"], "proxy", "'churn' is not supported on this network"),
         (["damage"], "namespaces", "'damage' is not supported on this network"),
         (
@@ -95,6 +98,7 @@ def test_only_in_process_faults_require_an_instrumented_node() -> None:
         "restart-storm",
         "pause",
         *FAULT_GROUPS["links"],
+        *FAULT_GROUPS["lasting"],
         *FAULT_GROUPS["years"],
     )
     plain += tuple(FAULT_GROUPS["gateways"])

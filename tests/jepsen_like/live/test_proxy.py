@@ -204,6 +204,18 @@ def test_delay_and_bandwidth_limit_slow_the_data_and_are_counted(
     _run(act)
 
 
+def test_rate_limited_data_trickles_and_its_backlog_ends_with_the_limit() -> None:
+    async def act(wire: EchoClient) -> None:
+        stream = await wire.dial()
+        wire.proxy.set_conditions([THERE], LinkConditions(bytes_per_s=10_000))
+        await stream.send_all(b"x" * 1_000_000)  # 100 s at that rate
+        first = await stream.receive_some()
+        wire.proxy.set_conditions([THERE], NORMAL_CONDITIONS)
+        await _receive(stream, b"x" * (1_000_000 - len(first)))
+
+    _run(act)
+
+
 def test_packet_loss_adds_a_retransmission_delay_and_is_counted() -> None:
     async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
