@@ -75,6 +75,12 @@ def ignore_pauses() -> None:
         vars(clock)["deadline_to_sleep_time"] = lambda due: min(due - now(), PAUSE_S_MAX / 2)
 
 
+def is_real_time(loop_time: Callable[[], float]) -> bool:
+    """Whether a clock's ``current_time`` neither ignores pauses nor is a ``MockClock``'s."""
+    is_virtual = hasattr(getattr(loop_time, "__self__", None), "autojump_threshold")
+    return not (is_virtual or isinstance(loop_time, PausingTime))
+
+
 def make_clock_reader() -> Callable[[], float]:
     """Return a function with which any thread can read the running event loop's clock.
 

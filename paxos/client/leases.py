@@ -21,7 +21,7 @@ import trio
 from paxos.client.undoable import CLEANUP_TIMEOUT_S
 from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
-from paxos.loop_clock import PausingTime
+from paxos.loop_clock import is_real_time
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION
@@ -254,8 +254,8 @@ class Leases:
         start_task: Callable[[Callable[[], Awaitable[None]]], None],
         loop_time: Callable[[], float],
     ) -> None:
-        # Such a loop also runs the cluster's only node, so the cluster's time stops with it.
-        self._now = loop_time if isinstance(loop_time, PausingTime) else _read_elapsed
+        # A loop with its own time also runs the cluster, whose leases expire by that time.
+        self._now = _read_elapsed if is_real_time(loop_time) else loop_time
         self._client = client
         self._call_soon = call_soon
         self._start_task = start_task

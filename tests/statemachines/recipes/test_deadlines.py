@@ -155,6 +155,8 @@ def test_stalled_waiter_does_not_block_available_items_or_permits(simulate: Any,
 def test_system_suspend_cancels_a_lock_holder_even_after_an_idle_period(
     simulate: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(leases, "is_real_time", lambda _: True)  # only real time has suspends
+
     async def scenario(client: Any, start: Any) -> None:
         await start()
         for slept in (100, 200):
