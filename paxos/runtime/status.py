@@ -71,6 +71,7 @@ class RuntimeStatus:
         inline_calls: The slow calls that a shared object keeps in the event loop.
         purge: The progress of the latest purge; see ``Purger.status``.
         policy: The policy in force, and the node's own settings; see ``PolicyKeeper.status``.
+        speed: Recent apply times and round trips; see ``SpeedSampler.status``.
     """
 
     cluster: str
@@ -108,6 +109,7 @@ class RuntimeStatus:
     idempotency_keys: Mapping[str, KeyUsage] = field(default_factory=dict)
     purge: Mapping[str, Any] = field(default_factory=dict)
     policy: Mapping[str, Any] | None = None
+    speed: Mapping[str, Any] | None = None
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -148,6 +150,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "idempotency_keys": {n: each._asdict() for n, each in runtime.idempotency_keys.items()},
         "writes": runtime.writes,
         "stalls": dict(runtime.stalls),
+        "speed": runtime.speed,
         "inline_calls": list(runtime.inline_calls),
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,

@@ -23,6 +23,7 @@ class ShapedCluster(MemoryNetwork):
         self.nodes = {}
         self.directions = []  # of the connections between nodes
         self.bytes_per_s = lambda source, target: math.inf
+        self.delay_s = lambda source, target: 0.0
 
     def connect(self, name, dialler, *arguments):
         channel = super().connect(name, dialler, *arguments)
@@ -35,14 +36,19 @@ class ShapedCluster(MemoryNetwork):
         (queue, queued), deliver = trio.open_memory_channel(math.inf), direction.put
 
         async def transmit():
-            async for frames in queued:
+            async for due_at, frames in queued:
+                if due_at > trio.current_time():
+                    await trio.sleep_until(due_at)
                 for frame in frames:
                     rate = self.bytes_per_s(*link)
                     await trio.sleep(len(frame) / rate if rate else math.inf)
                     if not channel.closed:
                         deliver([frame])
 
-        direction.put = queue.send_nowait
+        def put(frames):
+            queue.send_nowait((trio.current_time() + self.delay_s(*link), frames))
+
+        direction.put = put
         self.directions.append(direction)
         self.nursery.start_soon(transmit)
 

@@ -40,6 +40,7 @@ from paxos.operations.settings import (
     summarize_settings,
     with_defaults,
 )
+from paxos.operations.slow_nodes import check_slow_nodes
 from paxos.operations.stalls import check_inline_calls, check_stalls
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
 from paxos.operations.stuck_commands import check_commands
@@ -255,6 +256,7 @@ async def _check_cluster(
         *_check_cluster_id(documents),
         *_check_archive(document),
         *check_stalls(documents),
+        *check_slow_nodes(documents),
         *check_inline_calls(documents),
         preflight.check_python_versions(documents),
         preflight.check_clocks(await _clock_offsets(target, responses)),

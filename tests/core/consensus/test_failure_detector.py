@@ -337,6 +337,23 @@ def test_accepts_keep_the_leader_while_its_heartbeats_are_queued_behind_them():
     assert cluster.reasons(True) == cluster.reasons(False) == []
 
 
+def test_round_trips_leave_out_a_busy_peer():
+    cluster = Cluster()
+    cluster.run(0.2)
+    busy, idle = (node for node in cluster.replicas if node != cluster.leader)
+    cluster.handle(cluster.leader, Receiving(cluster.identity[busy]))
+    elector = cluster.replicas[cluster.leader].elector
+    assert list(elector.latest_round_trips_s(cluster.now)) == [idle]
+
+
+def test_apply_time_adds_up_on_every_replica():
+    cluster = Cluster()
+    for _ in range(2):
+        cluster.write(0.01)
+        cluster.run(0.2)
+    assert [each.apply_s for each in cluster.replicas.values()] == pytest.approx([0.02] * 3)
+
+
 def test_repeated_heartbeat_response_is_no_sign_of_life():
     cluster = Cluster()
     cluster.advance(0.1)

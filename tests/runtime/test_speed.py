@@ -1,0 +1,67 @@
+"""The speed samples of real nodes on virtual time, as ``paxos doctor`` judges them."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from paxos.core.serving.host import CodeHost
+from paxos.operations.slow_nodes import check_slow_nodes
+from tests.runtime.shaped_cluster import longest_write_pause, open_shaped_cluster
+
+
+async def problems(client):
+    (result,) = check_slow_nodes(list((await client.status()).values()))
+    return [each.text for each in result.diagnostics]
+
+
+class SlowHost(CodeHost):
+    """A host on which every slot seems to take half a second."""
+
+    def __init__(self, replica):
+        self.seconds = lambda: 0.5 * replica.executor.applied_through
+
+
+@pytest.mark.slow
+async def test_status_shows_a_follower_that_applies_slowly(autojump_clock):
+    async with open_shaped_cluster() as cluster, cluster.open_client() as client:
+        slow = next(node for node in cluster.nodes.values() if not node.is_leader)
+        slow.replica.set_host(SlowHost(slow.replica))
+        for _ in range(20):
+            await client.config.put("key", 1)
+            await trio.sleep(1)
+        (text,) = await problems(client)
+        assert f"node {slow.id} applies" in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("round_trip_s", [0.2, 1.2])
+async def test_status_shows_a_leader_whose_round_trip_has_risen(autojump_clock, round_trip_s):
+    async with open_shaped_cluster() as cluster, cluster.open_client() as client:
+        (leader,), started_at = cluster.leaders, trio.current_time()
+        cluster.delay_s = lambda *link: (
+            (leader in link) * min(round_trip_s / 2, (trio.current_time() - started_at) / 10)
+        )
+        await longest_write_pause(client, 25)
+        (text,) = await problems(client)
+        assert f"node {cluster.nodes[leader].id} leads" in text
+        cluster.delay_s = lambda *link: 0.0
+        await trio.sleep(3)
+        assert not await problems(client)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [100, 20_000])
+async def test_leader_that_fills_equally_slow_links_is_not_named(autojump_clock, size):
+    async with open_shaped_cluster() as cluster, cluster.open_client() as client:
+        cluster.bytes_per_s = lambda *link: 25_000
+
+        async def write():
+            while trio.current_time() < 25:
+                await client.config.put("key", "x" * size)
+
+        async with trio.open_nursery() as writers:
+            for _ in range(2 + 5_000 // size):
+                writers.start_soon(write)
+            await trio.sleep_until(24)
+            assert not await problems(client)
