@@ -87,9 +87,10 @@ class CarryOver:
     def tighten_acl(self, acl: AccessControlList, head: SnapshotHead) -> None:
         """Change the ACL of the restored state, so that it allows only what both times allowed."""
         earlier = set(acl.grants)
-        latest = self._latest_grants(earlier)
+        latest = self._latest_grants(earlier, head.through)
         if self.reverts_acl:
             self._note("valid again, as requested", earlier - latest)
+            _audit(acl, head, "grant", earlier - latest)
             if latest and not earlier:
                 self.notes.append("ACLs are off again, as requested: every client has full access")
             return
@@ -104,15 +105,15 @@ class CarryOver:
         self._note("granted later, and kept", kept - earlier)
         self._note("granted later, and NOT kept", latest - kept)
         acl._replace_grants(sorted(kept))
-        for verb, grants in (("revoke", earlier - kept), ("grant", kept - earlier)):
-            acl.did.extend(
-                AuditEntry(head.through, head.calendar or head.time, _AUTHOR, f"{verb} {grant}")
-                for grant in sorted(grants)
-            )
+        _audit(acl, head, "revoke", earlier - kept)
+        _audit(acl, head, "grant", kept - earlier)
 
-    def _latest_grants(self, grants: set[Grant]) -> set[Grant]:
+    def _latest_grants(self, grants: set[Grant], slot: Slot) -> set[Grant]:
+        """Return ``grants``, which were in force at ``slot``, after all later changes."""
         for _, acl, _, began_at in self.later:
-            actions = [each.what for each in acl.did if each.slot >= (began_at or 0)]
+            # A successor also has the audit log of its origin, whose archive may be gone.
+            since = min(began_at or 0, slot + 1)
+            actions = [each.what for each in acl.did if each.slot >= since]
             if began_at is None or len(actions) == AUDIT_ENTRIES_MAX:
                 grants = set(acl.grants) or grants
                 continue
@@ -120,10 +121,22 @@ class CarryOver:
             changed = {action.partition(" ")[2] for action in actions}
             grants = {each for each in grants if str(each) not in changed}
             grants |= {each for each in acl.grants if str(each) in changed}
+            # The administrator of a new CA is in no audit log, and may have revoked all others.
+            # Without it, nobody could change the ACL, and an empty ACL would allow everything.
+            if not any(map(_is_administrator, grants)):
+                grants |= set(filter(_is_administrator, acl.grants))
         return grants
 
     def _note(self, verdict: str, grants: Iterable[Grant]) -> None:
         self.notes.extend(f"{verdict}: {grant}" for grant in sorted(grants))
+
+
+def _audit(acl: AccessControlList, head: SnapshotHead, verb: str, grants: set[Grant]) -> None:
+    """Record a restore's changes, for the operator and for the next restore."""
+    acl.did.extend(
+        AuditEntry(head.through, head.calendar or head.time, _AUTHOR, f"{verb} {grant}")
+        for grant in sorted(grants)
+    )
 
 
 def _was_allowed(acl: AccessControlList, grant: Grant) -> bool:

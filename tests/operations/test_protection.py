@@ -50,6 +50,24 @@ def test_grant_that_a_successor_lacks_is_dropped_only_if_it_may_be_revoked(actio
     assert restored({ANN, TOKEN}, successor) == expected
 
 
+def test_acl_stays_on_if_a_successor_has_revoked_every_earlier_administrator():
+    """The administrator of a new CA has no entry in the audit log."""
+    successor = Protection(Policy(), acl_of({BOB}, [f"revoke {ANN}"]), False, began_at=3)
+    assert restored({ANN}, successor) == {BOB}
+    assert restored({ANN, TOKEN}, successor) == {BOB, TOKEN}
+
+
+def test_revocation_that_a_successor_inherited_stays_without_the_archive_of_its_origin():
+    successor = Protection(Policy(), acl_of({ANN}, [f"revoke {TOKEN}"]), False, began_at=20)
+    assert restored({ANN, TOKEN}, successor) == {ANN}
+
+
+def test_second_restore_does_not_repeat_a_takeover_that_the_first_has_reverted():
+    taken_over, acl = Protection(Policy(), acl_of({BOB}), False), acl_of({ANN})
+    CarryOver([taken_over], reverts_acl=True).tighten_acl(acl, state(7).head)
+    assert restored({ANN}, taken_over, Protection(Policy(), acl, False, began_at=7)) == {ANN}
+
+
 def test_policy_is_the_stricter_one_whichever_came_first():
     long, short = Rule(RETENTION, "9000000"), Rule(RETENTION, "1000000")
     strict = Policy(frozenset({long, ALWAYS_CONFIRM, Rule(ARCHIVE, "/a")}), frozenset({short}), 2)
