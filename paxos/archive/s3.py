@@ -278,19 +278,23 @@ class S3Store:
     def swap_record(self, key: str, data: bytes, version: str | None) -> bool:
         """See ``Store``."""
         with self._translate_errors():
-            if version is None:
-                return self._put_if(key, data, "create")
-            unquoted = version.strip('"')
-            if self._put_if(key, data, {"e_tag": unquoted if self._strips_quotes else version}):
+            unquoted = (version or "").strip('"')
+            tag = unquoted if self._strips_quotes else version
+            is_put = self._put_if(key, data, "create" if version is None else {"e_tag": tag})
+            if is_put is None:
+                self._client().put(key, data)  # the service has no conditions
                 return True
-            if self._strips_quotes or (self.read_record(key) or (b"", None))[1] != version:
+            if is_put or version is None or self._strips_quotes:
+                return is_put
+            if (self.read_record(key) or (b"", None))[1] != version:
                 return False
-            # The condition was true, so this service may compare ETags without their quotes.
-            self._strips_quotes = self._put_if(key, data, {"e_tag": unquoted})
+            # The condition was true, so this service may compare ETags without their quotes. It
+            # has conditions, so a refusal of this form is no reason for a plain put.
+            self._strips_quotes = bool(self._put_if(key, data, {"e_tag": unquoted}))
             return self._strips_quotes
 
-    def _put_if(self, key: str, data: bytes, condition: Any) -> bool:
-        """Make a conditional put, or a plain one if the service has no conditions."""
+    def _put_if(self, key: str, data: bytes, condition: Any) -> bool | None:
+        """Make a conditional put. Return None if the service does not support the condition."""
         client = self._client()
         for _ in range(2):  # one stray error must not let a put bypass its condition
             try:
@@ -303,8 +307,7 @@ class S3Store:
                     raise
             else:
                 return True
-        client.put(key, data)
-        return True
+        return None
 
 
 def _summarize(error: BaseException) -> str:

@@ -88,6 +88,22 @@ def test_store_that_matches_only_unquoted_etags_still_enforces_conditions(proxy,
 
 
 @pytest.mark.slow
+def test_store_that_refuses_unquoted_etags_keeps_its_conditions_after_a_conflict(proxy, location):
+    def interfere(request):
+        tags = [value for name, value in request.headers.items() if name.lower() == "if-match"]
+        if tags and '"' not in tags[0]:
+            return 400, b""
+        return conflicts.pop() if tags and conflicts else None
+
+    conflicts = [(412, b"")]
+    proxy.interfere, store = interfere, open_store(location)
+    assert store.swap_record("owner", b"1", None)
+    _, version = store.read_record("owner")
+    assert any(store.swap_record("owner", b"2", version) for _ in range(2))
+    assert not store.swap_record("owner", b"stale", version)
+
+
+@pytest.mark.slow
 def test_transient_status_400_does_not_bypass_a_condition(proxy, location):
     store = open_store(location)
     assert store.swap_record("owner", b"1", None)
