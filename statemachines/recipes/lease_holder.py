@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Self
 
 from paxos.core.errors import PaxosError
+from paxos.errors import ClusterReplaced
 from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import check_seconds
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
@@ -63,6 +64,7 @@ class LeasedResource(ABC):
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._is_in_use = False  # held, or being acquired
+        self._was_lost_in_restore = False  # as the last release has found out
         self._lease_handle: KeptLease | None = None
         self._cancel_scope: AbstractContextManager[object] | None = None
 
@@ -102,7 +104,7 @@ class LeasedResource(ABC):
             raise RuntimeError(
                 f"this object already holds or awaits {self._description}: create a new one"
             )
-        self._is_in_use = True
+        self._is_in_use, self._was_lost_in_restore = True, False
         deadline = (
             math.inf
             if self._wait_timeout_s is None
@@ -183,6 +185,10 @@ class LeasedResource(ABC):
         lease = handle.lease
         try:
             await self._store.end(lease)
+        except ClusterReplaced:
+            # The client reports a restore only once, and another may have held the resource since.
+            self._was_lost_in_restore = self._restore_callback() is None
+            handle.drop()
         except PaxosError:
             handle.drop()  # keeps trying to revoke the lease in the background
         except BaseException as error:
@@ -253,7 +259,7 @@ class LeasedResource(ABC):
                 await self._before_release(error)
         finally:
             await self.release()
-        if exited_cleanly and not held:
+        if exited_cleanly and (not held or self._was_lost_in_restore):
             raise LeaseLost(f"{self._description} was lost before the block ended") from None
         return False
 

@@ -100,6 +100,21 @@ async def test_restore_ends_watches_and_locks_before_the_next_renewal(first):
             assert not nursery.child_tasks
 
 
+async def test_block_whose_release_meets_the_successor_has_lost_its_lock(first):
+    async with paxos.open_client(first.urls[1]) as client, trio.open_nursery() as nursery:
+
+        async def hold(task_status):
+            with pytest.raises(paxos.LeaseLost):
+                async with client.lock("job", seconds=600):
+                    task_status.started()
+                    await trio.sleep(30)
+
+        async with serve(first):
+            await nursery.start(hold)
+        async with serve(restored(first)):
+            await trio.sleep(40)
+
+
 async def run_worker_through_restore(first, target):
     """Return once the worker has registered with the successor."""
     send, events = trio.open_memory_channel(100)
