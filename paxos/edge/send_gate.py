@@ -28,6 +28,7 @@ from paxos.operations.membership_plans import with_feature_level
 from statemachines.common.send_format import (
     EDGE_MACHINE,
     FEATURE_RESEND,
+    HISTORY_CONFLICTS,
     ID_BYTES,
     Kind,
     encode_request,
@@ -141,7 +142,17 @@ class SendGate:
         """Convert the budget to bytes before compression, which is all that a replay can count."""
         size, stored_size = self._queue_sizes()
         ratio = max(1.0, size / max(1, stored_size))
-        return min(self._queue_bytes_max, int(ratio * usage.queue_budget(self._machine.copy_bytes)))
+        budget = int(ratio * usage.queue_budget(self._machine.copy_bytes))
+        limit = min(self._queue_bytes_max, budget)
+        if limit < size and not self._is_logged(limit) and self._has_history_conflict():
+            # That limit would drop confirmed commands, of which this may be the only copy. A limit
+            # of 0 drops nothing, and refuses new commands until the operator has decided.
+            return 0
+        return limit
+
+    def _has_history_conflict(self) -> bool:
+        holds = (each.head().hold for each in self._machine.send_queues.by_machine.values())
+        return any(hold is not None and hold[0] in HISTORY_CONFLICTS for hold in holds)
 
     def _is_logged(self, limit: int) -> bool:
         tolerance = 0 if limit == self._queue_bytes_max else limit * LIMIT_TOLERANCE

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -421,6 +422,30 @@ async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(
             await sell(edge, "a")
         monkeypatch.setattr(send_gate, "measure_disk", measure_disk)
         assert await result_of(*await until(try_send)) == 1
+
+
+@trio_test
+async def test_shrinking_disk_drops_no_command_that_a_restored_cluster_has_lost(
+    cloud, tmp_path, monkeypatch
+):
+    items = [random.Random(number).randbytes(400_000).hex() for number in range(8)]
+    async with cloud.up(), cloud.edge() as edge:
+        await result_of(*await sell(edge, "a"))
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    async with cloud.up(), cloud.edge() as edge:
+        await sell(edge, *items)
+        await drained(edge)
+    restore(tmp_path, "cloud", "earlier")
+    async with cloud.up() as node:
+        async with cloud.edge() as edge:
+            await held(edge)
+        monkeypatch.setattr(send_gate, "measure_disk", lambda _: DiskUsage(2**23, 0, (2**21,) * 16))
+        async with cloud.edge() as edge:
+            with suppress(typed.QueueFull):  # this waits for the gate's first measurement
+                await sell(edge, "gone")
+            assert "no longer has" not in (await held(edge)).why
+            await resolve(edge, "restored")
+        assert await shop_at(node).submit(Sell("last")) == len(items) + 2
 
 
 @trio_test
