@@ -34,6 +34,11 @@ class MemberUrls:
         """The configured URLs, and then the learned ones."""
         return deduplicate_urls(url for url in (*self.configured, *self.learned) if url)
 
+    @property
+    def has_proxies(self) -> bool:
+        """Whether ``learned`` may have URLs that no member advertises."""
+        return bool(self._proxy_urls)
+
     def record_handshake(self, dialed_url: str, node: NodeId, advertised_url: str) -> None:
         """Record that ``dialed_url`` reached ``node``, which advertises ``advertised_url``."""
         self._proxy_urls = {

@@ -5,7 +5,8 @@ Every upstream client is pinned to the view's cluster, and the relay admits the 
 parts of an edge therefore move together to new hosts, and to a restored cluster.
 
 The operator vouches only for the configured URLs. A remembered address may have gone to a staging
-cluster since, so there the edge accepts only its own cluster or a successor.
+cluster since, so there the edge accepts only its own cluster or a successor. The same holds for a
+configured URL that the edge has seen a member leave.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class UpstreamView:
         self._log = log
         self.cluster = Succession((routes.pinned_cluster,))
         self._members: tuple[str, ...] = ()
+        self._advertised: set[str] = set()  # the configured URLs that a member has ever had
         self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
         self._stored: dict[str, Any] | None = None  # the content of the file
         self._has_store_failed = False
@@ -118,7 +120,8 @@ class UpstreamView:
 
     def _choose(self, answers: Mapping[str, Succession]) -> Succession | None:
         ours = list(filter(self._continues, answers.values()))
-        configured = [answers[url] for url in self._routes.urls if url in answers]
+        trusted = answers.keys() - self._advertised.difference(self._members)
+        configured = [answers[url] for url in self._routes.urls if url in trusted]
         return max(ours or configured, key=lambda each: each.created_at, default=None)
 
     def _confirm(self, cluster: Succession, reachable: tuple[str, ...]) -> None:
@@ -156,6 +159,8 @@ class UpstreamView:
         # Until the copy has caught up, the replica may be one that has missed the new members.
         members = (*(() if uplink.is_up else self._members), *connector.urls.learned)
         self._members = tuple(sorted(set(filter(None, members))))
+        if not connector.urls.has_proxies:
+            self._advertised |= set(self._routes.urls).intersection(connector.urls.learned)
         if connector.connection is not None and connector.is_connected:
             self._confirm(client._identity.current, (connector.connection.endpoint,))
         await self._store()
@@ -167,6 +172,7 @@ class UpstreamView:
             "configured": [self._routes.pinned_cluster, *sorted(self._routes.urls)],
             "line": list(self.cluster.line),
             "created_at": self.cluster.created_at,
+            "advertised": sorted(self._advertised),
             "members": list(self._members),
         }
 
@@ -175,11 +181,13 @@ class UpstreamView:
         try:
             stored = json.loads(self._path.read_bytes())
             line, created_at, members = stored["line"], stored["created_at"], stored["members"]
-            if not (line and _is_texts(line) and _is_texts(members) and type(created_at) is int):
+            advertised = stored.get("advertised", [])
+            has_texts = all(map(_is_texts, (line, members, advertised)))
+            if not (line and has_texts and type(created_at) is int):
                 raise ValueError("a field has the wrong type")
             if stored["configured"] == self._fields()["configured"]:
                 self.cluster, self._members = Succession(tuple(line), created_at), tuple(members)
-                self._stored = stored
+                self._advertised, self._stored = set(advertised), stored
         except FileNotFoundError:
             pass  # the edge is new, or an earlier release has run it so far
         except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:

@@ -84,6 +84,11 @@ async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_resta
         assert await sell(edge, "b") == 2
         assert await sales(edge) == ["a", "b"]
         await until(lambda: edge.status()["edge"]["moved_to"] == [new.url])
+    view = load_view(tmp_path / "relay", old.url)
+    own_id = view.cluster_id
+    async with old.up(data="staging"):  # the old host is reused, and the new one is down
+        await view.refresh()
+    assert view.cluster_id == own_id
 
 
 @pytest.mark.slow
