@@ -17,7 +17,7 @@ from collections import deque
 from paxos.core.ids import Slot
 from paxos.core.messages import Accept
 
-WINDOW_BYTES_MIN, RATE_PERIOD_S = 256 * 1024, 0.5
+WINDOW_BYTES_MIN, RATE_PERIOD_S = 128 * 1024, 0.25
 """The window is this size, plus what the voter has acknowledged in this period and the last."""
 
 ACCEPT_OVERHEAD_BYTES = 64

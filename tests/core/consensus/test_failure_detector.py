@@ -434,9 +434,9 @@ def test_large_catch_up_response_is_not_repeated_while_it_is_on_its_way():
 
 
 def import_without_the_follower(cluster):
-    """Decide 2 MB while the follower's link delivers nothing. Return its queue."""
+    """Decide 1 MB while the follower's link delivers nothing. Return its queue."""
     for _ in range(20):
-        cluster.write(size=100_000)
+        cluster.write(size=50_000)
         cluster.settle(lambda each: each.target != cluster.follower)
     assert cluster.machine(cluster.leader).count == 20
     return cluster.messages
@@ -471,6 +471,21 @@ def test_follower_that_is_behind_gets_only_the_withheld_accepts_that_fit():
     cluster.settle(lambda each: each is first or each.target == cluster.leader)
     in_flight = cluster.replicas[cluster.leader].proposer.in_flight
     assert 0 < count(cluster.messages, Accept) < len(in_flight)
+
+
+def test_follower_whose_responses_are_queued_gets_no_extra_heartbeats():
+    cluster = Cluster()
+    cluster.run_on_slow_links(0.3, [(cluster.follower, cluster.leader)])
+    recipients = []
+    for _ in range(10):
+        cluster.write()
+        cluster.settle(lambda each: each.source != cluster.follower)
+        cluster.handle(cluster.leader, Receiving(cluster.identity[cluster.follower]))
+        cluster.advance(0.03)
+        heartbeats = [each for each in cluster.messages if isinstance(each.message, Heartbeat)]
+        recipients += [each.target for each in heartbeats if each.source == cluster.leader]
+    assert 2 <= recipients.count(cluster.follower) <= 3
+    assert recipients.count(cluster.other) >= 10
 
 
 @pytest.mark.parametrize(("response_s", "counts"), [(0.0, [2, 8, 32]), (0.5, [2, 2, 2])])

@@ -7,7 +7,7 @@ from paxos.core.consensus.peer_window import PeerWindow
 from paxos.core.consensus.value import Value
 from paxos.core.messages import Accept
 
-VALUE = Value(1, bytes(100_000))
+VALUE = Value(1, bytes(50_000))
 
 
 def offer(window, slots, *, are_decided, now=0.0):
@@ -29,7 +29,7 @@ def test_undecided_slots_are_limited_for_a_voter_that_has_fallen_behind():
     assert offer(window, range(51, 101), are_decided=False, now=2.0) == 3
 
 
-@pytest.mark.parametrize(("now", "admitted"), [(0.1, 13), (0.6, 13), (1.1, 3)])
+@pytest.mark.parametrize(("now", "admitted"), [(0.1, 13), (0.3, 13), (0.6, 3)])
 def test_window_grows_by_what_was_recently_acknowledged(now, admitted):
     window = PeerWindow()
     offer(window, range(1, 11), are_decided=False)
