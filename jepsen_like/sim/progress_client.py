@@ -44,6 +44,10 @@ class _Writer(WorkloadClient):
         self._driver.submit(LOAD_MACHINE, [command], self._timeout_s, [on_done])
         self._driver.flush()
 
+    def _check_progress(self, count: int) -> None:
+        text, fault = "a {} has waited for {:.1f} s during the fault {!r}", self._fault
+        require(self.responses >= count, 29, text, self.stream_name, fault.pause_s_max, fault.kind)
+
     def _on_done(
         self, command: bytes, min_slot: Slot, then: Callable[[], None], outcome: Outcome
     ) -> None:
@@ -68,6 +72,8 @@ class BulkClient(_Writer):
         self._active_workers -= 1
         for _ in range(self._fault.writes_in_flight):
             self._write_next()
+        if self._fault.kind == "slow network":  # elections could let only the small writes through
+            self._world.after(self._fault.pause_s_max, self._check_progress, self.started)
 
     def _write_next(self) -> None:
         if self.started < self._fault.writes:
@@ -84,7 +90,3 @@ class ProgressClient(_Writer):
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         self._write(0, partial(self._next_turn, number))
         self._world.after(self._fault.pause_s_max, self._check_progress, self.started)
-
-    def _check_progress(self, count: int) -> None:
-        text = "a small write has waited for {:.1f} s during the fault {!r}"
-        require(self.responses >= count, 29, text, self._fault.pause_s_max, self._fault.kind)
