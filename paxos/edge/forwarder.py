@@ -82,6 +82,10 @@ UNACKED_REQUESTS_MAX = 10_000
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
 REPLACED_MESSAGE = "this edge has moved to a restored cluster, or to new hosts"
+UNRELATED_MESSAGE = (
+    "this edge's upstream is now an unrelated cluster: check its URLs, or restart the edge to use"
+    " that cluster"
+)
 QUEUE_CLOSED_MESSAGE = "this edge is preparing its disk for sent commands; see its log"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
@@ -131,7 +135,7 @@ class UpstreamForwarder:
         self._pending_reads: dict[tuple[ClientId, int], trio.CancelScope] = {}
         self._last_response_at = -PROBE_INTERVAL_S
         self._is_offline = False  # the last liveness check failed
-        self._open_error = ""  # why the upstream client cannot be opened
+        self._open_error = ""  # why the upstream client cannot be opened or used
         self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
@@ -168,10 +172,17 @@ class UpstreamForwarder:
 
     async def _forward_until_outdated(self, view: UpstreamView, cluster: Client) -> None:
         self._cluster, self._open_error, self._is_offline = cluster, "", False
+        own = view.cluster
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
-                while not view.is_outdated(cluster):
+                while True:
+                    if view.continues(own) or not self._first_request_event.is_set():
+                        own, self._open_error = view.cluster, ""
+                        if view.is_outdated(cluster):
+                            break
+                    else:  # like any client, it leaves its cluster only for a successor
+                        self._open_error = UNRELATED_MESSAGE
                     if self._is_offline:  # so that ``trouble`` ends without a further request
                         nursery.start_soon(self._probe)
                     await view.wait_for_contact()
@@ -242,7 +253,7 @@ class UpstreamForwarder:
     # --- commands ---------------------------------------------------------------------------------
 
     def _submit(self, client: ClientId, submit: Submit) -> None:
-        if self._nursery is None or not self._ready_event.is_set():
+        if self._nursery is None or self._open_error or not self._ready_event.is_set():
             self._first_request_event.set()
             retry_ms = RETRY_DELAY_MS if self._open_error else 0
             self._reject_for_retry(client, submit, self._open_error or STARTING_MESSAGE, retry_ms)

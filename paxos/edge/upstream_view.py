@@ -80,6 +80,10 @@ class UpstreamView:
         """Open a client of the view's cluster. It learns the other members when it connects."""
         return self._routes.cluster(self.cluster_id, self._reachable)
 
+    def continues(self, earlier: Succession) -> bool:
+        """Return whether the view's cluster is an ``earlier`` one, or a successor of it."""
+        return earlier.line[-1] in ("", self.cluster_id) or self.cluster.replaces(earlier)
+
     def is_outdated(self, client: Client) -> bool:
         """Return whether a client has another cluster, or none of the URLs that last responded."""
         if not self._reachable:
@@ -104,7 +108,7 @@ class UpstreamView:
                     url, self._routes.transport_for, cluster=self._routes.pinned_cluster
                 ) as connection:
                     answers[url] = read_succession(connection.welcome)
-                if self._continues(answers[url]):
+                if self._is_ours(answers[url]):
                     scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_TIMEOUT_S)
 
         with trio.move_on_after(SURVEY_TIMEOUT_S) as scope:
@@ -115,11 +119,11 @@ class UpstreamView:
             urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
             self._confirm(chosen, tuple(urls))
 
-    def _continues(self, other: Succession) -> bool:
+    def _is_ours(self, other: Succession) -> bool:
         return self.cluster_id in ("", other.line[-1]) or other.replaces(self.cluster)
 
     def _choose(self, answers: Mapping[str, Succession]) -> Succession | None:
-        ours = list(filter(self._continues, answers.values()))
+        ours = list(filter(self._is_ours, answers.values()))
         trusted = answers.keys() - self._advertised.difference(self._members)
         configured = [answers[url] for url in self._routes.urls if url in trusted]
         return max(ours or configured, key=lambda each: each.created_at, default=None)

@@ -93,7 +93,7 @@ async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_resta
 
 @pytest.mark.slow
 @trio_test
-async def test_forwarding_resumes_in_a_new_cluster_without_repeating_a_command(
+async def test_forwarding_resumes_in_a_restored_cluster_without_repeating_a_command(
     tmp_path, monkeypatch
 ):
     cloud, is_applied, submit_many = Cloud(tmp_path), trio.Event(), Client.submit_many
@@ -113,15 +113,34 @@ async def test_forwarding_resumes_in_a_new_cluster_without_repeating_a_command(
     has_ended = trio.Event()
     monkeypatch.setattr(Client, "submit_many", lose_reply)
     await cloud.create_edge()
+    archive = str(tmp_path / "archive")
     async with cloud.edge() as edge, trio.open_nursery() as nursery:
-        async with cloud.up():
+        async with cloud.up(archive=archive) as node:
             nursery.start_soon(submit_in_doubt)
             await is_applied.wait()
-        async with cloud.up(data="second"):
+            await until(lambda: (node.status()["archive"] or {}).get("lag_s") == 0)
+        async with cloud.up(data="second", archive=archive, restore="latest"):
             await has_ended.wait()
             await shop_at(edge).submit(Sell("a"), timeout=HANG_GUARD_S)
-            assert await sales(edge) == ["a"]
+            assert await sales(edge) == ["in doubt", "a"]
             await until(lambda: not problems(edge))
+
+
+@pytest.mark.slow
+@trio_test
+async def test_nothing_is_forwarded_to_an_unrelated_cluster_at_the_same_url(tmp_path):
+    cloud = Cloud(tmp_path)
+    await cloud.create_edge()
+    async with cloud.edge() as edge:
+        async with cloud.up():
+            await shop_at(edge).submit(Sell("a"), timeout=HANG_GUARD_S)
+        async with cloud.up(data="staging") as staging:
+            await until(lambda: "unrelated cluster" in problems(edge))
+            with pytest.raises(paxos.RequestRefused):
+                await shop_at(edge).submit(Sell("b"), timeout=0.5)
+            assert await sales(staging) == []
+        async with cloud.up():
+            assert await sales(edge) == ["a"]
 
 
 def load_view(directory, *urls):
