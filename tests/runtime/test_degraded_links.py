@@ -62,3 +62,20 @@ async def test_spurious_wakeups_do_not_prevent_failover(
         cluster.cut("client", leader)
         assert await longest_write_pause(client, step_down_s) < pause_s_max
         assert leader not in cluster.leaders
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("round_trip_s", [0.3, 0.6])
+async def test_distant_follower_on_a_fast_link_catches_up_under_load(autojump_clock, round_trip_s):
+    async with open_shaped_cluster() as cluster, cluster.open_client() as client:
+        (leader,) = cluster.leaders
+        near, distant = sorted(set(cluster.nodes) - {leader})
+        cluster.delay_s = lambda *link: round_trip_s / 2 * (distant in link)
+        for change_link, writes in ((cluster.cut, 40), (cluster.heal, 80)):
+            change_link(distant, leader)
+            change_link(distant, near)
+            for _ in range(writes):
+                await client.config.put("large", "x" * 70_000)
+                await trio.sleep(0.1)
+        slots = {name: node.replica.learner.decided_through for name, node in cluster.nodes.items()}
+        assert slots[leader] - slots[distant] <= round_trip_s / 0.1

@@ -31,11 +31,13 @@ class PeerWindow:
         unacknowledged_bytes: Their size.
         withheld_from: The slot from which all Accepts are withheld, or 0.
         is_behind: Whether an Accept was withheld since the voter last voted for an undecided slot.
+        round_trip_s: Extends each period, because the bytes in flight on a long link are no queue.
     """
 
     def __init__(self) -> None:
         self.withheld_from: Slot = 0
         self.is_behind = False
+        self.round_trip_s = 0.0
         self._sent: deque[tuple[Slot, int, int]] = deque()  # slot, preceding heartbeat, bytes
         self.unacknowledged_bytes = 0
         self._period_bytes = self._last_period_bytes = 0  # acknowledged
@@ -74,6 +76,7 @@ class PeerWindow:
         return counted_bytes > WINDOW_BYTES_MIN + self._period_bytes + self._last_period_bytes
 
     def _start_period(self, now: float) -> None:
-        is_consecutive = now < self._period_end + RATE_PERIOD_S
+        period_s = RATE_PERIOD_S + self.round_trip_s
+        is_consecutive = now < self._period_end + period_s
         self._last_period_bytes = self._period_bytes if is_consecutive else 0
-        self._period_bytes, self._period_end = 0, now + RATE_PERIOD_S
+        self._period_bytes, self._period_end = 0, now + period_s

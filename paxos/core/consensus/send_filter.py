@@ -89,6 +89,7 @@ class SendFilter:
         if not window.is_behind:
             return
         window.is_behind = slot not in self._agreement.proposer.in_flight
+        window.round_trip_s = self._elector.shortest_round_trip_s(peer.node)
         first, window.withheld_from = window.withheld_from, 0
         # Retransmission would send them too, but so late that leases could expire.
         for send in self._agreement.resend_to(peer) if first else ():
@@ -154,9 +155,13 @@ class SendFilter:
         return False
 
     def catch_up_bytes(self, peer: NodeId, now: Instant) -> float:
-        """Return what a peer can fetch in an election timeout, judging by its previous request."""
+        """Return what a peer can fetch in an election timeout, judging by its previous request.
+
+        The round trip does not count, because a smaller response would not shorten it.
+        """
         _, sent_at, size = self._catch_ups.get(peer, (0, 0.0, 0))
-        timeouts = (now.monotonic - sent_at) / self._timing.election_timeout_s
+        transfer_s = now.monotonic - sent_at - self._elector.shortest_round_trip_s(peer)
+        timeouts = transfer_s / self._timing.election_timeout_s
         return max(CATCH_UP_BYTES_MIN, size / max(timeouts, 1 / CATCH_UP_GROWTH_FACTOR))
 
     def may_send_values(self, peer: NodeId, m: Decided, now: Instant) -> bool:
