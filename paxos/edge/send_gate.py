@@ -19,7 +19,7 @@ import trio
 
 from paxos.client.admin.requests import AdminRefused
 from paxos.client.client import Client
-from paxos.core.config import FEATURE_SEND
+from paxos.core.config import FEATURE_RESEND, FEATURE_SEND
 from paxos.core.errors import PaxosError
 from paxos.edge.disk_budget import DiskUsage, measure_disk
 from paxos.edge.upstream import ClientFactory
@@ -27,7 +27,6 @@ from paxos.logging.setup import NodeLog
 from paxos.operations.membership_plans import with_feature_level
 from statemachines.common.send_format import (
     EDGE_MACHINE,
-    FEATURE_RESEND,
     HISTORY_CONFLICTS,
     ID_BYTES,
     Kind,

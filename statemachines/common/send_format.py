@@ -44,10 +44,6 @@ from statemachines.common.fields import fail_malformed
 EDGE_MACHINE: Final = "config"
 """The name of the only state machine that an edge runs."""
 
-FEATURE_RESEND: Final = 11
-"""The feature level at which a resent command keeps its random values and task IDs, and an edge
-stores decisions about changed results."""
-
 PREFIX: Final = b"\xc1"
 
 ID_BYTES: Final = 12

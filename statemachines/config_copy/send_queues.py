@@ -10,10 +10,10 @@ from itertools import chain
 from typing import Any, Final
 
 from paxos.codec.packer import packer
+from paxos.core.config import FEATURE_RESEND
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.send_format import (
-    FEATURE_RESEND,
     ID_BYTES,
     QUEUE_FULL_PREFIX,
     Action,

@@ -95,6 +95,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_RECORD_LOOKUPS",
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.config.FEATURE_SEND",
+            "paxos.core.config.FEATURE_RESEND",
             "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",
             "paxos.core.serving.recursion",  # deep values convert alike at any stack depth

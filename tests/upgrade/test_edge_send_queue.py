@@ -13,6 +13,7 @@ import trio
 
 import paxos
 from paxos.testing.processes import free_base_port
+from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
 from tests.edge.shop import Sell, held, queue_status, shop_at
 from tests.golden import release
 from tests.golden.make_edges import SITES, open_site
@@ -75,6 +76,21 @@ def test_release_0_8_refuses_a_directory_with_a_queue_and_leaves_it_whole(
             assert edge.status()["edge"]["pending_writes"] == len(SITE.values)
 
     trio.run(reopen)
+
+
+def test_only_a_decision_about_a_changed_result_raises_a_directory_to_level_11(tmp_path):
+    directory, _ = unpack_edges(tmp_path, release.V0_9)
+    decision = encode_request(Kind.DECIDE_CHANGE, "shop", "accept")
+
+    async def scenario():
+        async with open_site(directory, SITE) as edge:
+            await shop_at(edge).send(Sell("lamp"))
+            assert (await edge.client.latest_configuration()).configuration.feature == 10
+            with pytest.raises(paxos.CommandFailed, match="not held for a changed result"):
+                await edge.client.submit(EDGE_MACHINE, decision)
+            assert (await edge.client.latest_configuration()).configuration.feature == 11
+
+    trio.run(scenario)
 
 
 def site_command(directory, url, *steps):

@@ -205,8 +205,12 @@ async def _decide(target: Target, client: Client, held: QueueStatus, decision: s
         raise CommandError(Exit.REFUSED, "--discard is only for a queue that is held as restored")
     if decision == "resend" and cause == HoldCause.CHANGED:
         raise CommandError(Exit.REFUSED, why, "Run --accept, --accept-all or --skip.")
+    if decision.startswith("accept") and cause != HoldCause.CHANGED:
+        raise CommandError(
+            Exit.REFUSED, f"--{decision} is only for a queue that is held as changed"
+        )
     action = Action.SKIP if decision == "discard" else Action(decision)
-    if cause == HoldCause.CHANGED or action in (Action.ACCEPT, Action.ACCEPT_ALL):
+    if cause == HoldCause.CHANGED:
         kind, plan = Kind.DECIDE_CHANGE, _PLANS_AFTER_CHANGE[action]
     else:
         kind, plan = Kind.DECIDE, f"{decision} them as soon as it reaches the cluster"
