@@ -1,1 +1,1 @@
-"""Fault-injection testing, on virtual time (``sim``) and against real processes (``live``)."""
+"""Fault-injection testing, on virtual time (``sim``) and on real processes (``live``, ``life``)."""

@@ -13,6 +13,7 @@ import click
 from jepsen_like.cli.check import check_command
 from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.explore import explore_command
+from jepsen_like.cli.life import life_command
 from jepsen_like.cli.mutants import mutants_command
 from jepsen_like.cli.report import report_command
 from jepsen_like.cli.run import run_command
@@ -26,6 +27,7 @@ def cli() -> None:
 
 
 cli.add_command(run_command)
+cli.add_command(life_command)
 cli.add_command(check_command)
 cli.add_command(report_command)
 cli.add_command(simulate_command)

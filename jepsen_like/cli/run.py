@@ -297,15 +297,21 @@ def _run_preflight_checks(
     workload: Workload, machine: str | None, out: Path, no_report: bool
 ) -> None:
     """Fail early on problems that would otherwise appear only at the end of the run."""
-    from jepsen_like import report
     from paxos import service
+
+    validate_output(out, no_report)
+    service.load_machines({workload.name: machine or workload.machine})
+
+
+def validate_output(out: Path, no_report: bool) -> None:
+    """Fail if the directory has earlier results, or if the report could not be rendered."""
+    from jepsen_like import report
 
     if out.exists() and any(out.iterdir()):
         raise click.BadParameter(
             f"{out} is not empty; choose a new directory, because results are never overwritten",
             param_hint="--out",
         )
-    service.load_machines({workload.name: machine or workload.machine})
     problem = None if no_report else report.available()
     if problem is not None:
         raise click.UsageError(f"{problem}, or skip the report with --no-report")
