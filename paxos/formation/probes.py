@@ -26,6 +26,7 @@ from paxos.net.poller import Poller
 from paxos.runtime.admission import PENDING_HANDSHAKES_MAX
 from paxos.runtime.connections import HANDSHAKE_TIMEOUT_S
 from paxos.runtime.node import Node
+from paxos.security.credentials import listener_credentials
 from paxos.transport import Channel, ChannelClosed, TransportError
 
 PROBE_TIMEOUT_S = 3.0
@@ -124,9 +125,12 @@ async def listen(
             channel.send_nowait([_respond(frames[0] if frames else b"", get_response, reason())])
         close(channel)
 
+    credentials = None
     with Poller() as poller:
         try:
-            async with transport_for(url).listen(url, poller, accept):
+            async with transport_for(url).listen(url, poller, accept) as bound_url:
+                if credentials := listener_credentials.get(bound_url):
+                    credentials.is_waiting = True
                 task_status.started()
                 while True:
                     for channel in await poller.wait(min(deadlines.values(), default=float("inf"))):
@@ -136,6 +140,8 @@ async def listen(
                     for channel in [each for each, due in deadlines.items() if due <= now]:
                         close(channel)
         finally:
+            if credentials:
+                credentials.is_waiting = False
             for channel in list(deadlines):
                 close(channel)
 

@@ -43,6 +43,11 @@ EXPIRY_WARNING_S = 30 * 86_400.0
 _TOKEN_HASH_KEY = "paxos token"  # noqa: S105 - not a secret
 """The key that holds the token's hash in the stand-in certificate from ``shown_token``."""
 
+_TOKENS_UNKNOWN = (
+    f"{handshake.WAITING_PREFIX}this node cannot validate tokens until it has its cluster's data."
+    " Its log says what it waits for"
+)
+
 
 listener_credentials: dict[str, Credentials] = {}
 """The credentials of each TLS listener in this process, by URL."""
@@ -78,6 +83,8 @@ class Credentials:
 
     Attributes:
         tokens: The owners of the valid tokens, by token hash. A listening node keeps this current.
+        is_waiting: Whether the listening node has no open log, and so cannot know the tokens. It
+            then refuses every token with an error that clients retry.
         cluster_revocations: The revocations in the cluster's policy, which apply besides those in
             the file. A node or a gateway keeps this current.
 
@@ -86,6 +93,7 @@ class Credentials:
     """
 
     tokens: Mapping[str, str] = MappingProxyType({})
+    is_waiting = False
     cluster_revocations: Revocations = MappingProxyType({})
     _merged: tuple[tuple[Revocations, ...], Revocations] = ((), {})
     _caller = ""
@@ -116,8 +124,8 @@ class Credentials:
         loaded = self._tls_contexts.value
         if not listening:
             return loaded.client
-        # A client certificate is optional only if the cluster has tokens.
-        verify_mode = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
+        # A client certificate is optional only if the cluster has tokens, or may have.
+        verify_mode = ssl.CERT_OPTIONAL if self.tokens or self.is_waiting else ssl.CERT_REQUIRED
         loaded.server.verify_mode = verify_mode
         return loaded.server
 
@@ -129,6 +137,8 @@ class Credentials:
         if not certificate:
             return Identity(None, "unknown client", math.inf, "peer presented no certificate")
         if _TOKEN_HASH_KEY in certificate:
+            if self.is_waiting:
+                return Identity(None, "unknown client", math.inf, _TOKENS_UNKNOWN)
             token = certificate[_TOKEN_HASH_KEY]
             name = self.tokens.get(token)
             if name is None:

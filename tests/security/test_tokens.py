@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import ssl
 from pathlib import Path
 
 import pytest
+import trio
 
+from paxos.client.reachability import is_permanent_error
 from paxos.core.errors import InvariantBroken
+from paxos.formation import probes
+from paxos.formation.messages import Probe, ProbeResponse
 from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_hello_response, encode
 from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials, expiry_warning, format_date
 from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_token, new_token, parse_token_hash, token_frame
+from paxos.testing.processes import free_base_port
 from paxos.transport import Authenticated, TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from tests.transports.tls_harness import (
@@ -21,6 +27,7 @@ from tests.transports.tls_harness import (
     in_trio,
     refused,
     still_serves,
+    transport,
 )
 from transports import rejection_log
 
@@ -129,6 +136,31 @@ def test_invalid_token_is_rejected_and_other_clients_still_connect(
             await still_serves(far, near, scheme, certificates.credentials(Role.CLIENT, "a"))
 
     in_trio(test)
+
+
+def test_waiting_node_refuses_a_token_with_an_error_that_clients_retry(
+    scheme: str, certificates: Certificates
+) -> None:
+    node, url = certificates.credentials(), f"{scheme}://127.0.0.1:{free_base_port(1)}"
+
+    async def probe(credentials: object) -> ProbeResponse | str:
+        return await probes.probe(url, lambda _: transport(scheme, credentials), Probe())
+
+    async def test() -> None:
+        response = ProbeResponse(url, 1)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(
+                probes.listen, url, lambda _: transport(scheme, node), lambda _: response, str
+            )
+            reason = str(await probe(bearer(certificates)))
+            assert "cannot validate tokens" in reason
+            assert not is_permanent_error(reason)
+            assert "presented no certificate" in str(await probe(NoCertificate(node)))
+            assert await probe(certificates.credentials()) == response
+            nursery.cancel_scope.cancel()
+
+    in_trio(test)
+    assert node.context(listening=True).verify_mode is ssl.CERT_REQUIRED
 
 
 def test_token_cannot_authenticate_a_node(

@@ -58,11 +58,15 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
         raise TransportError(f"{url}: {error}") from error
 
 
-async def monitor_listener_certs(credentials: Credentials, url: str) -> None:
-    """Run ``monitor_certificates`` for as long as a node listens on ``url``."""
+def register_listener(nursery: trio.Nursery, credentials: Credentials, url: str) -> None:
+    """Publish a listener's credentials, and monitor them until ``nursery`` is canceled."""
+    listener_credentials[url] = credentials
+    nursery.start_soon(_monitor_listener, credentials, url)
+
+
+async def _monitor_listener(credentials: Credentials, url: str) -> None:
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
-    listener_credentials[url] = credentials
     if credentials.lets_in_plain:
         logger().warning(
             "NOT ONLY ENCRYPTED: this port lets in plain connections, too",

@@ -21,7 +21,7 @@ from transports.framing import encode_frames
 from transports.tcp import CONNECT_TIMEOUT_S, LISTEN_BACKLOG, TcpChannel
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import TLS_REQUIRED_ERROR, Session
-from transports.tls.stream import client_handshake, monitor_listener_certs
+from transports.tls.stream import client_handshake, register_listener
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
@@ -203,7 +203,7 @@ class TlsTransport:
         rejection_response = encode_frames([self._credentials.refusal(TLS_REQUIRED_ERROR)])
         accept_queue = AcceptQueue(self._credentials, rejection_response, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
-            nursery.start_soon(monitor_listener_certs, self._credentials, bound_url)
+            register_listener(nursery, self._credentials, bound_url)
             yield bound_url
             nursery.cancel_scope.cancel()
 

@@ -20,7 +20,7 @@ from transports import address
 from transports.forwarded_for import Forwarders
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
-from transports.tls.stream import client_handshake, monitor_listener_certs
+from transports.tls.stream import client_handshake, register_listener
 from transports.websocket import handshake
 from transports.websocket.channel import TlsWebSocketChannel, WebSocketChannel
 from transports.websocket.sender import message_bytes_max
@@ -150,7 +150,7 @@ class WebSocketTransport:
         accept_queue = AcceptQueue(self._credentials, rejection_response, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
             if self._credentials is not None:
-                nursery.start_soon(monitor_listener_certs, self._credentials, bound_url)
+                register_listener(nursery, self._credentials, bound_url)
             yield bound_url
             nursery.cancel_scope.cancel()
 
