@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from paxos.core.limits import DEFAULT_TIMING
 from paxos.operations.stalls import check_stalls
 from paxos.runtime import stalls
 from paxos.runtime.stalls import CAUSES, RECENT_S, SlowCall, StallMonitor
+from tests.runtime.shaped_cluster import open_shaped_cluster
 
 
 class Process:
@@ -102,3 +105,14 @@ def test_doctor_shows_short_stalls_and_reports_long_ones(process):
 def test_doctor_has_a_remedy_for_every_cause(cause):
     (result,) = check_stalls([{"node": 1, "stalls": {cause: {"recent_max_s": 5.0, "call": ""}}}])
     assert result.diagnostics[0].remedy
+
+
+async def test_follower_whose_campaign_was_blocked_reports_no_stall(autojump_clock):
+    async with open_shaped_cluster() as cluster:
+        (leader,) = cluster.leaders
+        name, follower = next(each for each in cluster.nodes.items() if each[0] != leader)
+        cluster.bytes_per_s = lambda source, target: 0 if target == name else math.inf
+        await trio.sleep(3)
+        follower._connections.abort(cluster.nodes[leader].id, "the leader restarts")
+        await trio.sleep(1)
+        assert not follower.status()["stalls"]
