@@ -33,6 +33,12 @@ UNLISTED_DELAY_S = 15.0
 MEMBERS_MAX = 50
 """No node adds itself to this many members, so that strays leave room for successors."""
 
+_RESTORE_FIX = (
+    " PAXOS_RESTORE has no effect, because this node found that cluster at a peer. To restore,"
+    " stop all nodes, move every data directory aside (even those that were empty before), and"
+    " only then start the nodes."
+)
+
 
 @dataclass(slots=True)
 class ArchiveCheck:
@@ -269,7 +275,7 @@ class CandidateRules(Survey[None]):
             return Install(member, latest.members)
         leader = self._find_leader()
         if leader is None:
-            return self._wait_for_leader(latest)
+            return self._wait_for_leader(latest, _RESTORE_FIX if self._archive.restore else "")
         url, view = leader
         members = view.configuration.members
         if self._responses[address(url)].phase is Phase.MOVING:

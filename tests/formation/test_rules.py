@@ -23,7 +23,7 @@ from paxos.formation.messages import (
     ProbeResponse,
 )
 from paxos.formation.placement import Placement
-from paxos.formation.rules import UNLISTED_DELAY_S, CandidateRules
+from paxos.formation.rules import UNLISTED_DELAY_S, ArchiveCheck, CandidateRules
 from paxos.formation.steps import Bind, Copied, Open, Propose, Wait
 from paxos.formation.survey import CALL_EXPIRY_S, CALL_WINDOW_S
 
@@ -108,6 +108,18 @@ def test_unlisted_node_joins_only_with_another_and_after_a_delay(newcomers, now,
     answer(rules, "a", view("a", configuration("abc")), newcomers=tuple(map(url, newcomers)))
     step = rules.decide(now)
     assert isinstance(step, Bind) if joins else "peers=()" in step.reason
+
+
+@pytest.mark.parametrize("restore", ["", "latest", "41"])
+def test_node_bound_to_a_cluster_without_quorum_says_why_it_does_not_restore(restore):
+    me, check = Candidate(1000, RECORD), ArchiveCheck(restore)
+    rules = CandidateRules(
+        placement("b", "abc"), me, BOOT, 0.0, settings={}, rng=Random(0), archive=check
+    )
+    rules.record_response(url("a"), rules.epoch, ProbeResponse(url("a"), 1001, record=RECORD))
+    reason = rules.decide(0.0).reason
+    assert "has no quorum" in reason
+    assert ("move every data directory aside" in reason) == bool(restore)
 
 
 def test_founder_listens_first_and_waits_while_its_old_cluster_calls():
