@@ -16,6 +16,7 @@ from paxos.cli.output import ERROR_STYLE, format_bytes, print_json, print_line, 
 from paxos.cli.styled_cell import StyledCell
 from paxos.client.client import Client
 from paxos.edge import site
+from paxos.errors import NoReplicaReachable
 from paxos.input.quantities import duration_text
 from paxos.operations.diagnostics import describe_send_hold
 from statemachines.common.send_format import (
@@ -143,7 +144,7 @@ def queue(
     async def execute() -> None:
         async with open_client(target) as client:
             with queue_errors():
-                queues = _select(await _read_queues(client), machine)
+                queues = _select(await _reach_queues(client), machine)
                 if dismissals != []:
                     rejecting = _only_queue([each for each in queues if each.rejected] or queues)
                     await _dismiss(target, client, rejecting.machine, dismissals)
@@ -154,6 +155,19 @@ def queue(
                     await _show(target, client, queues)
 
     run(execute)
+
+
+async def _reach_queues(client: Client) -> list[QueueStatus]:
+    """Read the queues for the first time. The usual advice about replicas does not fit an edge."""
+    try:
+        return await _read_queues(client)
+    except NoReplicaReachable as error:
+        raise CommandError(
+            Exit.UNREACHABLE,
+            f"the edge could not be reached: {error.reason}",
+            "Start the edge, and pass its --listen URL to --endpoints. That port has no TLS, so"
+            " unset PAXOS_TLS_CERT and the other TLS variables for this command.",
+        ) from error
 
 
 async def _read_queues(client: Client) -> list[QueueStatus]:
