@@ -22,7 +22,11 @@ UNUSED_MODULES = frozenset({"__main__", "testing", "gateway", "s3", "bench", "de
 
 
 def _import_package(name: str) -> None:
-    for module in pkgutil.iter_modules(getattr(importlib.import_module(name), "__path__", [])):
+    try:
+        package = importlib.import_module(name)
+    except ImportError:
+        return  # it needs an extra. A process that does use it fails with the same error
+    for module in pkgutil.iter_modules(getattr(package, "__path__", [])):
         if module.name not in UNUSED_MODULES:
             _import_package(f"{name}.{module.name}")
 
