@@ -233,7 +233,8 @@ class DirectoryChecker:
             self._fail("no silent loss", number, "is listed with another command's fields")
         if rejection.is_certain:
             self._check_reason("justified rejection", number, rejection.reason)
-            if number > self._settled_max:
+            # A skip is final in a resend too. Only the other copy may still apply the command.
+            if number > self._settled_max or rejection.reason.startswith("skipped by an operator"):
                 self._final_rejections.add(number)
         elif not self._may_be_uncertain(number):
             self._fail("justified rejection", number, f"is listed as uncertain: {rejection.reason}")
