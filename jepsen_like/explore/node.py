@@ -54,6 +54,13 @@ class Action(Enum):
     CRASH = "crashes and restarts"
 
 
+class _AlwaysSend:
+    """A send filter that, unlike a function, has a fingerprint. Lost messages cover the others."""
+
+    def __call__(self, *_: object) -> bool:
+        return True
+
+
 class Node:
     """The complete state of one node.
 
@@ -87,6 +94,7 @@ class Node:
         self.agreement = Agreement(
             self.me, True, configurations, recovered, LIMITS, TIMING, self._drop_counts
         )
+        self.agreement.may_send = _AlwaysSend()
         if bounds.reads:
             self.agreement.vote_subscribers = frozenset(bounds.nodes)
         return self.agreement.recover_decisions(recovered.held)
