@@ -21,7 +21,7 @@ ROTATION = [
     "tune disconnect-site restore change-address reboot-sites",
     "delete-class lose-all-disks expire-certificate restore",
 ]
-"""Scripts of under a minute. They are fixed, so that a commit fails only for its own faults."""
+"""Scripts of about a minute. They are fixed, so that a commit fails only for its own faults."""
 
 NIGHTLY_PARTS = 12
 
