@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -34,7 +34,7 @@ STRAGGLER_TIMEOUT_S: Final = 0.5
 """How long a survey waits for a usable replica, and then for the others."""
 
 TRACK_INTERVAL_S: Final = 1.0
-"""The interval at which the view takes over the members that the follower's client has learned."""
+"""The interval at which the view takes over the members that its clients have learned."""
 
 
 class UpstreamView:
@@ -58,6 +58,7 @@ class UpstreamView:
         self._advertised: set[str] = set()  # the configured URLs that a member has ever had
         self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
         self._stored: dict[str, Any] | None = None  # the content of the file
+        self._clients: list[Client] = []  # those that are open
         self._has_store_failed = False
         self._contact_event = trio.Event()
 
@@ -76,9 +77,15 @@ class UpstreamView:
         """The members' URLs if none of them is configured, and otherwise nothing."""
         return self._members if set(self._members).isdisjoint(self._routes.urls) else ()
 
-    def open_client(self) -> AbstractAsyncContextManager[Client]:
+    @asynccontextmanager
+    async def open_client(self) -> AsyncIterator[Client]:
         """Open a client of the view's cluster. It learns the other members when it connects."""
-        return self._routes.cluster(self.cluster_id, self._reachable)
+        async with self._routes.cluster(self.cluster_id, self._reachable) as client:
+            self._clients.append(client)
+            try:
+                yield client
+            finally:
+                self._clients.remove(client)
 
     def continues(self, earlier: Succession) -> bool:
         """Return whether the view's cluster is an ``earlier`` one, or a successor of it."""
@@ -162,6 +169,13 @@ class UpstreamView:
         connector = client._connector
         # Until the copy has caught up, the replica may be one that has missed the new members.
         members = (*(() if uplink.is_up else self._members), *connector.urls.learned)
+        if connector.connection is None or not connector.is_connected:
+            # Behind a relay, this client reconnects only for a digest check. Until then, the
+            # clients that upload and forward know better.
+            members += self._members
+            for other in self._clients:
+                if other.cluster == self.cluster_id and other._connector.is_connected:
+                    members += other._connector.urls.learned
         self._members = tuple(sorted(set(filter(None, members))))
         if not connector.urls.has_proxies:
             self._advertised |= set(self._routes.urls).intersection(connector.urls.learned)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -141,6 +142,23 @@ async def test_nothing_is_forwarded_to_an_unrelated_cluster_at_the_same_url(tmp_
             assert await sales(staging) == []
         async with cloud.up():
             assert await sales(edge) == ["a"]
+
+
+@pytest.mark.slow
+@trio_test
+async def test_view_stores_the_members_that_another_client_learns_while_the_follower_is_idle(
+    tmp_path,
+):
+    cloud = Cloud(tmp_path)
+    view, uplink = load_view(tmp_path, cloud.url), SimpleNamespace(is_up=True)
+    async with cloud.up():
+        await view.refresh()
+        idle = SimpleNamespace(urls=SimpleNamespace(learned=(), has_proxies=False), connection=None)
+        idle_client = SimpleNamespace(_connector=idle)
+        async with view.open_client() as writer, view.tracking(idle_client, uplink):
+            await writer.config.put("key", 1)
+        async with view.tracking(idle_client, uplink):
+            assert json.loads((tmp_path / FILE_NAME).read_text())["members"] == [cloud.url]
 
 
 def load_view(directory, *urls):

@@ -18,16 +18,18 @@ def replace_host(world: World) -> None:
 
 
 def move_hosts(world: World) -> None:
-    """Replace every host, and reboot a site whose settings name only the old ones."""
+    """Replace every host, and reboot the sites, whose settings name only the old ones."""
     chain = world.chain
     for _ in range(len(chain.hosts)):
         _replace_oldest(chain)
+        world.traffic.sell("kiosk")  # behind a relay, an idle edge could miss so quick a move
     _deploy_peer_list(chain)
     if chain.is_upgraded:
         settle(world)
     for site in chain.offline_sites:  # it had no way to learn of the new hosts
         chain.upstreams[site] = chain.peers
-    chain.reboot_site(world.rng.choice(chain.online_sites))
+    for site in chain.online_sites:
+        chain.reboot_site(site)
 
 
 def change_address(world: World) -> None:
