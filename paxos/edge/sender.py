@@ -383,7 +383,8 @@ def _describe_hold(error: Exception, upload: Upload) -> Hold:
             if reason.startswith(NOT_KNOWN):
                 reason = (
                     f"the cluster's code does not know it{reason.removeprefix(NOT_KNOWN)}. Deploy"
-                    " code that lists this class in typed.Machine(...), with these fields"
+                    " code that lists this class in typed.Machine(...), with these fields. If that"
+                    " code's version is on hold, run `paxos upgrade --release`"
                 )
         case _:
             raise error

@@ -59,6 +59,9 @@ def delete_class(world: World) -> None:
     reconnect_sites(world)
     expect_failed_check(world, "ship", "held.*SellVoucher")
     _roll_out(world, build)
+    if world.held_version is not None:  # the commands that a version adds wait for its switch
+        expect_failed_check(world, "ship", "upgrade --release")
+        release_deployment(world)
 
 
 def upgrade(world: World) -> None:
