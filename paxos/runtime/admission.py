@@ -290,7 +290,7 @@ class HandshakeHandler:
         get_peer_last_batch: Returns the last known end of a peer's log.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         has_distant_peers: Returns whether one of this node's peers is distant.
-        get_succession: Returns what clients are told; see ``paxos.net.succession``.
+        get_succession: Returns the handshake item for clients; see ``paxos.net.succession``.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
         drop: Closes a connection for a reason.
