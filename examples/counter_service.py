@@ -19,12 +19,14 @@ class Add(typed.Command[Counter, int]):  # changes a Counter and returns an int
         return state.total
 
 
-machines = {"counter": lambda: typed.Machine(Counter, Add)}
+def machine() -> typed.Machine[Counter]:
+    return typed.Machine(Counter, Add)
 
-# The directory, the URL and the peers come from PAXOS_DATA, PAXOS_URL and PAXOS_PEERS.
-with paxos.blocking.open_node(machines=machines, builtins=True) as node:  # with locks and tasks
-    counter = typed.BlockingClient(node.client, "counter")
-    while True:
-        total = counter.submit(Add(1))  # returns once a majority of the replicas has stored it
-        print("total:", total, flush=True)
-        time.sleep(1)
+
+if __name__ == "__main__":
+    with paxos.blocking.open_node(machines={"counter": machine}, builtins=True) as node:
+        counter = typed.BlockingClient(node.client, "counter")
+        while True:
+            total = counter.submit(Add(1))  # returns once a majority has fsynced it
+            print("total:", total, flush=True)
+            time.sleep(1)

@@ -16,17 +16,12 @@ from benchmarks.peers.figures import (
     EMBEDDED_LEVELS,
     FLOOR,
     LEVELS,
-    MEMORY,
     OURS,
-    PAUSE,
     PEERS,
     POSTGRESQL,
     PYSYNCOBJ,
     RATES,
-    RESTART,
     ROWS,
-    SEQUENTIAL_P50,
-    SQLITE,
     TARGETS,
     WIDE_AREA,
     WIDE_AREA_DELAYS_MS,
@@ -42,6 +37,7 @@ from benchmarks.peers.figures import (
     rate,
     ratio,
 )
+from benchmarks.peers.headlines import HEADLINES, Headline
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -55,28 +51,6 @@ WIDE_AREA_PLOT_NAME = "docs/plots/wide-area.svg"
 
 BEGIN = "<!-- measured by benchmarks.{} from here on -->"
 END = "<!-- measured by benchmarks.{} up to here -->"
-
-HEADLINES = {
-    rate("write", 64): "durable writes per second with 64 in flight",
-    SEQUENTIAL_P50: "ms for one write at a time",
-    PAUSE: "s failover time after the leader is killed",
-    MEMORY: "MiB of memory per replica after 100,000 writes",
-    RESTART: "s to restart a replica with 100,000 entries",
-}
-
-CONDUIT_ARTICLES = "1,000,000"
-CONDUIT_HEADLINES = {
-    "publish, ms": "CPU time to publish an article, ms",
-    "first page, ms": "CPU time to list 20 articles, ms",
-    "memory, MiB": "memory, MiB",
-    "restore, s": "CPU time to load the state and build its indexes, s",
-}
-
-WIDE_AREA_HEADLINES = {
-    SiteLoad(
-        25, "write", "follower", 1
-    ).row: "ms for one write at a follower, with a round trip of 50 ms between regions"
-}
 
 COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
 """A colorblind-safe palette."""
@@ -170,43 +144,27 @@ def wide_area_section(record: Record) -> str:
     return f"{measured_on(record)}\n\n{latencies}\n\n![Latency of one write at each site]({plot})"
 
 
-def headlines(record: Record, rows: Mapping[str, str] = HEADLINES) -> str:
-    """Return the README's list that compares the configuration store with other systems."""
-    lines = []
-    for row, what in rows.items():
-        ours, *peers = ((name, number(figure(record["samples"], name, row))) for name in COLORS)
-        lines.append(f"- {ours[1]} {what} ({', '.join(map(' '.join, peers))})")
-    return "\n".join(lines)
+def headlines(records: Mapping[str, Record]) -> str:
+    """Return the README's table, from the saved records of all benchmarks."""
+    shown = [(each, records[each.benchmark]) for each in HEADLINES if each.benchmark in records]
+    cells = [_headline_cells(each, record["samples"]) for each, record in shown]
+    versions = dict.fromkeys(record["versions"].get(OURS, "unknown") for _, record in shown)
+    cores = dict.fromkeys(str(record["machine"]["cores"]) for _, record in shown)
+    return (
+        f"{table(['', OURS, 'best other system', f'{OURS} is'], cells)}\n\n"
+        f"Measured with {OURS} {' and '.join(versions)}."
+        f" All processes of a run share one machine with {' or '.join(cores)} cores."
+    )
 
 
-def embedded_headlines(record: Record) -> str:
-    """Return the README's table of the write rates of an embedded replica."""
-    samples = record["samples"]
-    cells = []
-    for level in EMBEDDED_LEVELS:
-        row = embedded_rate(level)
-        theirs = (figure(samples, each, row) for each in PYSYNCOBJ)
-        best = max((each for each in theirs if each is not None), default=None)
-        cells.append([f"{level:,}", number(figure(samples, OURS, row)), number(best)])
-    heads = ["commands in flight", f"{OURS}, commands/s", "PySyncObj (no fsync), commands/s"]
-    return f"{table(heads, cells)}\n\n{versions_and_cores(record)}"
-
-
-def conduit_headlines(record: Record) -> str:
-    """Return the README's table of the costs of a large state."""
-    systems = [f"{name}, {CONDUIT_ARTICLES}" for name in (OURS, SQLITE)]
-    cells = [
-        [what, *(number(figure(record["samples"], each, row)) for each in systems)]
-        for row, what in CONDUIT_HEADLINES.items()
-    ]
-    heads = [f"{CONDUIT_ARTICLES} articles", OURS, f"{SQLITE} in memory"]
-    return f"{table(heads, cells)}\n\n{versions_and_cores(record)}"
-
-
-def versions_and_cores(record: Record) -> str:
-    """Return the short form of a run's conditions, for the README."""
-    versions = " and ".join(f"{name} {version}" for name, version in record["versions"].items())
-    return f"Measured with {versions}, on one machine with {record['machine']['cores']} cores."
+def _headline_cells(headline: Headline, samples: Samples) -> list[str]:
+    ours, best = figure(samples, headline.ours, headline.row), headline.best_peer(samples)
+    if not ours or best is None:
+        return [headline.label, number(ours), number(None), ""]
+    theirs, name = best
+    gain = ours / theirs if headline.higher_is_better else theirs / ours
+    verdict = f"{gain:.1f} times better" if gain > 1 else f"{1 / gain:.1f} times worse"
+    return [headline.label, number(ours), f"{number(theirs)} ({name})", verdict]
 
 
 def measured_on(record: Record) -> str:
@@ -323,24 +281,16 @@ def draw_wide_area(samples: Samples, path: Path) -> None:
         panels[-1].legend(frameon=False)
 
 
-def parts(benchmark: str, record: Record) -> dict[str, str]:
-    """Return the generated text of a benchmark, by the page that contains it."""
-    if benchmark == "embedded":
-        return {PAGE_NAME: embedded_section(record), README_NAME: embedded_headlines(record)}
-    if benchmark == "conduit":
-        return {PAGE_NAME: conduit_section(record), README_NAME: conduit_headlines(record)}
-    if benchmark == "tpcc":
-        return {PAGE_NAME: tpcc_section(record)}
-    if benchmark == "restarts":
-        return {PAGE_NAME: conduit_section(record)}
-    if benchmark == "large_state":
-        return {PAGE_NAME: large_state_section(record)}
-    if benchmark == WIDE_AREA:
-        return {
-            PAGE_NAME: wide_area_section(record),
-            README_NAME: headlines(record, WIDE_AREA_HEADLINES),
-        }
-    return {PAGE_NAME: section(record), README_NAME: headlines(record)}
+SECTIONS = {
+    "conduit": conduit_section,
+    "embedded": embedded_section,
+    "large_state": large_state_section,
+    "peers": section,
+    "restarts": conduit_section,
+    "tpcc": tpcc_section,
+    WIDE_AREA: wide_area_section,
+}
+"""The function that renders each benchmark's part of the performance page."""
 
 
 def replaced(page: str, benchmark: str, part: str) -> str:
@@ -361,8 +311,11 @@ def write(benchmark: str, record: Record, root: Path = ROOT) -> None:
     path = root / RECORDS_NAME / f"{benchmark}.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
-    for name, part in parts(benchmark, record).items():
-        text = replaced((root / name).read_text("utf-8"), benchmark, part)
+    for name, marker, part in (
+        (PAGE_NAME, benchmark, SECTIONS[benchmark](record)),
+        (README_NAME, "headlines", headlines(read_records(root))),
+    ):
+        text = replaced((root / name).read_text("utf-8"), marker, part)
         (root / name).write_text(text, encoding="utf-8")
     if benchmark == "peers":
         draw(record["samples"], root / PLOT_NAME)

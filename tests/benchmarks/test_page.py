@@ -43,9 +43,15 @@ def run_record(samples: Samples, **failures: list[str]) -> Record:
 
 @pytest.mark.parametrize("benchmark", page.read_records())
 def test_docs_match_the_saved_benchmark_results(benchmark: str) -> None:
-    for name, part in page.parts(benchmark, page.read_records()[benchmark]).items():
-        text = (page.ROOT / name).read_text(encoding="utf-8")
-        assert page.replaced(text, benchmark, part) == text
+    text = (page.ROOT / page.PAGE_NAME).read_text(encoding="utf-8")
+    part = page.SECTIONS[benchmark](page.read_records()[benchmark])
+    assert page.replaced(text, benchmark, part) == text
+
+
+def test_readme_matches_the_saved_benchmark_results() -> None:
+    text = (page.ROOT / page.README_NAME).read_text(encoding="utf-8")
+    assert page.replaced(text, "headlines", page.headlines(page.read_records())) == text
+    assert "not measured" not in text
 
 
 def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_baseline() -> None:
@@ -78,8 +84,8 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     assert f"| {many} | 600 | 400 | 200 | 1.50 |" in text
     assert page.section(page.read_records()["peers"]) in text
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
-    assert "| 1 | 600 | 800 |" in readme
-    assert "| 64 | 600 | 400 |" in readme
+    assert "1 in flight | 600 | 800 (PySyncObj) | 1.3 times worse |" in readme
+    assert "64 in flight | 600 | 400 (PySyncObj) | 1.5 times better |" in readme
     assert page.read_records(tmp_path) == {"embedded": record}
 
 
@@ -96,7 +102,8 @@ def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_
     text = (tmp_path / page.PAGE_NAME).read_text(encoding="utf-8")
     assert f"| {write} | 50 | 110 | 100 | 100 | 0.50 |" in text
     assert f"| {read} | 60 | 80 | 1 | 1 | 0.75 |" in text
-    assert "- 50 ms for one write at a follower" in (tmp_path / page.README_NAME).read_text("utf-8")
+    readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
+    assert "| 50 | 100 (NATS) | 2.0 times better |" in readme
     assert "<svg" in (tmp_path / page.WIDE_AREA_PLOT_NAME).read_text(encoding="utf-8")
 
 
@@ -104,8 +111,8 @@ def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_
 def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Path) -> None:
     written = tmp_path / page.PAGE_NAME
     written.parent.mkdir()
-    for path in (written, tmp_path / page.README_NAME):
-        path.write_text(f"by hand\n\n{BEGIN}\n\nof last year\n\n{END}\n\nby hand too\n")
+    (tmp_path / page.README_NAME).write_bytes((page.ROOT / page.README_NAME).read_bytes())
+    written.write_text(f"by hand\n\n{BEGIN}\n\nof last year\n\n{END}\n\nby hand too\n")
     record = run_record(
         {"multipaxos": {WRITES: [9e3, 1e4, 99e3]}, "etcd": {WRITES: [5e3]}},
         NATS=["not installed: nats-server"],
@@ -120,7 +127,7 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     summary = page.missed(record["samples"])
     assert summary == f"0 of {len(TARGETS)} were met, 0 missed, {len(TARGETS)} not measured."
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
-    assert "- 10,000 durable writes per second with 64 in flight (etcd 5,000, " in readme
+    assert "writes/s, 64 in flight | 10,000 | not measured |" in readme
     assert "<svg" in (tmp_path / page.PLOT_NAME).read_text(encoding="utf-8")
     assert page.read_records(tmp_path) == {"peers": record}
 

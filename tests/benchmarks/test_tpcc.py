@@ -59,7 +59,7 @@ def test_table_is_labeled_unofficial_and_has_a_ratio_for_each_mode():
     row = "transactions/s, 1 client"
     rates = zip((OURS, *POSTGRESQL), (300.0, 200.0, 600.0), strict=True)
     record = page.read_records()["embedded"] | {"samples": {n: {row: [r]} for n, r in rates}}
-    text = page.parts("tpcc", record)[page.PAGE_NAME]
+    text = page.SECTIONS["tpcc"](record)
     assert "| unofficial TPC-C |" in text
     assert f"| {row} | 300 | 200 | 600 | 1.50 | 0.50 |" in text
     assert text in page.replaced((page.ROOT / page.PAGE_NAME).read_text("utf-8"), "tpcc", text)

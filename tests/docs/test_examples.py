@@ -19,7 +19,7 @@ EXERCISED_ELSEWHERE = {
     "conduit/api.py": ("tests/client/test_conduit_example.py", 'fastapi_served("conduit/api")'),
     "conduit/conduit.py": ("examples/conduit/api.py", "import conduit"),
     "conduit/export.py": ("tests/client/test_conduit_example.py", "conduit/export.py"),
-    "counter_service.py": ("README.md", "python examples/counter_service.py"),
+    "counter_service.py": ("README.md", "<!-- file: examples/counter_service.py -->"),
     "sales.py": ("examples/edge_site.py", "from sales import"),
     "shop/app.py": ("docs/tutorial/http.md", "uvicorn app:app"),
     "shop/load.py": ("docs/tutorial/replicate.md", "python load.py"),

@@ -50,14 +50,15 @@ def run_blocks(text: str, session: Console | Terminal) -> None:
 
 
 def _run_block(block: Block, session: Console | Terminal) -> None:
+    source = block.comments.get("file")
+    if source and block.text not in (ROOT / source).read_text(encoding="utf-8"):
+        raise OutputMismatch(f"line {block.line}: {source} says otherwise")
     if name := edited_file(block):
         path = session.working_directory() / name
         before = session.ports.to_shown(path.read_text(encoding="utf-8")) if path.exists() else ""
         path.write_text(session.ports.to_free(after_edit(block, before)), encoding="utf-8")
-    elif "file" in block.comments:
-        content = (ROOT / block.comments["file"]).read_text(encoding="utf-8")
-        if block.text not in content:
-            raise OutputMismatch(f"line {block.line}: {block.comments['file']} says otherwise")
+    elif source:
+        return  # another test runs that file
     elif block.language == "console":
         session.run(with_forced_reinstalls(commands_of(block)))
     elif block.language == "python":
@@ -139,6 +140,22 @@ def install_wheel() -> str:
         "$ pip install --quiet ../dist/*.whl",
         "$ mkdir ../work && cp -r examples ../work && cd ../work",
     )
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "install",
+    [
+        'pip wheel --no-deps --wheel-dir ~/dist .\n$ pip install "$(echo ~/dist/*.whl)[test]"',
+        'pip install "multipaxos[test] @ git+file://$PWD"',
+    ],
+    ids=["wheel", "git-url"],
+)
+def test_readme_examples_run_without_the_checkout(install: str, tmp_path: Path) -> None:
+    require_wheels()
+    before, after = (ROOT / "README.md").read_text(encoding="utf-8").split("pip install '.[test]'")
+    with terminal(tmp_path, "bash", from_nothing=True) as session:
+        run_blocks(f"{before}{install}\n$ cd .. && mv multipaxos gone{after}", session)
 
 
 @pytest.mark.slow
@@ -230,6 +247,7 @@ def test_page_with_matching_output_passes(page: str, tmp_path: Path) -> None:
         in_console("$ make no-such-goal"),
         "```python\nraise SystemExit(3)\n```\n",
         "<!-- file: Makefile -->\n```text\nno such line\n```\n",
+        "<!-- file: Makefile -->\n<!-- save: f -->\n```text\nno such line\n```\n",
     ],
 )
 def test_page_with_a_failing_command_or_wrong_output_fails(page: str, tmp_path: Path) -> None:
