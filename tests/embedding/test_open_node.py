@@ -392,6 +392,8 @@ def test_blocking_calls_report_the_cause_of_a_node_failure(
             node.client.submit("m", b"x")
         assert isinstance(caught.value.__cause__, MemoryError)
     assert "node failed: node=1 why=MemoryError: no room for this" in caplog.text
+    (line,) = [each for each in caplog.text.splitlines() if "node failed" in each]
+    assert "exit_on_failure=True" in line
 
 
 @pytest.mark.parametrize("way", ["asyncio", "blocking"])
