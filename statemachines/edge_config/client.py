@@ -11,8 +11,8 @@ before it is sent. A watch delivers every event once and in order, or raises an 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from typing import Any, Self, TypeVar
 
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
 from paxos.core.state_machine import CommandFailed
@@ -441,7 +441,8 @@ class EdgeConfigClient:
 
         Args:
             pattern: A prefix, or a key if ``exact`` is true.
-            after: The last revision already seen. None starts at this call.
+            after: The last revision already seen. None starts within one round trip; await the
+                result to wait for that.
             exact: Whether to watch one key instead of a prefix.
         """
         return WatchBatches(self, pattern, after, exact)
@@ -585,18 +586,28 @@ class WatchBatches:
         if after is None:
             self._await_initial_stats = config._caller.start_query(stats_query())
 
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the watch has started, and return it. It reports every later change."""
+        yield from self._revision().__await__()
+        return self
+
     def __aiter__(self) -> WatchBatches:
         return self
 
     async def __anext__(self) -> WatchBatch:
-        if self._last_revision is None:
-            slot, data = await self._await_initial_stats()
-            self._last_revision = decode_stats(data, slot).revision
         batch = await self._config_client.watch_once(
-            self._pattern, self._last_revision, self._is_exact_key
+            self._pattern, await self._revision(), self._is_exact_key
         )
         self._last_revision = batch.revision
         return batch
+
+    async def _revision(self) -> int:
+        """Return the last revision seen, which at first is the one at which the watch started."""
+        if self._last_revision is None:
+            slot, data = await self._await_initial_stats()
+            if self._last_revision is None:  # another task may be iterating already
+                self._last_revision = decode_stats(data, slot).revision
+        return self._last_revision
 
 
 class WatchEvents:
@@ -609,6 +620,11 @@ class WatchEvents:
     def __init__(self, batches: WatchBatches) -> None:
         self._batches = batches
         self._events: deque[Event] = deque()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the watch has started, and return it. It reports every later change."""
+        _ = yield from self._batches.__await__()
+        return self
 
     def __aiter__(self) -> WatchEvents:
         return self

@@ -8,10 +8,10 @@ list keys and then watch from that revision without missing a change. It works w
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Protocol, cast
+from typing import Any, Protocol, Self, cast
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import BoundedStalenessClient, Level, MachineClient
@@ -299,11 +299,15 @@ class ConfigStore:
     def watch(self, prefix: str = "", *, after: int | None = None) -> Changes:
         """Iterate indefinitely over changes to keys that start with ``prefix``, in order.
 
+        In asyncio and trio, await the result before you ask another client to write::
+
+            changes = await client.config.watch("site-7/")
+
         Args:
             prefix: The key prefix. End it with a slash to select a subtree.
-            after: Report changes after this revision, such as that of a listing. None starts at
-                this call. An async client cannot wait here, so its watch starts one round trip
-                later, but before any write that the same client makes after the call.
+            after: Report changes after this revision, such as that of a listing. None starts
+                within one round trip: before the ``await`` returns, and before any later write of
+                this client. The blocking client always waits for the start.
         """
         return Changes(self._store.watch(prefix, after=after))
 
@@ -317,6 +321,11 @@ class Changes:
 
     def __init__(self, events: WatchEvents) -> None:
         self._events = events
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the watch has started, and return it. It reports every later change."""
+        _ = yield from self._events.__await__()
+        return self
 
     def __aiter__(self) -> Changes:
         return self

@@ -11,7 +11,8 @@ Amounts are integers in micro-units. Times and durations are integers in microse
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from typing import Any, Self
 
 from paxos.core.client.urgency import UrgentCommand
 from paxos.core.state_machine import CommandFailed
@@ -441,7 +442,8 @@ class TaskLogClient:
             scope: "everything", one "task", or one "node" with the tasks placed on or finished by
                 it.
             name: The task ID or node name.
-            after: The last revision already seen. None starts at this call.
+            after: The last revision already seen. None starts within one round trip; await the
+                result to wait for that.
         """
         return Changes(self, scope, name, after)
 
@@ -493,16 +495,25 @@ class Changes:
         if after is None:
             self._await_initial_stats = log._caller.start_query(requests.stats_query())
 
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the watch has started, and return it. It reports every later change."""
+        yield from self._revision().__await__()
+        return self
+
     def __aiter__(self) -> Changes:
         return self
 
     async def __anext__(self) -> TaskChange | NodeChange:
-        if self._last_revision is None:
-            self._last_revision = responses.decode_stats(
-                (await self._await_initial_stats())[1]
-            ).revision
         while not self._changes:
-            batch = await self._log.watch_once(self._scope, self._name, self._last_revision)
+            batch = await self._log.watch_once(self._scope, self._name, await self._revision())
             self._changes.extend(batch.changes)
             self._last_revision = batch.revision
         return self._changes.popleft()
+
+    async def _revision(self) -> int:
+        """Return the last revision seen, which at first is the one at which the watch started."""
+        if self._last_revision is None:
+            _, data = await self._await_initial_stats()
+            if self._last_revision is None:  # another task may be iterating already
+                self._last_revision = responses.decode_stats(data).revision
+        return self._last_revision
