@@ -50,6 +50,15 @@ ALIASES = {
     "statemachines.task_pipelines": "statemachines.worker.pipelines",
     "statemachines.task_worker": "statemachines.worker.worker",
     "statemachines.task_worker_events": "statemachines.worker.events",
+    "statemachines.typed.record_serializers": "statemachines.typed.codec.record_serializers",
+    "statemachines.typed.serialization": "statemachines.typed.codec.serialization",
+    # These were private, but a pickle of a result or an error names them, for example in a cache.
+    "statemachines.typed.encoding": "statemachines.typed.values.encoding",
+    "statemachines.typed.idempotency": "statemachines.typed.requests.idempotency",
+    "statemachines.typed.ranges": "statemachines.typed.values.ranges",
+    "statemachines.typed.sorted_map": "statemachines.typed.values.sorted_map",
+    "statemachines.typed.state": "statemachines.typed.values.state",
+    "statemachines.typed.zones": "statemachines.typed.values.zones",
 }
 """The current path for each old one. This project's own code must use the current paths."""
 

@@ -44,6 +44,7 @@ OTHER_SUBJECTS = {
     "tests/policy": ("paxos/formation/variables.py", "paxos/cli/cluster/policy.py"),
     "tests/replay": ("paxos/core/serving", "statemachines/typed"),
     "tests/runtime": ("paxos/core", "paxos/net"),
+    "tests/statemachines/typed": ("statemachines/typed",),  # most tests run through all layers
     "tests/suite": ("tests/forks.py", "tests/fork_server.py", "tests/namespace.py"),
     "tests/tasks": TASKS,
     "tests/terminal": ("paxos/cli",),

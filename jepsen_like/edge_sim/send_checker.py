@@ -29,8 +29,8 @@ from statemachines.common.send_format import (
     decode_response,
     encode_request,
 )
-from statemachines.typed import marks
-from statemachines.typed.requests import decode_request
+from statemachines.typed.requests import marks
+from statemachines.typed.requests.base import decode_request
 from statemachines.typed.sending import decode_rejections
 
 DAY_US: Final = 24 * 3600 * 10**6

@@ -34,7 +34,7 @@ from paxos.edge import sender
 from paxos.errors import OutcomeUnknown, RequestInvalid, RequestRefused
 from statemachines.common.send_format import EDGE_MACHINE, Action, HoldCause, Kind, encode_request
 from statemachines.config_copy import block_list, rejections, send_queue
-from statemachines.typed import marks, outbox
+from statemachines.typed.requests import marks, outbox
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "disk full", "disk nearly full")
 FAULTS: Final = (

@@ -18,8 +18,8 @@ from paxos.core.acl import NOT_ALLOWED
 from paxos.core.config import FEATURE
 from paxos.core.serving.results import describe_failure
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
-from statemachines.typed import outbox
-from statemachines.typed.encoding import to_bytes
+from statemachines.typed.requests import outbox
+from statemachines.typed.values.encoding import to_bytes
 
 SHOP: Final = "shop"
 TASK_KIND: Final = "invoice"

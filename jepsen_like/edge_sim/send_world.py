@@ -42,7 +42,7 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.config_copy.machine import ConfigCopy
-from statemachines.typed.requests import NOT_KNOWN
+from statemachines.typed.requests.base import NOT_KNOWN
 
 SHOP_ERRORS: Final = (f"{UNKNOWN_MACHINE_PREFIX} {SHOP!r}", NOT_KNOWN)
 """The answers to a query for a mark, of a cluster that lacks the shop or feature level 10."""

@@ -26,10 +26,15 @@ from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import PayloadStrategies
 from paxos.testing.typed_requests import command_schemas, encode_request, request_classes
 from statemachines import typed
-from statemachines.typed.arms import schema_content, schema_kind
-from statemachines.typed.names import declared_fields, is_record, is_typed_dict, required_keys
-from statemachines.typed.serialization import form_of, unwrap_annotation
-from statemachines.typed.text_values import text_codec
+from statemachines.typed.codec.arms import schema_content, schema_kind
+from statemachines.typed.codec.serialization import form_of, unwrap_annotation
+from statemachines.typed.codec.text_values import text_codec
+from statemachines.typed.values.names import (
+    declared_fields,
+    is_record,
+    is_typed_dict,
+    required_keys,
+)
 
 ITEMS_MAX = 3
 """The maximum length of a generated collection."""

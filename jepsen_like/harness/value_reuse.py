@@ -27,9 +27,9 @@ from jepsen_like.harness.scenario import Ask, Read, Scenario, Step, Watch
 from paxos.testing.state_machine_suite import stamp_for, stamps
 from paxos.testing.typed_requests import decode_result, encode_request, request_classes
 from statemachines import typed
-from statemachines.typed.index import find_indexes
-from statemachines.typed.names import DeclaredField, declared_fields, is_record
-from statemachines.typed.requests import decode_request
+from statemachines.typed.indexes.index import find_indexes
+from statemachines.typed.requests.base import decode_request
+from statemachines.typed.values.names import DeclaredField, declared_fields, is_record
 
 VALUES_PER_REQUEST_MAX = 64
 """The number of values that are kept of one request and its result."""

@@ -18,8 +18,9 @@ from paxos.core.client.events import Done, Outcome
 from paxos.core.ids import Slot
 from statemachines.task_log import TaskLog, requests, responses
 from statemachines.task_log.format import COMPLETE, MICRO, Wanted
-from statemachines.typed import outbox, request_bytes
-from statemachines.typed.idempotency import make_key_wrapper
+from statemachines.typed import request_bytes
+from statemachines.typed.requests import outbox
+from statemachines.typed.requests.idempotency import make_key_wrapper
 
 
 class OrdersClient(WorkloadClient):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from paxos.core.config import FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines import typed
-from statemachines.typed import outbox
+from statemachines.typed.requests import outbox
 
 KINDS = ("mail", "ship")
 

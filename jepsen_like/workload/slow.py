@@ -28,8 +28,8 @@ from jepsen_like.workload.config import next_register_value
 from jepsen_like.workload.machines import CAS_MISMATCH_ERROR
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines import typed
-from statemachines.typed.encoding import Mismatch
-from statemachines.typed.requests import decode_request_result
+from statemachines.typed.requests.base import decode_request_result
+from statemachines.typed.values.encoding import Mismatch
 
 SLOW_READ = "slow"
 """The argument that marks a slow read in the history."""

@@ -38,8 +38,8 @@ from statemachines import typed
 from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
-from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR
-from statemachines.typed.requests import decode_request_result
+from statemachines.typed.requests.base import decode_request_result
+from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 

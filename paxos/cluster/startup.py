@@ -32,7 +32,7 @@ from paxos.replay.unfinished import log_unfinished
 from paxos.runtime.watchdog import Watchdog
 from paxos.storage.base import Storage, StorageError
 from statemachines.typed import Machine
-from statemachines.typed.findings import EXEMPTION_COMMENT
+from statemachines.typed.checks.findings import EXEMPTION_COMMENT
 
 
 async def open_validated_storage(

@@ -32,7 +32,7 @@ from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
 from statemachines.typed import active_schema
 from statemachines.typed.conversion import convert_snapshot
-from statemachines.typed.encoding import Mismatch
+from statemachines.typed.values.encoding import Mismatch
 
 
 class StateUnusable(Exception):

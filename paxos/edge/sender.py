@@ -1,9 +1,10 @@
 """The sender, which uploads an edge's send queues to the cluster's typed state machines.
 
 Each queue has one batch in flight. The cluster's mark makes any repetition harmless (see
-``statemachines.typed.marks``), so the sender keeps nothing that a crash could lose. Whenever it is
-in doubt, it reads the mark: on each new connection, and after each batch in which a command did not
-succeed. The mark says how far the cluster got, and has the outcomes whose replies were lost.
+``statemachines.typed.requests.marks``), so the sender keeps nothing that a crash could lose.
+Whenever it is in doubt, it reads the mark: on each new connection, and after each batch in which a
+command did not succeed. The mark says how far the cluster got, and has the outcomes whose replies
+were lost.
 
 The sender does not reconnect. The follower runs it while the cluster is reachable.
 """
@@ -42,8 +43,8 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.config_copy.send_queue import UPLOADED_BY_COPY, entry_size
-from statemachines.typed import marks
-from statemachines.typed.requests import NOT_KNOWN
+from statemachines.typed.requests import marks
+from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.sending import describe_command, describe_outcome
 
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0

@@ -12,10 +12,10 @@ from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, StateMachine, 
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
-from statemachines.typed.defaults import DEFAULT_VALUE_MARKER
-from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
-from statemachines.typed.marks import SENT_COMMAND, SentCommand
-from statemachines.typed.requests import decode_request, decode_request_result, parse
+from statemachines.typed.codec.defaults import DEFAULT_VALUE_MARKER
+from statemachines.typed.requests.base import decode_request, decode_request_result, parse
+from statemachines.typed.requests.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.requests.marks import SENT_COMMAND, SentCommand
 
 OUTPUT_CHARS_MAX = 400
 """The maximum length of a decoded command or result, in characters."""

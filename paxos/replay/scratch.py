@@ -10,7 +10,7 @@ from typing import Any, cast
 from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
-from statemachines.typed.plain_store import PlainStore
+from statemachines.typed.older_formats.plain_store import PlainStore
 
 
 @contextmanager

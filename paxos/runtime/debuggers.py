@@ -9,8 +9,8 @@ from types import FunctionType
 from paxos.core.state_machine import StateMachine
 from paxos.replay.record import is_built_in
 from statemachines.typed import Machine
-from statemachines.typed.code_walk import codes_of
-from statemachines.typed.determinism import scan_code
+from statemachines.typed.checks.code_walk import codes_of
+from statemachines.typed.checks.determinism import scan_code
 
 _BREAKPOINT_NAMES = frozenset({"breakpoint", "set_trace"})
 

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 from paxos.tasks.legacy_origin import LegacyOrigin
 from paxos.tasks.origin import Origin, decode_origin
-from statemachines.typed.defaults import make_default_adder
-from statemachines.typed.serializers import Convert
+from statemachines.typed.codec.defaults import make_default_adder
+from statemachines.typed.codec.serializers import Convert
 
 
 class Details(NamedTuple):
@@ -25,7 +25,7 @@ class Details(NamedTuple):
         origin: The submitted function's module, unless it is a stub or has an explicit kind.
         timeout_s: The timeout that was set for this call, if any.
         default_adders: Adds the sender's defaults to a value, by parameter name or "return".
-        zones: The time zones of a result; see ``statemachines.typed.zones.split_zones``.
+        zones: The time zones of a result; see ``statemachines.typed.values.zones.split_zones``.
     """
 
     origin: Origin | LegacyOrigin | None

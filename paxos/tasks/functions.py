@@ -33,18 +33,24 @@ from paxos.tasks.origin import Origin, find_origin, is_stub
 from paxos.tasks.payload import decode_with_zones, encode_with_zones
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
-from statemachines.typed import outbox
-from statemachines.typed.access import CURRENT_CALL, fail_call
-from statemachines.typed.annotations import resolve
-from statemachines.typed.arms import Schema, children, kinds_in, schema_content, schema_kind
-from statemachines.typed.defaults import make_default_adder, make_default_resolver
-from statemachines.typed.encoding import may_have_aware_datetime
-from statemachines.typed.level import level_in_force
-from statemachines.typed.nesting import call_with_stack
-from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
-from statemachines.typed.state import StateError
-from statemachines.typed.zones import join_zones, split_zones, without_zones
+from statemachines.typed.codec.arms import Schema, children, kinds_in, schema_content, schema_kind
+from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.codec.serialization import (
+    Mismatch,
+    Serializer,
+    form_of,
+    from_bytes,
+    to_bytes,
+)
+from statemachines.typed.requests import outbox
+from statemachines.typed.values.access import CURRENT_CALL, fail_call
+from statemachines.typed.values.annotations import resolve
+from statemachines.typed.values.encoding import may_have_aware_datetime
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.nesting import call_with_stack
+from statemachines.typed.values.records import Decoding
+from statemachines.typed.values.state import StateError
+from statemachines.typed.values.zones import join_zones, split_zones, without_zones
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -70,7 +76,9 @@ class TaskFunction(Generic[P, R_co]):
         is_async: Whether it is an ``async def``.
     """
 
-    __runs_in_worker__ = True  # so ``statemachines.typed.determinism`` does not scan its body
+    __runs_in_worker__ = (
+        True  # so ``statemachines.typed.checks.determinism`` does not scan its body
+    )
 
     def __init__(self, function: Callable[P, R_co], kind: str, options: TaskOptions) -> None:
         if not inspect.isroutine(inspect.unwrap(function)):

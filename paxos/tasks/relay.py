@@ -1,9 +1,9 @@
 """The relay in each worker, which moves enqueued tasks from outboxes to the task log.
 
-``statemachines.typed.outbox`` describes the protocol. A worker relays only its own kinds. Any
-number of workers may do so at once, but one that finds a kind's tasks already relayed pauses that
-kind, so that a task usually wakes only one. It keeps relaying its other kinds, which may have no
-other worker.
+``statemachines.typed.requests.outbox`` describes the protocol. A worker relays only its own kinds.
+Any number of workers may do so at once, but one that finds a kind's tasks already relayed pauses
+that kind, so that a task usually wakes only one. It keeps relaying its other kinds, which may have
+no other worker.
 """
 
 from __future__ import annotations
@@ -27,9 +27,14 @@ from paxos.tasks.origin import Origin, decode_origin
 from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
-from statemachines.typed.encoding import from_bytes
-from statemachines.typed.outbox import Entry, assignment_command, removal_command, watch_query
-from statemachines.typed.requests import NOT_KNOWN
+from statemachines.typed.requests.base import NOT_KNOWN
+from statemachines.typed.requests.outbox import (
+    Entry,
+    assignment_command,
+    removal_command,
+    watch_query,
+)
+from statemachines.typed.values.encoding import from_bytes
 
 DISCOVERY_INTERVAL_S: Final = 10.0
 """How often a worker looks for new state machines, and retries one that has refused it."""

@@ -10,9 +10,9 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed, Timed
 from statemachines import typed
-from statemachines.typed import requests
-from statemachines.typed.names import declared_fields, is_record
-from statemachines.typed.pending_fields import NOT_IN_FORCE_PREFIX
+from statemachines.typed.requests import base as requests
+from statemachines.typed.requests.pending_fields import NOT_IN_FORCE_PREFIX
+from statemachines.typed.values.names import declared_fields, is_record
 
 Request = bytes | requests.Request
 """A command, query or watch: either a typed request or its encoding."""

@@ -2,8 +2,9 @@
 
 Commands are numbered from 1. Each has a *digest*, which covers it and every earlier one, and the ID
 of the *run* of the edge's process that accepted it. The cluster keeps a *mark* for the queue: the
-number and digest of the last command that it processed (see ``statemachines.typed.marks``). A
-command is *settled* once the edge has stored its outcome::
+number and digest of the last command that it processed (see
+``statemachines.typed.requests.marks``). A command is *settled* once the edge has stored its
+outcome::
 
     first kept        settled           last
     |-- kept for a day --|---- pending ----|
@@ -53,7 +54,7 @@ from statemachines.common.send_format import (
 )
 from statemachines.config_copy.block_list import BlockList
 from statemachines.config_copy.rejections import Rejections
-from statemachines.typed.marks import RUNS_MAX
+from statemachines.typed.requests.marks import RUNS_MAX
 
 RETENTION_US: Final = 24 * 3600 * 10**6
 """How long a settled command and its outcome are kept, unless their space is needed."""

@@ -28,23 +28,8 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
-from statemachines.typed.idempotency import KeyReused, ResultPurged
-from statemachines.typed.index import BoundIndex, Index
-from statemachines.typed.layout import CHUNK_BYTES_MAX
-from statemachines.typed.machine import Machine
-from statemachines.typed.names import field
-from statemachines.typed.ranges import Page
-from statemachines.typed.record_migration import convert_each
-from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
-from statemachines.typed.schema import defaults_used, schema_of
-from statemachines.typed.sending import (
-    BlockingReceipt,
-    QueueFull,
-    Receipt,
-    Rejection,
-    ResultNotKept,
-)
-from statemachines.typed.serialization import (
+from statemachines.typed.codec import serialization as serialization  # as in earlier releases
+from statemachines.typed.codec.serialization import (
     ITEMS_MAX,
     Mismatch,
     annotations_of,
@@ -53,9 +38,25 @@ from statemachines.typed.serialization import (
     packer,
     to_bytes,
 )
-from statemachines.typed.serializers import Form
-from statemachines.typed.sorted_map import SortedMap
-from statemachines.typed.state import State, StateError
+from statemachines.typed.codec.serializers import Form
+from statemachines.typed.indexes.index import BoundIndex, Index
+from statemachines.typed.machine import Machine
+from statemachines.typed.record_migration import convert_each
+from statemachines.typed.requests.base import NOT_KNOWN, Command, Query, Watch, request_bytes
+from statemachines.typed.requests.idempotency import KeyReused, ResultPurged
+from statemachines.typed.schema import defaults_used, schema_of
+from statemachines.typed.sending import (
+    BlockingReceipt,
+    QueueFull,
+    Receipt,
+    Rejection,
+    ResultNotKept,
+)
+from statemachines.typed.store.layout import CHUNK_BYTES_MAX
+from statemachines.typed.values.names import field
+from statemachines.typed.values.ranges import Page
+from statemachines.typed.values.sorted_map import SortedMap
+from statemachines.typed.values.state import State, StateError
 
 __all__ = [
     "NOT_KNOWN",

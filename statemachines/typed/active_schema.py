@@ -33,7 +33,7 @@ from paxos.core.config import (
     FEATURE_OBJECT_STATE,
     FEATURE_TYPED_RULES,
 )
-from statemachines.typed.arms import (
+from statemachines.typed.codec.arms import (
     LEVEL_10_KINDS,
     Schema,
     is_plain,
@@ -41,13 +41,13 @@ from statemachines.typed.arms import (
     schema_content,
     schema_kind,
 )
-from statemachines.typed.compatibility import (
+from statemachines.typed.codec.compatibility import (
     find_conflict,
     find_difference,
     find_reordering,
     intersect,
 )
-from statemachines.typed.decimal_context import Settings
+from statemachines.typed.values.decimal_context import Settings
 
 SchemaDescription = dict[str, Any]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos.core.errors import PaxosError
-from statemachines.typed.requests import Command
+from statemachines.typed.requests.base import Command
 
 COMMANDS_MAX: Final = 250
 BYTES_MAX: Final = 64 * 1024

@@ -23,18 +23,7 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.typed.bulk import BulkSubmission
-from statemachines.typed.encoding import Mismatch
-from statemachines.typed.idempotency import (
-    KEY_REUSED_PREFIX,
-    KEY_TTL_S,
-    RESULT_PURGED_PREFIX,
-    KeyReused,
-    ResultPurged,
-    make_key_wrapper,
-)
-from statemachines.typed.names import wire_name
-from statemachines.typed.rejections import decode_rejection
-from statemachines.typed.requests import (
+from statemachines.typed.requests.base import (
     FORMAT_2_ERROR_SUFFIX,
     NOT_KNOWN,
     Command,
@@ -46,6 +35,15 @@ from statemachines.typed.requests import (
     encode,
     result_annotation,
 )
+from statemachines.typed.requests.idempotency import (
+    KEY_REUSED_PREFIX,
+    KEY_TTL_S,
+    RESULT_PURGED_PREFIX,
+    KeyReused,
+    ResultPurged,
+    make_key_wrapper,
+)
+from statemachines.typed.requests.rejections import decode_rejection
 from statemachines.typed.sending import (
     BlockingReceipt,
     Receipt,
@@ -54,6 +52,8 @@ from statemachines.typed.sending import (
     dismissal_numbers,
     queue_errors,
 )
+from statemachines.typed.values.encoding import Mismatch
+from statemachines.typed.values.names import wire_name
 
 R = TypeVar("R")
 C = TypeVar("C", bound=Command[Any, Any])

@@ -16,7 +16,7 @@ from typing import Any
 
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.active_schema import SchemaDescription
-from statemachines.typed.arms import (
+from statemachines.typed.codec.arms import (
     RECORD_KINDS,
     TAG_KEY,
     Schema,
@@ -26,10 +26,15 @@ from statemachines.typed.arms import (
     unfold,
     union_arms,
 )
-from statemachines.typed.compatibility import describe
-from statemachines.typed.encoding import Mismatch, concatenation_from_bytes, from_bytes, to_bytes
-from statemachines.typed.side_tables import SnapshotReader
-from statemachines.typed.validation import make_arm_filter, validator
+from statemachines.typed.codec.compatibility import describe
+from statemachines.typed.codec.validation import make_arm_filter, validator
+from statemachines.typed.requests.side_tables import SnapshotReader
+from statemachines.typed.values.encoding import (
+    Mismatch,
+    concatenation_from_bytes,
+    from_bytes,
+    to_bytes,
+)
 
 _UNSET_KEY = "\0"  # lists the fields of a pydantic model that were never assigned
 

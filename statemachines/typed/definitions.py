@@ -11,10 +11,10 @@ from functools import cached_property
 from types import CodeType
 from typing import Any, ClassVar, Final, get_origin
 
-from statemachines.typed.layout import StateLayout
-from statemachines.typed.names import annotations_of
-from statemachines.typed.record_serializers import DATA_TYPES
-from statemachines.typed.requests import Command, type_arguments
+from statemachines.typed.codec.record_serializers import DATA_TYPES
+from statemachines.typed.requests.base import Command, type_arguments
+from statemachines.typed.store.layout import StateLayout
+from statemachines.typed.values.names import annotations_of
 
 _MUTABLE_CONTAINER_TYPES = (dict, list, set, deque, bytearray)
 

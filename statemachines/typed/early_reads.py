@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
-from statemachines.typed.abstract_values import Value, fields_of
 from statemachines.typed.active_schema import SchemaDescription
-from statemachines.typed.data_flow import STATE, trace_method
-from statemachines.typed.findings import EXEMPTION_COMMENT, is_exempt
+from statemachines.typed.checks.abstract_values import Value, fields_of
+from statemachines.typed.checks.data_flow import STATE, trace_method
+from statemachines.typed.checks.findings import EXEMPTION_COMMENT, is_exempt
 from statemachines.typed.generation import Generation
-from statemachines.typed.index import Index
-from statemachines.typed.pending_fields import find_new_fields
+from statemachines.typed.indexes.index import Index
+from statemachines.typed.requests.pending_fields import find_new_fields
 
 _trace_cached = lru_cache(256)(trace_method)  # a node adopts one schema several times
 

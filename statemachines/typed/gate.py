@@ -10,14 +10,14 @@ from typing import Any
 
 from paxos.core.errors import CommandUnreadable
 from paxos.core.state_machine import CommandFailed
-from statemachines.typed.arms import Schema, kinds_in, schema_content, unfold
-from statemachines.typed.compatibility import find_conflict
-from statemachines.typed.defaults import make_default_adder, make_default_resolver
-from statemachines.typed.encoding import Mismatch
+from statemachines.typed.codec.arms import Schema, kinds_in, schema_content, unfold
+from statemachines.typed.codec.compatibility import find_conflict
+from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.codec.validation import validator
 from statemachines.typed.generation import Generation
-from statemachines.typed.idempotency import digest_fields
-from statemachines.typed.requests import check_fields, parse, unknown_request_error
-from statemachines.typed.validation import validator
+from statemachines.typed.requests.base import check_fields, parse, unknown_request_error
+from statemachines.typed.requests.idempotency import digest_fields
+from statemachines.typed.values.encoding import Mismatch
 
 _REMOVAL_HINT = (
     "To rename a class or field, keep its wire name with name=. To remove one, stop using it, and"
@@ -91,7 +91,7 @@ class SchemaGate:
     def check(self, name: str, fields: Any, is_format_2: bool) -> Any:
         """Check that the cluster accepts a command, and that this node's classes can decode it.
 
-        The arguments are the output of ``requests.parse``.
+        The arguments are the output of ``parse``.
 
         Returns:
             The fields that differ from their defaults in the schema.

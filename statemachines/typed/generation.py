@@ -15,25 +15,29 @@ from typing import Any
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import Placement, Stamp
-from statemachines.typed.access import set_stop_points
 from statemachines.typed.active_schema import find_level_10_type
-from statemachines.typed.background import declared_background, place_migration, place_query
-from statemachines.typed.compatibility import find_changed_default, find_conflict
-from statemachines.typed.constants import SharedConstants
+from statemachines.typed.checks.determinism import ScanResult, scan_code
+from statemachines.typed.checks.findings import Finding, Hazard
+from statemachines.typed.codec.compatibility import find_changed_default, find_conflict
+from statemachines.typed.codec.serialization import form_of
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
-from statemachines.typed.determinism import ScanResult, scan_code
-from statemachines.typed.findings import Finding, Hazard
 from statemachines.typed.hooks import OptionalHooks
-from statemachines.typed.layout import StateLayout
-from statemachines.typed.legacy import LegacyStore
-from statemachines.typed.level import level_in_force
-from statemachines.typed.plain_store import PlainStore
+from statemachines.typed.older_formats.legacy import LegacyStore
+from statemachines.typed.older_formats.plain_store import PlainStore
 from statemachines.typed.record_migration import ConversionCache
-from statemachines.typed.requests import get_codec, index_requests, result_annotation
+from statemachines.typed.requests.background import (
+    declared_background,
+    place_migration,
+    place_query,
+)
+from statemachines.typed.requests.base import get_codec, index_requests, result_annotation
 from statemachines.typed.schema import Schema, schema_of
-from statemachines.typed.serialization import form_of
-from statemachines.typed.stopping import STOP_REQUEST, StopPoints
-from statemachines.typed.store import ObjectStore
+from statemachines.typed.store.constants import SharedConstants
+from statemachines.typed.store.layout import StateLayout
+from statemachines.typed.store.object_store import ObjectStore
+from statemachines.typed.values.access import set_stop_points
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.stopping import STOP_REQUEST, StopPoints
 
 Store = PlainStore | LegacyStore | ObjectStore
 
@@ -217,7 +221,7 @@ class Generation:
         ]
 
     def find_nondeterminism(self) -> list[str]:
-        """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
+        """Scan the code that every replica runs; see ``statemachines.typed.checks.determinism``."""
         return list(dict.fromkeys(str(each) for _, each in self._list_findings()))
 
     def index_findings(self) -> dict[str, list[str]]:

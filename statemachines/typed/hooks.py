@@ -13,9 +13,9 @@ import warnings
 from collections.abc import Callable
 
 from statemachines.typed.definitions import check_synchronous
-from statemachines.typed.names import wire_name
-from statemachines.typed.requests import RequestClasses
-from statemachines.typed.state import State
+from statemachines.typed.requests.base import RequestClasses
+from statemachines.typed.values.names import wire_name
+from statemachines.typed.values.state import State
 
 _PERMISSIONS_HINT = "define needs(self, state) on each command, query or watch"
 _UNSUPPORTED_METHODS = {

@@ -17,19 +17,20 @@ from operator import is_not
 from types import FunctionType
 from typing import Any, NamedTuple, NoReturn, TypeVar, cast, get_args
 
-from statemachines.typed import stepwise
-from statemachines.typed.decimal_context import settings_of
-from statemachines.typed.encoding import Mismatch
-from statemachines.typed.index_entries import IndexEntries, Trees
-from statemachines.typed.layout import StateField, StateLayout
-from statemachines.typed.legacy import LegacyStore
-from statemachines.typed.level import level_in_force
-from statemachines.typed.plain_store import PlainStore
-from statemachines.typed.sorted_map import SortedMap
-from statemachines.typed.state import StateError
-from statemachines.typed.store import ObjectStore
-from statemachines.typed.stored import StoredForm, identity
-from statemachines.typed.table import Table
+from statemachines.typed.codec.stored import StoredForm
+from statemachines.typed.older_formats.legacy import LegacyStore
+from statemachines.typed.older_formats.plain_store import PlainStore
+from statemachines.typed.store.index_entries import IndexEntries, Trees
+from statemachines.typed.store.layout import StateField, StateLayout
+from statemachines.typed.store.object_store import ObjectStore
+from statemachines.typed.store.table import Table
+from statemachines.typed.values import stepwise
+from statemachines.typed.values.decimal_context import settings_of
+from statemachines.typed.values.encoding import Mismatch
+from statemachines.typed.values.identity import identity
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.sorted_map import SortedMap
+from statemachines.typed.values.state import StateError
 
 K = TypeVar("K")
 Old = TypeVar("Old")

@@ -26,11 +26,11 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import Any
 
-from statemachines.typed.arms import Schema
-from statemachines.typed.compatibility import find_conflict, find_difference, intersect
-from statemachines.typed.layout import StateLayout
-from statemachines.typed.serialization import form_of
-from statemachines.typed.validation import defaults_used, validator
+from statemachines.typed.codec.arms import Schema
+from statemachines.typed.codec.compatibility import find_conflict, find_difference, intersect
+from statemachines.typed.codec.serialization import form_of
+from statemachines.typed.codec.validation import defaults_used, validator
+from statemachines.typed.store.layout import StateLayout
 
 __all__ = [
     "Schema",

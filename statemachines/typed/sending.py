@@ -28,11 +28,11 @@ from statemachines.common.send_format import (
     decode_response,
     encode_request,
 )
-from statemachines.typed.defaults import DEFAULT_VALUE_MARKER
-from statemachines.typed.encoding import Mismatch, from_bytes
-from statemachines.typed.names import wire_name
-from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR, decode_rejection
-from statemachines.typed.requests import Command, decode_request, decode_request_result, parse
+from statemachines.typed.codec.defaults import DEFAULT_VALUE_MARKER
+from statemachines.typed.requests.base import Command, decode_request, decode_request_result, parse
+from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR, decode_rejection
+from statemachines.typed.values.encoding import Mismatch, from_bytes
+from statemachines.typed.values.names import wire_name
 
 R = TypeVar("R")
 C = TypeVar("C", bound=Command[Any, Any])

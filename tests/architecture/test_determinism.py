@@ -34,7 +34,7 @@ BANNED_NAMES = (
     "random.",
 )
 ALLOWED_NAMES = frozenset({"random.Random", "uuid.UUID"})
-IDENTITY_KEY = ("statemachines.typed.stored", "identity")
+IDENTITY_KEY = ("statemachines.typed.values.identity", "identity")
 """The one function that may call ``id``. Its result is only looked up, to find shared objects."""
 ORDER_FREE = frozenset({"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"})
 ORDERED = frozenset({"enumerate", "iter", "list", "map", "next", "reversed", "tuple", "zip"})

@@ -12,7 +12,7 @@ from benchmarks.tpcc.schema import TABLES, find_violations, open_sqlite, tables_
 from benchmarks.tpcc.statements import REJECTED, Statements
 from benchmarks.tpcc.workload import Workload
 from paxos import CommandFailed, Stamp, typed
-from statemachines.typed.requests import decode_request_result
+from statemachines.typed.requests.base import decode_request_result
 
 WORKLOAD = Workload(warehouses=2, shrink=100)
 

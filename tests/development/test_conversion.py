@@ -11,7 +11,7 @@ import pytest
 
 from statemachines import typed
 from statemachines.typed.conversion import convert_snapshot
-from statemachines.typed.encoding import Mismatch
+from statemachines.typed.values.encoding import Mismatch
 
 
 def record(name="Item", /, **fields):

@@ -25,7 +25,7 @@ from paxos.storage.base import DataDamaged
 from paxos.testing.processes import free_base_port
 from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
 from statemachines.config_copy import rejections
-from statemachines.typed import marks
+from statemachines.typed.requests import marks
 from tests.cli.replicas import paxos as run_paxos
 from tests.edge.loopback import ANY_PORT, wait_for_value
 from tests.edge.shop import (

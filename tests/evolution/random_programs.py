@@ -10,7 +10,7 @@ from zlib import crc32
 
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.state_machine import pass_time
-from statemachines.typed.idempotency import make_key_wrapper
+from statemachines.typed.requests.idempotency import make_key_wrapper
 from tests.evolution.rollout import module_of
 
 TEMPLATE = """

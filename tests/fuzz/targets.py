@@ -61,9 +61,9 @@ from statemachines.task_log import requests as task_requests
 from statemachines.task_log.format import COMPLETE, ScheduleSpec, Wanted
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
-from statemachines.typed.idempotency import make_key_wrapper
-from statemachines.typed.marks import SentCommand, acknowledgment_command
-from statemachines.typed.outbox import assignment_command, removal_command
+from statemachines.typed.requests.idempotency import make_key_wrapper
+from statemachines.typed.requests.marks import SentCommand, acknowledgment_command
+from statemachines.typed.requests.outbox import assignment_command, removal_command
 from statemachines.worker import outbox as task_outbox
 from tests.codec.examples import (
     CONFIGURATION,

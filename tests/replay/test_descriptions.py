@@ -2,8 +2,8 @@
 
 from paxos import typed
 from paxos.replay.descriptions import describe_command
-from statemachines.typed.idempotency import make_key_wrapper
-from statemachines.typed.requests import request_bytes
+from statemachines.typed.requests.base import request_bytes
+from statemachines.typed.requests.idempotency import make_key_wrapper
 from tests.replay.shop import Restock, Shop
 
 

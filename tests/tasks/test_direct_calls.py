@@ -15,7 +15,7 @@ import pytest
 from paxos import Stamp, typed
 from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.tasks import task
-from statemachines.typed.level import LoweredLevel
+from statemachines.typed.values.level import LoweredLevel
 
 charges: list[int] = []
 

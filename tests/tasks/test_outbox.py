@@ -15,7 +15,7 @@ from paxos.blocking import Client
 from paxos.client.sync.wrappers import SyncIterator, run_sync
 from paxos.tasks import TaskLog, task
 from statemachines.task_log import requests, responses
-from statemachines.typed import idempotency, outbox
+from statemachines.typed.requests import idempotency, outbox
 from tests.statemachines.task_log.driver import Driver
 from tests.waiting import HANG_GUARD_S
 

@@ -16,7 +16,7 @@ from paxos.tasks import TaskLog, task
 from paxos.tasks.relay import DISCOVERY_INTERVAL_S, PAUSE_S, Relay
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskSpec
-from statemachines.typed import outbox
+from statemachines.typed.requests import outbox
 from tests.statemachines.task_log.fake_replica import EPOCH, pass_time
 from tests.statemachines.worker.testbed import on_virtual_time
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 CONSTANTS: dict[str, dict[str, float]] = {
     # This must outlast the archive's retention, or a site could not resend after a restore.
     "statemachines.config_copy.send_queue": {"RETENTION_US": 300 * 10**6},
-    "statemachines.typed.index_cache": {"ENTRIES_MIN": 1},
+    "statemachines.typed.store.index_cache": {"ENTRIES_MIN": 1},
     "paxos.archive.settings": {"RETENTION_US_MIN": 1},
     "paxos.archive.intervals": {"CHECK_INTERVAL_S": 15, "AUDIT_INTERVAL_S": 30},
     "paxos.formation.member_rules": {"PROBATION_S": 1},
@@ -28,9 +27,12 @@ SMALL_DISK_BYTES = 120 * 2**20
 def shorten_constants() -> None:
     """Apply ``CONSTANTS``. Call it before other modules import their values."""
     for module_name, values in CONSTANTS.items():
-        if find_spec(module_name) is None:  # the previous release lacks this feature
-            continue
-        module = import_module(module_name)
+        try:
+            module = import_module(module_name)
+        except ModuleNotFoundError as error:
+            if error.name != module_name:
+                raise
+            continue  # the previous release lacks this feature
         for name, value in values.items():
             if not hasattr(module, name):
                 raise AttributeError(f"{module_name} has no {name}; update {__name__}.CONSTANTS")

@@ -15,9 +15,9 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import make_empty_copies
 from paxos.core.serving.rehearsal import FAILED_DIGEST, PENDING_DIGEST, RehearsalCoordinator
 from paxos.core.serving.versions import encode_batch_item
-from statemachines.typed.encoding import to_bytes
-from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
-from statemachines.typed.requests import Encoding, encode
+from statemachines.typed.requests.base import Encoding, encode
+from statemachines.typed.requests.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.values.encoding import to_bytes
 from tests.core.slow_code import FakeHost
 
 TIMEOUT_S = 0.5

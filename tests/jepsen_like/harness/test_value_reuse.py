@@ -22,7 +22,7 @@ from jepsen_like.harness.value_reuse import ValuePool
 from jepsen_like.harness.warm_up import plan_warm_up
 from paxos import typed
 from paxos.testing.typed_requests import decode_request, encode_request
-from statemachines.typed.calls import encode_result
+from statemachines.typed.requests.calls import encode_result
 
 TicketId = NewType("TicketId", UUID)
 

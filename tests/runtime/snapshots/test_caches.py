@@ -13,8 +13,8 @@ from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.snapshots import store
 from paxos.storage import snapshot_cache
 from paxos.storage.snapshots import SnapshotFile
-from statemachines.typed import index_cache
-from tests.statemachines.typed.test_index import built
+from statemachines.typed.store import index_cache
+from tests.statemachines.typed.indexes.test_index import built
 from tests.storage.test_snapshot_cache import LARGE, Cached
 from tests.waiting import until
 

@@ -21,7 +21,7 @@ from statemachines.config_copy import block_list
 from statemachines.config_copy.block_list import BlockList
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.send_queue import RETENTION_US
-from statemachines.typed.marks import RUNS_MAX
+from statemachines.typed.requests.marks import RUNS_MAX
 
 RUN = b"r" * 12
 LARGE = bytes(block_list.BLOCK_BYTES)

@@ -28,7 +28,6 @@ import yaml
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
 from statemachines.common import key_index
-from statemachines.typed import long_reads, table
 
 PROGRAMS_PER_STATE = 25
 
@@ -383,6 +382,9 @@ def new_machine():
 
 
 def main(check_state, first_seed, programs):
+    # Imported here, because the upgrade tests import this module with an earlier release.
+    from statemachines.typed.store import long_reads, table
+
     # With these limits, a few items take the paths of a large state.
     table.SHORT_READ_VALUES_MAX, long_reads._KEPT_VALUES_MIN = 2, 2
     key_index._BLOCK_KEYS_MAX = 4

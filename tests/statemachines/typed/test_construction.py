@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from paxos import typed
-from statemachines.typed import determinism
+from statemachines.typed.checks import determinism
 
 
 def test_second_machine_scans_its_default_factories_but_no_record(monkeypatch):

@@ -17,9 +17,9 @@ from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.typed.client import FALLBACK_ENCODING_CALLS
-from statemachines.typed.defaults import make_default_adder, make_default_resolver
-from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR
-from statemachines.typed.requests import Encoding, encode
+from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.requests.base import Encoding, encode
+from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR
 
 
 @dataclass

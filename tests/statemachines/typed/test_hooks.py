@@ -16,7 +16,7 @@ import paxos
 import statemachines.typed
 from paxos import typed
 from paxos.core.state_machine import Ownership, RequiredPermission, pass_time
-from statemachines.typed.serialization import to_bytes
+from statemachines.typed.codec.serialization import to_bytes
 
 AT = paxos.Stamp(1, 0, 0)
 

@@ -19,8 +19,8 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.typed.codec.serialization import Mismatch, form_of, from_bytes, to_bytes
 from statemachines.typed.schema import defaults_used, schema_of
-from statemachines.typed.serialization import Mismatch, form_of, from_bytes, to_bytes
 from tests.statemachines.typed.typed_stock import Add, Find, Item, Place, Remove, Stock, machine
 
 AT = paxos.Stamp(1, 0, 0)

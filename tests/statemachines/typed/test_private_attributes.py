@@ -7,9 +7,9 @@ import jinja2
 import pytest
 
 from paxos import typed
-from statemachines.typed.layout import StateLayout
-from statemachines.typed.level import LoweredLevel
-from statemachines.typed.store import ObjectStore
+from statemachines.typed.store.layout import StateLayout
+from statemachines.typed.store.object_store import ObjectStore
+from statemachines.typed.values.level import LoweredLevel
 
 
 @dataclass

@@ -13,7 +13,7 @@ import paxos
 from paxos import typed
 from paxos.core.state_machine import Stamp
 from paxos.testing.processes import free_base_port
-from statemachines.typed.encoding import from_bytes
+from statemachines.typed.values.encoding import from_bytes
 from tests.waiting import wait_until
 
 CONVERTED = []

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from paxos import typed
 from paxos.core.messages import Results, Status
-from statemachines.typed.requests import Encoding, encode
+from statemachines.typed.requests.base import Encoding, encode
 from tests.core.serving.deployments import Fleet
 
 SOURCE = """

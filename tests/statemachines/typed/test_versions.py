@@ -12,7 +12,7 @@ from paxos import typed
 from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.errors import MachineIncompatible
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
-from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.values.encoding import from_bytes, to_bytes
 from tests.core.serving.deployments import Fleet
 
 SOURCE = """

@@ -1,0 +1,217 @@
+"""The stored form of a state's values, and the checks that a value must pass to be stored.
+
+Between calls, a value exists only in a form that is immutable and shares nothing with any other:
+scalars and tuples of them as plain data, and everything else encoded. That form is also the one in
+a snapshot, so a running replica and a restored one cannot tell themselves apart, even with ``is``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from enum import Enum
+from functools import cached_property, partial
+from itertools import chain, islice
+from operator import attrgetter, methodcaller
+from typing import Any
+
+from paxos.core.config import FEATURE_TYPED_RULES
+from statemachines.typed.codec.arms import Schema, is_plain, schema_content, schema_kind
+from statemachines.typed.codec.function_source import FunctionSource
+from statemachines.typed.codec.scalar_fields import has_only_types, make_scalar_reader
+from statemachines.typed.codec.serialization import classes_in, form_of
+from statemachines.typed.codec.serializers import Convert, Serializer
+from statemachines.typed.values.caching import cache_by_class
+from statemachines.typed.values.dates import Real
+from statemachines.typed.values.encoding import (
+    SCALARS,
+    Mismatch,
+    from_stored,
+    from_stored_value,
+    packer,
+    round_trip,
+    to_bytes,
+)
+from statemachines.typed.values.identity import identity
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.names import declared_fields, is_frozen, is_record
+from statemachines.typed.values.records import Decoding
+from statemachines.typed.values.zones import ZoneError, pin_ambiguous
+
+_BATCH_VALUES = 100
+
+Owners = dict[int, tuple[object, str]]
+"""The mutable objects that a commit has stored so far, and their fields, by identity."""
+
+
+class StoredForm:
+    """Converts the values of one annotation to and from their stored form.
+
+    Args:
+        annotation: The annotation.
+        is_key: Whether the values are the keys of a top-level mapping.
+
+    Attributes:
+        serializer: Converts them to and from plain data.
+        is_encoded: Whether the stored form is bytes, and not plain data.
+        encode: Returns the stored form of a value, without looking for shared objects.
+        load: Returns a new value for a stored form. None if the stored form is the value.
+        classes: The classes that a value can contain.
+        can_change: Whether code can change a value without replacing it.
+        pack_key: Returns the plain data of a committed key, for a snapshot.
+        read_scalars: See ``scalar_fields.make_scalar_reader``.
+    """
+
+    def __init__(self, annotation: Any, *, is_key: bool = False) -> None:
+        self.classes = list(classes_in(annotation))
+        serializer = form_of(annotation, (), Decoding.STATE)
+        if is_key and Real.DATETIME in self.classes:
+            serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
+        self.serializer = serializer
+        self.is_encoded = not is_plain(serializer.schema)
+        self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
+        self.pack_key: Convert = serializer.pack
+        if self.can_change and not serializer.mutable:
+            # A key outlives its call, and what it has cached since must not fail a snapshot.
+            self.pack_key = form_of(annotation, (), Decoding.STORED | Decoding.FIELDS_SET).pack
+        unpack = serializer.unpack
+        self.load: Convert | None = unpack if serializer.mutable else None
+        self.encode: Convert = _make_copier(serializer.schema, serializer)
+        self.read_scalars = None
+        if self.can_change:
+            self.read_scalars = make_scalar_reader(annotation, self.classes, serializer.schema)
+        if self.is_encoded:
+            pack = serializer.pack
+            self.load = lambda data: unpack(from_stored_value(data))
+            self.encode = lambda value: to_bytes(pack(value))
+
+    def store(self, value: Any, path: str, owners: Owners) -> Any:
+        """Return the stored form of a value of the field ``path``, or raise ``Mismatch``."""
+        stored = self.encode(value)
+        if self.can_change:
+            claim_all(value, path, owners)
+        return stored
+
+    def value_of(self, stored: Any) -> Any:
+        """Return the value of a stored form."""
+        return stored if self.load is None else self.load(stored)
+
+    def load_many(self, stored: list[Any]) -> Iterator[Any]:
+        """Yield the values of a few stored forms. This is faster than ``value_of`` for each."""
+        if not self.is_encoded:
+            return iter(stored) if self.load is None else map(self.load, stored)
+        return map(self.serializer.unpack, from_stored(stored))
+
+    def load_all(self, stored: Iterable[Any]) -> Iterator[Any]:
+        """Like ``load_many``, for any number."""
+        rest = iter(stored)
+        batches = iter(lambda: list(islice(rest, _BATCH_VALUES)), [])
+        return chain.from_iterable(map(self.load_many, batches))
+
+    def encode_many(self, values: Iterable[Any]) -> list[Any]:
+        """Return the stored forms of a few values. This is faster than ``encode`` for each."""
+        if not self.is_encoded:
+            return list(map(self.encode, values))
+        return list(map(packer(), map(self.serializer.pack, values)))
+
+    def copy_key(self, key: Any) -> Any:
+        """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
+        return self.value_of(self.encode(key))
+
+    def is_same(self, old: Any, new: Any) -> bool:
+        """Whether two stored forms have one value. An earlier version may have written ``old``."""
+        if not self.is_encoded:
+            return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
+        return bool(old == new or self.encode(self.value_of(old)) == new)
+
+
+def _pack_key(pack: Convert, key: Any) -> Any:
+    plain = pack(key)
+    try:
+        return pin_ambiguous(plain) if level_in_force() >= FEATURE_TYPED_RULES else plain
+    except ZoneError as error:
+        raise Mismatch(str(error)) from None
+
+
+def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
+    """Return a function that validates a value, and returns its plain data as new objects."""
+
+    def copy(value: Any) -> Any:
+        return round_trip(serializer.pack(value))
+
+    code = FunctionSource("copy_value", "value", "of a stored form", copy=copy)
+    code.add(f"return {inline_copy(schema, 'value', 'copy')}")
+    return code.define()
+
+
+def inline_copy(schema: Schema, variable: str, function: str) -> str:
+    """Return source that calls a copier, or for the most common types does the same itself."""
+    is_tuple = schema_kind(schema) == "tuple"
+    call = f"{function}({variable})"
+    parts = schema_content(schema) if is_tuple else [schema]
+    if any(each not in ("str", "int") for each in parts):
+        return call
+    tests = [f"type({variable}) is tuple and len({variable}) == {len(parts)}"] if is_tuple else []
+    copies = []
+    for position, kind in enumerate(parts):
+        item = f"{variable}[{position}]" if is_tuple else variable
+        tests.append(f"type({item}) is {kind}")
+        copies.append(f"({item} + ' ')[:-1]" if kind == "str" else f"{item} + 0")
+    return f"(({', '.join(copies)}{',' if is_tuple else ''}) if {' and '.join(tests)} else {call})"
+
+
+def claim(value: object, path: str, owners: Owners) -> None:
+    """Record that ``path`` holds a mutable object, or raise ``Mismatch`` if it has an owner."""
+    key = identity(value)
+    if key in owners:
+        raise Mismatch(
+            f"this {value.__class__.__name__} is also stored in {owners[key][1]}, and after a"
+            " restart they would be two objects: store a copy (copy.deepcopy), or keep it in one"
+            " place and refer to it by its key"
+        )
+    owners[key] = value, path
+
+
+def claim_all(value: Any, path: str, owners: Owners) -> None:
+    """Like ``claim``, for each mutable object in a value that matches its annotation."""
+    is_mutable, get_children = structure_of(type(value))
+    if is_mutable:
+        claim(value, path, owners)
+    for child in get_children(value):
+        if type(child) not in SCALARS:
+            claim_all(child, path, owners)
+
+
+def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
+    """Return whether a class is mutable, and a function that returns what a value contains.
+
+    That omits the fields of a record that are annotated as scalars.
+    """
+    if issubclass(cls, tuple | list | deque):
+        return not issubclass(cls, tuple), iter
+    if issubclass(cls, Mapping):
+        return True, methodcaller("values")
+    if is_record(cls) and not issubclass(cls, Enum):
+        names = [f.name for f in declared_fields(cls) if not has_only_types(f.annotation, SCALARS)]
+        if len(names) == 1:  # ``attrgetter`` would not return a tuple
+            return not is_frozen(cls), lambda value: (getattr(value, names[0]),)
+        return not is_frozen(cls), attrgetter(*names) if names else lambda _: ()
+    return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
+
+
+structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
+
+
+def _may_hide_state(cls: type) -> bool:
+    """Whether a frozen record can have attributes that are not fields, which may be mutable."""
+    bases = [each for each in cls.__mro__ if not each.__module__.startswith("pydantic.")]
+    members = [each for base in bases for each in vars(base).values()] if is_record(cls) else []
+    functions = [getattr(each, "fget", each) for each in members]
+    functions += [getattr(type(each), "__get__", None) for each in members]  # a library's cache
+    codes = [getattr(each, "__code__", None) for each in functions]
+    return any(isinstance(each, cached_property) for each in members) or any(
+        not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
+        for code in codes
+        # ``dataclass`` generates or adds the methods with these names.
+        if code and not code.co_qualname.startswith(("__create_fn__", "_dataclass_"))
+    )

@@ -1,0 +1,406 @@
+"""The base classes of commands, queries and watches, and the encoding of requests and results.
+
+A request is encoded as the wire name of its class and a map of its fields, and a result as its
+value. In format 1, both omit the fields that equal their defaults, and the replica's constructors
+convert the fields again. Format 2 adds the key ``DEFAULT_VALUE_MARKER`` to the map, and delivers
+exactly what was sent: the request and its result include the sender's defaults (see ``defaults``),
+constructors cannot change a field (see ``records``), and a rejection includes its class (see
+``rejections``). Commands need feature level 8 for format 2.
+
+A client does not know the cluster's level, so its fields have UTC offsets, which every release can
+decode. If a request or its result can hold a ``datetime``, the marker's value is the text of
+``zones.split_zones``. Replicas ignore it below feature level 10. It also says that the sender can
+decode zones: the result for a client of release 0.8.0 has only offsets.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
+
+from paxos.core.config import FEATURE_TYPED_RULES
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.requests import RequestInvalid
+from statemachines.typed.codec.defaults import (
+    DEFAULT_VALUE_MARKER,
+    make_default_adder,
+    make_default_resolver,
+)
+from statemachines.typed.codec.serialization import classes_in, form_of, record_serializer
+from statemachines.typed.codec.serializers import Convert, Serializer
+from statemachines.typed.codec.validation import validator
+from statemachines.typed.values.annotations import generic_bases, resolve
+from statemachines.typed.values.caching import cache_by_class
+from statemachines.typed.values.dates import Real
+from statemachines.typed.values.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.names import (
+    declared_fields,
+    is_pydantic_model,
+    is_record,
+    validate_name,
+    wire_name,
+)
+from statemachines.typed.values.nesting import is_request_too_deep
+from statemachines.typed.values.records import Decoding
+from statemachines.typed.values.state import State
+from statemachines.typed.values.zones import ZoneError, join_zones, split_zones, without_zones
+
+S = TypeVar("S")
+R = TypeVar("R")
+
+NOT_KNOWN = "the replicas do not know this request: they run another release of the state machine"
+"""The start of the error for every request that cannot be decoded.
+
+This text is replicated state, so it cannot change. Typed clients raise ``RequestNotKnown`` for it.
+"""
+
+
+class _Request(ABC):  # noqa: B024 - each subclass has its own abstract method
+    # No other attribute is defined here: a dataclass field of that name would take it as a default.
+    __sent_by_clients__ = True
+
+    def __init_subclass__(
+        cls, *, name: str | None = None, background: bool | None = None, **options: Any
+    ) -> None:
+        super().__init_subclass__(**options)
+        if background is not None:
+            if Command in cls.__mro__:
+                raise TypeError(
+                    f"{cls.__qualname__} is a command, and commands run one at a time: remove"
+                    " background=. For slow work, enqueue a task"
+                )
+            if type(background) is not bool:
+                raise TypeError(f"background= takes True or False, not {background!r}")
+            cls.__background__ = background  # type: ignore[attr-defined]
+        # ``dataclass(slots=True)`` recreates the class without ``name``, but copies its attributes.
+        if name is not None:
+            cls.__wire_name__ = validate_name(name)  # type: ignore[attr-defined]
+
+    @classmethod
+    def __subclasshook__(cls, other: type) -> Any:
+        # Before ``ABCMeta`` says that a query is not a ``Command``, it asks every command class in
+        # the process, and each one caches its answer. That takes quadratic time and memory.
+        return cls in other.__mro__ if cls in REQUEST_BASE_CLASSES else NotImplemented
+
+
+class Command(_Request, Generic[S, R]):
+    """A command that changes a state ``S`` and returns an ``R``. Subclass as a frozen dataclass.
+
+    The log stores the class's name. To rename the class, keep the old name as its wire name:
+    ``class AddStock(Command[Inventory, int], name="Restock")``.
+
+    In a cluster with ACLs, a command requires ``write`` permission on the whole state machine. To
+    require other permissions, define ``needs(self, state)``, which returns or yields
+    ``paxos.RequiredPermission`` and ``paxos.Ownership`` values.
+    """
+
+    @abstractmethod
+    def apply(self, state: S, at: Stamp, /) -> R:
+        """Change the state. To reject the command, raise ``CommandFailed`` or a subclass.
+
+        This method must be deterministic. Use only the state, the command's fields and ``at``. Do
+        not depend on a clock, randomness or the iteration order of a set that the method builds.
+        """
+
+
+class Query(_Request, Generic[S, R]):
+    """A query that reads an ``R`` from a state ``S``. Subclass as a frozen dataclass.
+
+    ``name=`` and ``needs`` work as for ``Command``. The default permission is ``read``.
+
+    A slow query moves to a thread, on a copy of the state, unless it uses a shared object such as a
+    lock or a cache. ``class Export(Query[Blog, str], background=True)`` always runs there. It must
+    then be thread-safe, and tolerate an exception where it scans the state. ``background=False``
+    never runs there.
+    """
+
+    @abstractmethod
+    def answer(self, state: S, /) -> R:
+        """Read the state without changing it. To reject the query, raise ``CommandFailed``."""
+
+
+class Watch(_Request, Generic[S, R]):
+    """A request that waits until a state ``S`` has an event ``R``. Subclass as a frozen dataclass.
+
+    ``name=`` and ``needs`` work as for ``Command``. The default permission is ``read``.
+    ``background=`` works as for ``Query``.
+    """
+
+    @abstractmethod
+    def answer(self, state: S, /) -> R | None:
+        """Return the event, or None to keep waiting. Do not change the state.
+
+        This is called when the watch arrives and after each batch of commands, so it must be fast.
+        It does not see the states within a batch. To reject the watch, raise ``CommandFailed``.
+        """
+
+
+Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
+
+REQUEST_BASE_CLASSES = (Command, Query, Watch)
+
+FORMAT_2_ERROR_SUFFIX = f" has no field {DEFAULT_VALUE_MARKER!a}"
+"""Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
+
+
+class Encoding(Enum):
+    """The ways to encode a request, in the order in which a client tries them."""
+
+    EXACT = auto()
+    """Format 2."""
+    EXPLICIT = auto()
+    """Format 1 with every field. Below feature level 6 it is not safe for commands, because a
+    replica whose code lacks one of the fields would reject a command that the others apply."""
+    COMPACT = auto()
+    """Format 1 without the defaults, which a replica accepts even if it lacks their fields."""
+
+
+class RequestCodec:
+    """The serializers for one request class and its results.
+
+    Args:
+        cls: The class.
+        keep_set_fields: Whether pydantic models keep their set fields. Only a replica that applies
+            a command below feature level 9 passes False.
+    """
+
+    def __init__(self, cls: type, keep_set_fields: bool = True) -> None:
+        option = Decoding.FIELDS_SET if keep_set_fields else Decoding(0)
+        self.name = wire_name(cls)
+        order = Decoding.ORDERED_SETS if can_order_sets(cls) else Decoding(0)
+        self.serializer = record_serializer(cls, Decoding.CONVERTING | option | order)
+        self.has_models = any(map(is_pydantic_model, classes_in(cls)))
+        self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option | order).unpack
+        self.result = result_serializer(cls, Decoding.STORED | option)
+        self.has_datetimes = Real.DATETIME in classes_in(cls)
+        self.returns_datetimes = Real.DATETIME in classes_in(result_annotation(cls))
+        self.marker = {DEFAULT_VALUE_MARKER: "" if self.returns_datetimes else None}
+        self.add_defaults = make_default_adder(self.serializer.schema)
+        self.resolve_defaults = make_default_resolver(self.serializer.schema, keep_set_fields)
+        self.add_result_defaults = make_default_adder(self.result.schema)
+        self.resolve_result_defaults = make_default_resolver(self.result.schema, keep_set_fields)
+
+
+get_codec: Callable[..., RequestCodec] = cache_by_class(RequestCodec)
+"""Returns the serializers for a request class."""
+
+
+def can_order_sets(request: type) -> bool:
+    """Whether the sets of a request class are ordered on a replica.
+
+    They are not if its state is a plain dataclass with sets. That would keep an ordered set until
+    a restore replaces it with a built-in one, and only on that replica.
+    """
+    with suppress(TypeError):  # the machine reports an invalid class
+        state = type_arguments(request)[0]
+        if isinstance(state, type) and is_record(state) and not issubclass(state, State):
+            return not any(frozenset in classes_in(f.annotation) for f in declared_fields(state))
+    return True
+
+
+def request_bytes(request: Request) -> bytes:
+    """Encode a command, query or watch in the format that every release accepts.
+
+    It omits the fields that equal their defaults, so the receiver must have the same class. Use
+    ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to
+    its default, or a time zone, needs the format of feature level 8.
+
+    Raises:
+        RequestInvalid: A field does not match its annotation.
+        TypeError: The argument is a class, not an instance.
+    """
+    if isinstance(request, type):
+        raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
+    data = encode(request, Encoding.COMPACT)
+    codec = get_codec(type(request))
+    if codec.has_models or codec.has_datetimes:
+        exact = encode(request, Encoding.EXACT)
+        if to_bytes((codec.name, codec.serializer.pack(request))) != data:
+            return exact
+    return data
+
+
+def encode(request: Request, encoding: Encoding) -> bytes:
+    """Encode a request, or raise RequestInvalid if a field does not match its annotation."""
+    cls = type(request)
+    try:
+        if encoding is Encoding.EXACT:
+            codec = get_codec(cls)
+            fields = codec.marker | codec.add_defaults(codec.serializer.pack(request))
+            if codec.has_datetimes:
+                fields, zones = split_zones(fields)
+                fields[DEFAULT_VALUE_MARKER] = zones or fields[DEFAULT_VALUE_MARKER]
+            data = to_bytes((codec.name, fields))
+        else:
+            serializer = record_serializer(cls)
+            fields = without_zones(serializer.pack(request))
+            if encoding is Encoding.EXPLICIT:
+                fields = make_default_adder(serializer.schema, "")(fields)
+            data = to_bytes((wire_name(cls), fields))
+    except (Mismatch, ZoneError) as error:
+        raise RequestInvalid(str(error)) from None
+    if len(data) > ITEMS_MAX:  # each item takes at least one byte
+        try:
+            from_bytes(data, ITEMS_MAX)
+        except Mismatch:
+            raise RequestInvalid(
+                f"{cls.__name__} has a collection of more than {ITEMS_MAX:,} items"
+            ) from None
+    return data
+
+
+def parse(data: bytes) -> tuple[str, Any, bool]:
+    """Return a request's wire name, its plain fields, and whether it is in format 2.
+
+    Raises:
+        CommandFailed: The data is not a request.
+    """
+    try:
+        plain = from_bytes(data, ITEMS_MAX)
+    except Mismatch:
+        raise CommandFailed(NOT_KNOWN) from None
+    if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
+        raise CommandFailed(NOT_KNOWN)
+    if is_request_too_deep(data, plain) and level_in_force() >= FEATURE_TYPED_RULES:
+        raise CommandFailed(f"{NOT_KNOWN}: it is nested too deeply")
+    name, fields = plain
+    if type(fields) is not dict or DEFAULT_VALUE_MARKER not in fields:
+        return name, fields, False
+    zones = fields[DEFAULT_VALUE_MARKER]
+    if zones and type(zones) is str and level_in_force() >= FEATURE_TYPED_RULES:
+        try:
+            fields = join_zones(fields, zones)
+        except (ValueError, RecursionError):
+            raise unknown_request_error(is_format_2=True) from None
+    return name, fields, True
+
+
+def adapt_result(fields: Any, convert: Convert | None) -> Convert | None:
+    """Extend the conversion of a plain result, so that the sender of ``fields`` can decode it."""
+    if type(fields.get(DEFAULT_VALUE_MARKER)) is str:
+        return convert
+    return without_zones if convert is None else lambda plain: without_zones(convert(plain))
+
+
+def decode(
+    name: str,
+    fields: Any,
+    is_format_2: bool,
+    classes: Mapping[str, Any],
+    keep_set_fields: bool = True,
+) -> Any:
+    """Create a request of one of the ``classes`` classes from the output of ``parse``.
+
+    Raises:
+        CommandFailed: No class matches. The text starts with ``NOT_KNOWN``.
+    """
+    if name not in classes:
+        raise unknown_request_error(is_format_2)
+    codec = get_codec(classes[name], keep_set_fields)
+    try:
+        return (
+            codec.unpack_format_2(codec.resolve_defaults(fields))
+            if is_format_2
+            else codec.serializer.unpack(fields)
+        )
+    except Mismatch:
+        if not is_format_2:
+            raise CommandFailed(NOT_KNOWN) from None
+    check_fields(validator(codec.serializer.schema), name, codec.resolve_defaults(fields))
+    raise unknown_request_error(is_format_2)
+
+
+def decode_request(data: bytes, classes: Mapping[str, Any]) -> Any:
+    """Decode a request of one of the ``classes`` classes, or raise ``CommandFailed(NOT_KNOWN)``."""
+    return decode(*parse(data), classes)
+
+
+def unknown_request_error(is_format_2: bool) -> CommandFailed:
+    """Return the error for a request without a class.
+
+    In format 2 it never is the bare ``NOT_KNOWN``, which tells the client to use format 1.
+    """
+    return CommandFailed(f"{NOT_KNOWN}: no class matches it" if is_format_2 else NOT_KNOWN)
+
+
+def check_fields(validate: Callable[[Any, str], None], name: str, fields: Any) -> None:
+    """Raise ``CommandFailed`` if a schema does not accept a request, and name the field."""
+    try:
+        validate(fields, name)
+    except Mismatch as mismatch:
+        raise CommandFailed(f"{NOT_KNOWN}: {mismatch}") from None
+
+
+def decode_request_result(request: Request, data: bytes) -> Any:
+    """Decode the result of a request, in either format. Raise ``Mismatch`` if it does not match."""
+    codec = get_codec(type(request))
+    return codec.result.unpack(codec.resolve_result_defaults(from_bytes(data)))
+
+
+def type_arguments(request: type) -> tuple[Any, ...]:
+    """Return ``S`` and ``R`` of a class's ``Command[S, R]``, ``Query[S, R]`` or ``Watch[S, R]``."""
+    for each in request.__mro__:
+        for base in vars(each).get("__orig_bases__", ()):
+            if get_origin(base) in REQUEST_BASE_CLASSES:
+                variables = next(v for cls, v in generic_bases(request) if cls is each)
+                return get_args(resolve(base, each.__module__, variables))
+    raise TypeError(
+        f"{request.__qualname__} must derive from Command[state, result], or Query or Watch"
+    )
+
+
+def result_annotation(request: type) -> Any:
+    """Return the result type of a request class."""
+    return type_arguments(request)[1]
+
+
+@cache_by_class
+def result_serializer(request: type, decoding: Decoding = Decoding.STORED) -> Serializer:
+    """Return the serializer for the results of a request class."""
+    annotation = result_annotation(request)
+    try:
+        return form_of(annotation, (), decoding)
+    except TypeError as error:
+        raise TypeError(f"the result of {request.__qualname__}: {error}") from None
+
+
+class RequestClasses(NamedTuple):
+    """The request classes of a machine, by wire name."""
+
+    commands: dict[str, Any]
+    queries: dict[str, Any]
+    watches: dict[str, Any]
+
+
+def index_requests(classes: Iterable[Any]) -> RequestClasses:
+    """Validate request classes, and group them by kind.
+
+    Raises:
+        TypeError: A class is not a request, cannot be replicated, or shares its wire name.
+    """
+    index = RequestClasses({}, {}, {})
+    by_name: dict[str, type] = {}
+    for each in classes:
+        is_class = isinstance(each, type)
+        groups = [
+            class_group
+            for class_group, kind in zip(index, REQUEST_BASE_CLASSES, strict=True)
+            if is_class and issubclass(each, kind)
+        ]
+        if len(groups) != 1:
+            raise TypeError(
+                f"each request must be a Command or a Query or a Watch class, but {each!r} is not"
+            )
+        name = wire_name(each)
+        if name in by_name:
+            raise TypeError(
+                f"each request needs a unique name, but {by_name[name].__qualname__} and"
+                f" {each.__qualname__} are both stored as {name!r}"
+            )
+        get_codec(each)  # validate now, not at the first request
+        by_name[name] = groups[0][name] = each
+    return index

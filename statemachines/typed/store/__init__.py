@@ -1,0 +1,5 @@
+"""The store of a ``State``, which runs each call as a transaction.
+
+Code belongs here if it holds the committed state, hands out its objects, commits or undoes a
+call's changes, keeps index entries current, or writes a snapshot.
+"""

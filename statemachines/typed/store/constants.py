@@ -1,0 +1,230 @@
+"""Protection of the mutable constants that a command stores in the state, such as ``EMPTY = []``.
+
+After ``state.carts[user] = EMPTY``, an ``append`` to that cart also changes the constant. The state
+keeps only an encoded copy, but the next user's cart would start with the item, until a restart. So
+a constant that a call has put into the state gets back the content that it had before that call.
+So does the default in ``state.carts.get(user, EMPTY)``, and after a failure a constant that the
+code assigns to a variable, if the code visibly changes it; see ``mutations``. Any other object is
+left alone, because the program may change it on purpose, from any thread.
+
+Slots of feature level 10 keep their rule, on which results may depend: a constant gets the content
+that it had at the first call, and the last two kinds do so even if the code only reads them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain
+from operator import call, is_not
+from threading import local
+from typing import Any
+
+from paxos.core.config import FEATURE_HOST_ISOLATION, FEATURE_TYPED_RULES
+from statemachines.typed.checks.determinism import ScanResult
+from statemachines.typed.checks.mutations import MutationSearch
+from statemachines.typed.store.table import Table
+from statemachines.typed.values.encoding import SCALARS
+from statemachines.typed.values.identity import identity
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.names import is_frozen, is_pydantic_model, is_record
+from statemachines.typed.values.records import field_values
+from statemachines.typed.values.sorted_map import SortedMap
+
+_CONTAINER_TYPES = (list, deque, set, dict, SortedMap)
+
+COPIED_ITEMS_MAX = 1000
+"""How many items of constants are copied before each call, so that a large table slows no write.
+
+The others are taken to have the content of the first call.
+"""
+
+_ITEMS_PER_COPY = 10  # what a copy costs besides its items
+
+
+class _ThreadState(local):
+    """What one thread knows. A rehearsal in the background must not disturb a running command."""
+
+    def __init__(self) -> None:
+        # By identity, the functions that copy the parts within ``COPIED_ITEMS_MAX``.
+        self.copiers: dict[int, Callable[[], Any]] | None = None
+        # Their results at the start of the running call.
+        self.copies: dict[int, Any] = {}
+
+
+class SharedConstants:
+    """The mutable objects outside the state that a machine's commands can reach.
+
+    Args:
+        scans: The scans of its code.
+        flat_fields: The fields of the state whose items are immutable, and need no search.
+        classes: The state class, and then the classes that it can hold.
+    """
+
+    def __init__(
+        self, scans: list[ScanResult], flat_fields: list[str], classes: tuple[type, ...]
+    ) -> None:
+        self._searches = [
+            (MutationSearch(scan.functions, scan.classes), suspects)
+            for scan in scans
+            if (suspects := scan.fallbacks + scan.aliased)
+        ]
+        self._constants = [each for scan in scans for each in scan.constants]
+        self._fallbacks = [each for scan in scans for each in scan.fallbacks]
+        self._aliased = [each for scan in scans for each in scan.aliased]
+        self._flat_fields = flat_fields
+        self._classes = classes
+        # By identity, each mutable part of a constant, with its content at the first call that may
+        # change the state. None before that call.
+        self._originals: dict[int, tuple[Any, list[Any]]] | None = None
+        # The keys of the parts that the code visibly changes: those to restore after every call,
+        # and those to restore after a failure.
+        self._changed_fallbacks: dict[int, None] = {}
+        self._changed: dict[int, None] = {}
+        # The keys of those that a call below level 11 may have changed, until they are restored,
+        # and whether such a call has stored them.
+        self._exposed: dict[int, bool] = {}
+        self._thread = _ThreadState()
+        self._has_warned = False
+
+    def begin(self) -> None:
+        """Start a call that may change the state."""
+        if self._originals is None:  # not earlier, so that the program can fill them at its start
+            self._find_parts()
+        if self._exposed:
+            self._restore_exposed()
+        if level_in_force() >= FEATURE_HOST_ISOLATION:
+            thread = self._thread
+            if thread.copiers is None or sum(map(len, thread.copies.values())) > COPIED_ITEMS_MAX:
+                thread.copiers = dict(self._select_copiers())
+            copies = map(call, thread.copiers.values())
+            thread.copies = dict(zip(thread.copiers, copies, strict=True))
+
+    def _find_parts(self) -> None:
+        originals = {identity(v): (v, _content(v)) for v in _mutable_parts(self._constants)}
+        changed: dict[int, Any] = {}
+        for search, suspects in self._searches:
+            if search.has_source:
+                changed |= search.find_changed()
+            else:  # in doubt, keep the replicas equal
+                changed |= {identity(v): v for v in _mutable_parts(suspects)}
+
+        def select(values: list[Any]) -> dict[int, None]:
+            keys = map(identity, _mutable_parts(values))
+            return {key: None for key in keys if key in changed and key in originals}
+
+        self._changed_fallbacks = select(self._fallbacks)
+        self._changed = select(self._fallbacks + self._aliased)
+        self._originals = originals
+
+    def _select_copiers(self) -> Iterator[tuple[int, Callable[[], Any]]]:
+        assert self._originals is not None
+        remaining = COPIED_ITEMS_MAX
+        for key, (value, _) in self._originals.items():  # outer objects come first
+            if key in self._changed or self._can_store(value):
+                copier = value.copy if type(value) in (list, dict) else partial(_content, value)
+                if (cost := len(copier()) + _ITEMS_PER_COPY) <= remaining:
+                    remaining -= cost
+                    yield key, copier
+
+    def _can_store(self, value: Any) -> bool:
+        return isinstance(value, _CONTAINER_TYPES) or type(value) in self._classes
+
+    def end(self, used: dict[str, Any], *, has_failed: bool = False) -> None:
+        """End a call, given the fields that it has used, after they were encoded."""
+        originals = self._originals
+        assert originals is not None
+        searched = [value for name, value in used.items() if name not in self._flat_fields]
+        parts = map(identity, chain(used.values(), _mutable_parts(searched)))
+        stored = dict.fromkeys(filter(originals.__contains__, parts))
+        if level_in_force() < FEATURE_HOST_ISOLATION:
+            suspects = self._fallbacks + self._aliased if has_failed else self._fallbacks
+            for key in chain(stored, map(identity, _mutable_parts(suspects))):
+                if key in originals:
+                    self._exposed[key] = key in stored or self._exposed.get(key, False)
+            self._restore_exposed()
+            return
+        for key in stored | (self._changed if has_failed else self._changed_fallbacks):
+            value, original = originals[key]
+            if key in self._changed or self._can_store(value):
+                _restore(value, _content(self._thread.copies.get(key, original)))
+        if has_failed and not self._has_warned:
+            self._warn_if_changed()
+
+    def _warn_if_changed(self) -> None:
+        """Look for a constant that a failed call may have changed in a way that is not visible."""
+        assert self._originals is not None
+        for key, copy in self._thread.copies.items():
+            value = self._originals[key][0]
+            if not self._has_warned and _differs(value, _content(copy)):
+                self._has_warned = True
+                logging.getLogger("paxos").warning(
+                    "a %s outside the state changed during a failed command of %s. If the command"
+                    " changed it, replicas can diverge: change a copy, such as list(EMPTY)",
+                    type(value).__qualname__,
+                    self._classes[0].__qualname__,
+                )
+
+    def _restore_exposed(self) -> None:
+        assert self._originals is not None
+        # A slot of a lower level must see the changes of the slots before it, as it did then.
+        while self._exposed and (level := level_in_force()) >= FEATURE_TYPED_RULES:
+            key, was_stored = self._exposed.popitem()
+            if level < FEATURE_HOST_ISOLATION or was_stored or key in self._changed:
+                _restore(*self._originals[key])
+
+
+def _differs(value: Any, original: list[Any]) -> bool:
+    content = _content(value)
+    return len(content) != len(original) or any(map(is_not, content, original))
+
+
+def _restore(value: Any, original: list[Any]) -> None:
+    if _differs(value, original):
+        _set_content(value, original)
+
+
+def _mutable_parts(values: Iterable[Any]) -> Iterator[Any]:
+    """Yield the mutable objects in values. An invalid value may contain itself."""
+    pending = list(values)
+    visited: dict[int, None] = {}
+    for value in pending:
+        kind = type(value)
+        if kind in SCALARS or identity(value) in visited:
+            continue
+        visited[identity(value)] = None
+        table = value._values if issubclass(kind, SortedMap) else value
+        if issubclass(type(table), Table):
+            pending += [dict.get(table, key) for key in table._touched]
+        elif issubclass(kind, _CONTAINER_TYPES) or (is_record(kind) and not is_frozen(kind)):
+            pending += () if issubclass(kind, set) else _content(value)
+            yield value
+        elif issubclass(kind, tuple) or is_record(kind):
+            pending += _content(value)
+
+
+def _content(value: Any) -> list[Any]:
+    """Return the items of a collection, the keys and values of a mapping, or a record's fields."""
+    if isinstance(value, dict | SortedMap):
+        return list(chain.from_iterable(value.items()))
+    if isinstance(value, list | deque | set | tuple):
+        return list(value)
+    return [*field_values(value).values(), *getattr(value, "model_fields_set", ())]
+
+
+def _set_content(value: Any, content: list[Any]) -> None:
+    if isinstance(value, dict | SortedMap):
+        value.clear()
+        for key, item in zip(content[::2], content[1::2], strict=True):
+            value[key] = item
+    elif isinstance(value, list | deque | set):
+        value.clear()
+        (value.update if isinstance(value, set) else value.extend)(content)
+    else:
+        names = field_values(value)
+        for name, item in zip(names, content, strict=False):
+            object.__setattr__(value, name, item)
+        if is_pydantic_model(type(value)):
+            value.model_fields_set.intersection_update(content[len(names) :])

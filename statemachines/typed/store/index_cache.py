@@ -1,0 +1,78 @@
+"""The pages of a state's indexes as chunks, which a node keeps beside the snapshot of that state.
+
+The node guarantees that the chunks are intact, in order, and from this snapshot and this release.
+Only the last ones may be missing. Whatever else the entries depend on is in the *fingerprint* by
+which each index is found. An index whose entries depend on code has none, and is always built.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from hashlib import blake2b
+
+from msgpack import unpackb
+
+from statemachines.typed.indexes.entries import StoredIndex, distinct_indexes
+from statemachines.typed.indexes.packed_index import Group, PackedIndex
+from statemachines.typed.store.index_entries import Trees
+from statemachines.typed.store.layout import StateLayout
+from statemachines.typed.values.encoding import to_bytes
+
+FORMAT = 1
+"""Raise it with any change of the sort keys, the entries or the pages."""
+
+ENTRIES_MIN = 10_000
+"""Fewer entries are built in about 50 ms, so they get no cache."""
+
+
+def encode_cache(
+    layout: StateLayout, level: int, trees: Mapping[str, Trees]
+) -> Iterator[bytes] | None:
+    """Return lazily encoded chunks, or None if a cache is not worthwhile.
+
+    Args:
+        layout: The state class.
+        level: The feature level whose order the entries have.
+        trees: Copies of the entries of each dictionary, by its attribute.
+    """
+    found = {
+        fingerprint: trees[attribute][index.spec.signature]
+        for attribute, index, fingerprint in _cacheable_indexes(layout, level)
+        if index.spec.signature in trees[attribute]  # a successor may have added it since
+    }
+    if sum(map(len, found.values())) < ENTRIES_MIN:
+        return None
+    return (
+        to_bytes((fingerprint, len(tree.groups), group))
+        for fingerprint, tree in found.items()
+        for group in tree.groups or [((), (), b"")]  # an empty index is not a missing one
+    )
+
+
+def load_cache(
+    layout: StateLayout, level: int, chunks: Iterable[bytes]
+) -> tuple[dict[str, Trees], bool]:
+    """Return the cached entries of each dictionary, and whether no cacheable index is missing."""
+    wanted = {each[2]: each for each in _cacheable_indexes(layout, level)}
+    groups: dict[bytes, list[Group]] = {fingerprint: [] for fingerprint in wanted}
+    trees: dict[str, Trees] = {}
+    for chunk in chunks if wanted else ():
+        fingerprint, count, group = unpackb(chunk, use_list=False)
+        if fingerprint in wanted:
+            groups[fingerprint] += [group] if count else []
+            if len(groups[fingerprint]) == count:
+                attribute, index, _ = wanted.pop(fingerprint)
+                tree = PackedIndex(groups[fingerprint])
+                trees.setdefault(attribute, {})[index.spec.signature] = tree
+    return trees, not wanted
+
+
+def _cacheable_indexes(layout: StateLayout, level: int) -> Iterator[tuple[str, StoredIndex, bytes]]:
+    """Yield each with the attribute of its dictionary and its fingerprint."""
+    for field in layout.fields.values():
+        for index in distinct_indexes(field.indexes, level):
+            if not (index.spec.decoding_runs_user_code or index.spec.sorts_parsed_text):
+                # The schemas have the defaults, which a stored record omits.
+                schemas = [form.serializer.schema for form in (index.key_form, index.value_form)]
+                text = repr((FORMAT, index.spec.signature, schemas))
+                yield field.attribute, index, blake2b(text.encode(), digest_size=16).digest()

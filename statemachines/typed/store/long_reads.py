@@ -1,0 +1,188 @@
+"""The decoded values of a query that reads many, which must not add up to the whole state.
+
+A value is dropped only if the query cannot tell: it is unchanged, and nothing else refers to it or
+to a mutable part of it. So a query behaves the same however many values it reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, compress, islice, repeat
+from operator import gt, is_, ne, not_
+from sys import getrefcount
+from typing import Any
+
+from statemachines.typed.codec.stored import StoredForm, structure_of
+from statemachines.typed.requests.pending_fields import unguarded
+from statemachines.typed.store.outlines import Outliner, has_outline
+from statemachines.typed.values.encoding import SCALARS, Mismatch
+from statemachines.typed.values.stopping import StopPoints
+
+SHORT_READ_VALUES_MAX = 16
+"""A query that reads more values of a dictionary gets them from a ``LongRead``.
+
+Below feature level 11, it then does not fail for having changed one.
+"""
+
+_BATCH_VALUES_MAX = 64
+_KEPT_VALUES_MIN = 100  # many more would start the garbage collector
+
+(_UNUSED_REFERENCE_COUNT,) = map(getrefcount, {0: object()}.values())
+_UNUSED_PART_REFERENCE_COUNT = _UNUSED_REFERENCE_COUNT + 1  # its parent refers to it too
+
+
+class LongRead:
+    """One query's values of one dictionary.
+
+    Args:
+        stored: The dictionary's stored items.
+        form: Decodes them.
+        values: Those that the query has already got.
+        stop_points: The query's, if it has any.
+        outliner: Returns the outline of a value, if the values have one.
+        outlines: Those of ``values``, from before the query got them.
+    """
+
+    def __init__(
+        self,
+        stored: dict[Any, Any],
+        form: StoredForm,
+        values: dict[Any, Any],
+        stop_points: StopPoints | None,
+        outliner: Outliner | None,
+        outlines: dict[Any, list[Any]],
+    ) -> None:
+        self._outliner = outliner
+        self._outlines = outlines.copy()
+        self._stop_points = stop_points
+        self._stored = stored
+        self._form = form
+        # The decoded values by key. One is dropped only if the query has no reference to it, so the
+        # query never holds two objects for one key.
+        self._values = values
+        # The size of ``_values`` at which unused ones are dropped next.
+        self._kept_max = _KEPT_VALUES_MIN
+
+    def get(self, key: Any) -> Any:
+        """Return the value of a stored key."""
+        if self._stop_points:
+            self._stop_points.check()
+        if key not in self._values:
+            self._drop_unused()
+            self._values[key] = value = self._form.value_of(self._stored[key])
+            if self._outliner:
+                self._outlines[key] = self._outliner(value)
+        return self._values[key]
+
+    def scan(self) -> Iterator[Any]:
+        """Yield all values in order. Decoding several at a time is faster."""
+        return chain.from_iterable(self._batches())
+
+    def suspect_values(self) -> dict[Any, Any]:
+        """Return the values that the query may have changed. Call it when the query has ended."""
+        return self._find_changed(self._values)
+
+    def _batches(self) -> Iterator[list[Any]]:
+        keys = iter(self._stored)
+        items = iter(self._stored.values())
+        size = 1
+        while batch := list(islice(keys, size)):
+            if self._stop_points:
+                self._stop_points.check()
+            stored = list(islice(items, size))
+            if self._values.keys().isdisjoint(batch):
+                self._drop_unused()
+                values = list(self._form.load_many(stored))
+                self._values.update(zip(batch, values, strict=True))
+                if self._outliner:
+                    self._outlines.update(zip(batch, map(self._outliner, values), strict=True))
+            else:
+                values = list(map(self.get, batch))
+            yield values
+            del values  # or they would count as used
+            size = min(2 * size, _BATCH_VALUES_MAX)  # the query may want only the first value
+
+    def _drop_unused(self) -> None:
+        values = self._values
+        if len(values) >= self._kept_max:
+            are_used = list(
+                map(ne, map(getrefcount, values.values()), repeat(_UNUSED_REFERENCE_COUNT))
+            )
+            self._values = dict(compress(values.items(), are_used))
+            if self._form.can_change:
+                self._values |= self._find_needed(
+                    dict(compress(values.items(), map(not_, are_used)))
+                )
+            self._outlines = {k: self._outlines[k] for k in self._values if k in self._outlines}
+            # If the query holds on to its values, look at each only a constant number of times.
+            self._kept_max = max(_KEPT_VALUES_MIN, 2 * len(self._values))
+
+    def _find_needed(self, values: dict[Any, Any]) -> dict[Any, Any]:
+        """Return the values that have changed, or that the query could change through a part."""
+        changed = self._find_changed(values)
+        intact = {k: v for k, v in values.items() if k not in changed} if changed else values
+        with unguarded():
+            if not _has_used_part(list(intact.values())):  # the fast, common case
+                return changed
+            return changed | {key: v for key, v in intact.items() if _has_used_part([v])}
+
+    def _find_changed(self, values: dict[Any, Any]) -> dict[Any, Any]:
+        if outliner := self._outliner:
+            outlines = self._outlines
+            values = {
+                key: value
+                for key, value in values.items()
+                if key not in outlines or not has_outline(value, outlines[key], outliner)
+            }
+        if not (values and self._form.can_change):
+            return {}
+        with unguarded():
+            if self._encode_as_stored(values):
+                return {}
+            return {key: v for key, v in values.items() if not self._encode_as_stored({key: v})}
+
+    def _encode_as_stored(self, values: dict[Any, Any]) -> bool:
+        form = self._form
+        stored = list(map(self._stored.__getitem__, values))
+        try:
+            encoded = form.encode_many(values.values())
+        except (Mismatch, AttributeError, RecursionError):
+            return False  # the check at the end of the query reports what is wrong
+        is_identical = form.is_encoded and stored == encoded
+        return is_identical or all(map(form.is_same, stored, encoded))
+
+
+def _has_used_part(values: list[Any]) -> bool:
+    """Whether anything but its parent refers to a mutable object inside some valid values."""
+    while values:
+        if _has_used_attributes(values):
+            return True
+        values = _find_children(values)
+        counts = list(map(getrefcount, values))
+        if max(counts, default=0) > _UNUSED_PART_REFERENCE_COUNT:
+            used = compress(values, map(gt, counts, repeat(_UNUSED_PART_REFERENCE_COUNT)))
+            if _can_change(list(used)):  # an empty tuple, for example, is always shared
+                return True
+    return False
+
+
+def _has_used_attributes(values: list[Any]) -> bool:
+    """Whether anything but a record refers to its ``vars(record)``."""
+    attributes = filter(None, map(getattr, values, repeat("__dict__"), repeat(None)))
+    return max(map(getrefcount, attributes), default=0) > _UNUSED_REFERENCE_COUNT
+
+
+def _can_change(values: list[Any]) -> bool:
+    while values and not any(structure_of(cls)[0] for cls in dict.fromkeys(map(type, values))):
+        values = _find_children(values)
+    return bool(values)
+
+
+def _find_children(values: list[Any]) -> list[Any]:
+    """Return what some values contain directly, except scalars. Work by class, for speed."""
+    classes = list(map(type, values))
+    children: list[Any] = []
+    for cls in dict.fromkeys(classes):
+        members = compress(values, map(is_, classes, repeat(cls)))
+        children += chain.from_iterable(map(structure_of(cls)[1], members))
+    return list(compress(children, map(not_, map(SCALARS.__contains__, map(type, children)))))

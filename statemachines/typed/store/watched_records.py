@@ -1,0 +1,52 @@
+"""The detection of changes in place to the records of a command that reads an index.
+
+Nothing reports such a change, so each lookup compares the indexed fields of the records in use with
+those that it saw last. That takes time for each of them. Skipping the records that the command no
+longer refers to would need reference counts, on which a replicated result must not depend.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import compress
+from operator import is_not
+from typing import Any
+
+from statemachines.typed.indexes.index_spec import Attribute, IndexSpec
+from statemachines.typed.store.table import Table
+
+
+class WatchedRecords:
+    """The mutable records of one table that the running command may change, for one index."""
+
+    def __init__(self, spec: IndexSpec, table: Table) -> None:
+        self._table = table
+        self._peek = partial(dict.get, table)  # unlike ``table[key]``, it logs nothing
+        # The keys of the records. Each attribute has their values, with the keys in this order.
+        self._keys: dict[Any, None] = {}
+        self._values: dict[Attribute, dict[Any, Any]] = {each: {} for each in spec.attributes}
+
+    def find_changed(self) -> Iterator[Any]:
+        """Yield the keys of the records with other values. ``forget`` deleted ones first."""
+        for attribute, seen in self._values.items():
+            differs = _items_differ if attribute.is_many else is_not
+            current = map(attribute.read, map(self._peek, self._keys))
+            yield from compress(self._keys, map(differs, current, seen.values()))
+
+    def forget(self, keys: Iterable[Any]) -> None:
+        """Stop watching some records."""
+        for key in keys:
+            for each in (self._keys, *self._values.values()):
+                each.pop(key, None)
+
+    def remember(self, keys: Iterable[Any]) -> None:
+        """Note the current values of some loaded records, unless they were deleted."""
+        for key in filter(self._table.__contains__, keys):
+            self._keys[key] = None
+            for attribute, seen in self._values.items():
+                seen[key] = attribute.read(self._peek(key))
+
+
+def _items_differ(new: list[Any], old: list[Any]) -> bool:
+    return len(new) != len(old) or any(map(is_not, new, old))

@@ -1,0 +1,72 @@
+"""The call that is running on a state, which the objects that it was given consult."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, NoReturn
+
+from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.state import StateError
+from statemachines.typed.values.stopping import StopPoints
+
+
+class Access:
+    """The call that is running on one store.
+
+    Attributes:
+        level: The feature level of the store; see ``visible_level``.
+        is_writing: Whether it may change the state.
+        long_reads: By path, the store's ``LongRead`` for each dictionary of which it has read many
+            values. None unless it is a query or a watch.
+        failure: The error that fails it, whether or not it has caught that.
+        stop_points: Where its node may end it. None for a command.
+    """
+
+    __slots__ = ("failure", "is_writing", "level", "long_reads", "stop_points")
+
+    def __init__(self) -> None:
+        self.level = level_in_force()
+        self.is_writing = False
+        self.long_reads: dict[str, Any] | None = None
+        self.failure: StateError | None = None
+        self.stop_points: StopPoints | None = None
+
+
+CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)
+
+
+def visible_level() -> int:
+    """Return the feature level whose orders, lookups and cursors the running call gets.
+
+    Unlike ``level_in_force``, it is the store's level in a query too. During an upgrade, a client
+    may get its next page from a replica of the previous release, or pass a cursor to a command.
+    """
+    access = CURRENT_CALL.get()
+    return level_in_force() if access is None else access.level
+
+
+def allow_long_reads() -> None:
+    """Let the running call drop values that it has read. Its result must not be replicated."""
+    if (access := CURRENT_CALL.get()) is not None and not access.is_writing:
+        access.long_reads = {}
+
+
+def set_stop_points(stop_points: StopPoints | None) -> None:
+    """Let the running call stop at its scans. Pass None before the store cleans up after it."""
+    if (access := CURRENT_CALL.get()) is not None:
+        access.stop_points = stop_points
+
+
+def fail_call(reason: str) -> NoReturn:
+    """Raise ``StateError``, and fail the current call even if it catches that."""
+    error = StateError(reason)
+    access = CURRENT_CALL.get()
+    if access is not None:
+        access.failure = access.failure or error
+    raise error
+
+
+def require_call(path: str) -> None:
+    """Raise ``StateError`` if a part of the state is used after the call that got it has ended."""
+    if CURRENT_CALL.get() is None:
+        raise StateError(f"{path} was kept from an earlier call: keep a copy instead")

@@ -1,0 +1,315 @@
+"""A mutable constant that a command stores and changes does not carry items to the next command."""
+
+import contextlib
+import heapq
+import linecache
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import ClassVar
+from unittest.mock import Mock
+
+import pydantic
+import pytest
+
+import paxos
+from paxos import Stamp, typed
+from statemachines.typed.requests.base import decode_request_result
+from statemachines.typed.store import constants
+
+EMPTY, PRICES, AUDIT = [], {"tea": 2}, []
+TEMPLATES = {"basic": {"items": []}}
+
+
+@dataclass
+class Cart:
+    items: list[str] = field(default_factory=lambda: EMPTY)
+    note: str = ""
+
+
+class Model(pydantic.BaseModel):
+    items: list[str] = []
+    note: str = ""
+
+
+GUEST, MODEL = Cart([]), Model()
+
+
+@dataclass
+class Shop(typed.State):
+    lists: dict[str, list[str]] = field(default_factory=dict)
+    carts: typed.SortedMap[str, Cart | Model] = field(default_factory=typed.SortedMap)
+    tables: dict[str, dict[str, list[str]]] = field(default_factory=dict)
+    lazy: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(lambda: EMPTY))
+    NOTHING: ClassVar[list[str]] = []
+
+
+def record(cart):
+    cart.note += "x"
+    assert cart.note == "x"
+    return cart.items
+
+
+def with_default(shop, user, items=[]):  # noqa: B006 - the mistake under test
+    return shop.lists.setdefault(user, items)
+
+
+WAYS = {
+    "list": lambda shop, user: shop.lists.setdefault(user, EMPTY),
+    "class variable": lambda shop, user: shop.lists.setdefault(user, shop.NOTHING),
+    "default argument": with_default,
+    "factory of a record": lambda shop, user: shop.carts.setdefault(user, Cart()).items,
+    "factory of a defaultdict": lambda shop, user: shop.lazy[user],
+    "record": lambda shop, user: record(shop.carts.setdefault(user, GUEST)),
+    "model": lambda shop, user: record(shop.carts.setdefault(user, MODEL)),
+    "part": lambda shop, user: shop.lists.setdefault(user, TEMPLATES["basic"]["items"]),
+    "shallow copy": lambda s, user: s.tables.setdefault(user, TEMPLATES["basic"].copy())["items"],
+}
+
+
+def define(find_items):
+    @dataclass(frozen=True)
+    class Add(typed.Command[Shop, list[str]]):
+        user: str
+        item: str
+
+        def apply(self, shop, at):
+            items = find_items(shop, self.user)
+            items.append(self.item)
+            if self.item == "poison":
+                raise paxos.CommandFailed("not for sale")
+            return items
+
+    return typed.Machine(Shop, Add), Add
+
+
+def adopt_level(machine, level):
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+
+
+def submit(machine, command):
+    at = Stamp(1, 0, 0)
+    at.feature = 9
+    return decode_request_result(command, machine.apply(typed.request_bytes(command), at))
+
+
+@pytest.mark.parametrize("find_items", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("level", [10, 11])
+def test_each_user_gets_only_their_own_item(find_items, level):
+    machine, add = define(find_items)
+    adopt_level(machine, level)
+    assert submit(machine, add("ann", "tea")) == ["tea"]
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert submit(machine, add("bob", "milk")) == ["milk"]
+    assert "['tea']" in repr(machine.state)
+    assert (EMPTY, GUEST, MODEL.model_fields_set) == ([], Cart([]), set())
+
+
+@pytest.mark.parametrize("level", [10, 11])
+def test_constant_that_stands_in_for_a_missing_value_is_restored(level):
+    machine, add = define(lambda shop, user: shop.lists.get(user, EMPTY))
+    adopt_level(machine, level)
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
+
+
+@pytest.mark.parametrize("level", [10, 11])
+def test_constant_that_a_failed_command_has_changed_through_a_variable_is_restored(level):
+    def find_items(shop, user):
+        items = shop.lists.get(user) or EMPTY
+        return items
+
+    machine, add = define(find_items)
+    adopt_level(machine, level)
+    with contextlib.suppress(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert EMPTY == []
+
+
+def test_items_of_an_immutable_list_are_not_searched_for_constants(monkeypatch):
+    @dataclass
+    class Log(typed.State):
+        lines: list[tuple[int, int]] = field(default_factory=lambda: [(1, 2)] * 100)
+
+    @dataclass(frozen=True)
+    class Append(typed.Command[Log, None]):
+        def apply(self, log, at):
+            log.lines.append((len(TEMPLATES["basic"]), 0))
+
+    machine, visited, content = typed.Machine(Log, Append), [], constants._content
+    monkeypatch.setattr(
+        constants, "_content", lambda value: visited.append(value) or content(value)
+    )
+    submit(machine, Append())
+    assert (1, 2) not in visited
+
+
+@pytest.mark.parametrize("later", [10, 11])
+def test_slot_of_level_9_replays_with_the_changed_constant(later):
+    machine, add = define(WAYS["list"])
+    for level, user, items in [(9, "a", ["a"]), (9, "b", ["a", "b"]), (later, "c", ["c"])]:
+        adopt_level(machine, level)
+        assert submit(machine, add(user, user)) == items
+
+
+def test_object_that_is_not_stored_keeps_its_changes():
+    machine, add = define(lambda shop, user: AUDIT)
+    submit(machine, add("ann", "tea"))
+    assert AUDIT.pop() == "tea"
+
+
+def test_table_that_commands_only_read_costs_them_nothing():
+    @dataclass
+    class Till(typed.State):
+        total: int = 0
+
+    @dataclass(frozen=True)
+    class Pay(typed.Command[Till, None]):
+        def apply(self, till, at):
+            till.total += PRICES["tea"] + PRICES.get("a", 0) + ("a" in PRICES)
+            for each in PRICES:
+                till.total += len(each)
+
+    assert typed.Machine(Till, Pay)._store.layout.constants is None
+
+
+@dataclass
+class Settings:
+    limit: int = 100
+    banned: list[str] = field(default_factory=list)
+
+    def ban(self, user):
+        self.banned += [user]
+
+
+def read_through_variable(settings, meanwhile):
+    def find_items(shop, user):
+        current = settings
+        meanwhile()
+        return [str(current.limit)]
+
+    return find_items
+
+
+def read_as_fallback(settings, meanwhile):
+    def find_items(shop, user):
+        meanwhile()
+        return list(shop.lists.get(user, settings.banned))
+
+    return find_items
+
+
+def read_and_change_copy(settings, meanwhile):
+    def find_items(shop, user):
+        meanwhile()
+        items = shop.lists.get(user, settings.banned)
+        items = items.copy()
+        items.sort()
+        return items
+
+    return find_items
+
+
+@pytest.mark.parametrize("read", [read_through_variable, read_as_fallback, read_and_change_copy])
+def test_object_that_commands_only_read_keeps_changes_from_between_and_during_them(read):
+    settings, other_thread = Settings(), Mock()
+    machine, add = define(read(settings, other_thread))
+    submit(machine, add("ann", "tea"))
+    settings.limit = 5
+    settings.banned.append("between")
+    other_thread.side_effect = lambda: settings.banned.append("during")
+    submit(machine, add("ann", "tea"))
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert settings == Settings(5, ["between", "during", "during"])
+
+
+def test_stored_object_keeps_what_the_program_has_changed_between_commands():
+    gifts = []
+    machine, add = define(lambda shop, user: shop.lists.setdefault(user, gifts))
+    submit(machine, add("ann", "tea"))
+    gifts.append("mug")
+    assert submit(machine, add("bob", "milk")) == ["mug", "milk"]
+    assert gifts == ["mug"]
+
+
+def test_large_constant_is_protected_without_a_copy_for_each_command():
+    large = ["x"] * constants.COPIED_ITEMS_MAX
+    machine, add = define(lambda shop, user: shop.lists.setdefault(user, large))
+    submit(machine, add("ann", "tea"))
+    assert "tea" not in large
+    assert large not in machine._store.layout.constants._thread.copies.values()
+
+
+def define_storing_late(empty):
+    return define(lambda shop, user: empty if user == "eve" else shop.lists.setdefault(user, empty))
+
+
+@pytest.mark.parametrize("was_stored", [False, True])
+def test_restore_after_a_failure_does_not_depend_on_earlier_commands(was_stored):
+    machine, add = define_storing_late([])
+    if was_stored:
+        submit(machine, add("ann", "tea"))
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    assert submit(machine, add("bob", "milk")) == ["milk"]
+
+
+def assign_field(settings):
+    settings.limit -= 1
+
+
+def change_in_loop(settings):
+    for each in [settings.banned]:
+        each[:] = ["eve"]
+
+
+def change_unless_copied(settings):
+    items = settings.banned
+    if items:
+        items = list(items)
+    items.append("eve")
+
+
+CHANGES = [
+    assign_field,
+    change_in_loop,
+    change_unless_copied,
+    lambda settings: settings.ban("eve"),
+    lambda settings: heapq.heappush(settings.banned, "eve"),
+]
+
+
+def fail_after(change):
+    default = Settings()
+
+    def find_items(shop, user):
+        settings = default
+        change(settings)
+        return []
+
+    machine, add = define(find_items)
+    with pytest.raises(paxos.CommandFailed):
+        submit(machine, add("eve", "poison"))
+    return default
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_visible_change_of_a_failed_command_is_undone(change):
+    assert fail_after(change) == Settings()
+
+
+def test_change_is_undone_without_source_files(monkeypatch):
+    monkeypatch.setattr(linecache, "getlines", lambda *_: [])
+    assert fail_after(assign_field) == Settings()
+
+
+def test_change_of_a_class_variable_that_stands_in_for_a_missing_value_is_undone():
+    machine, add = define(lambda shop, user: shop.lists.get(user, shop.NOTHING))
+    assert [submit(machine, add(user, user)) for user in "ab"] == [["a"], ["b"]]
+
+
+def test_hidden_change_during_a_failed_command_is_logged(caplog):
+    fail_after(lambda settings: vars(settings)["banned"].append("eve"))
+    assert "a list outside the state changed during a failed command of Shop" in caplog.text

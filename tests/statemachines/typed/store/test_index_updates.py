@@ -1,0 +1,96 @@
+"""What a command pays for its indexes, and that the savings hide no change."""
+
+import weakref
+from dataclasses import dataclass, field
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from paxos import typed
+from statemachines.typed.store import index_entries
+from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
+from tests.statemachines.typed.store.test_objects import Replica
+
+
+@pytest.fixture
+def computed(monkeypatch):
+    """The names of the indexes whose entries were computed from stored records."""
+    names, make_entries = set(), index_entries._make_entries
+
+    def record(indexes, stored):
+        names.update(each.spec.label.removeprefix("Shop.") for each in indexes if stored)
+        return make_entries(indexes, stored)
+
+    monkeypatch.setattr(index_entries, "_make_entries", record)
+    return names
+
+
+def test_commit_computes_only_the_indexes_whose_fields_have_changed(computed):
+    replica = shop_with(3)
+    computed.clear()
+    replica.write(lambda s: s.orders[0].notes.add("fragile"))
+    assert computed == set()
+    replica.write(lambda s: (s.orders[0].notes.clear(), s.orders[1].tags.clear()))
+    assert computed == {"by_tag"}
+    assert replica.machine.state.by_tag.find_keys("all") == [0, 2]
+
+
+def test_change_to_the_other_time_of_a_repeated_hour_moves_the_record():
+    first = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    replica = Replica(Shop)
+    replica.write(lambda s: s.orders.update({1: Order("a", first), 2: Order("b", first)}))
+    replica.write(lambda s: setattr(s.orders[1], "created", first.replace(fold=1)))
+    assert replica.machine.state.by_date.find_keys() == [2, 1]
+
+
+@dataclass
+class Imports(typed.State):
+    orders: dict[int, Order] = field(default_factory=dict)
+    by_email = typed.Index("orders", "email")
+    by_city = typed.Index("orders", "address.city")
+    by_tag = typed.Index("orders", "tags")
+
+
+def import_orders(state, keys):
+    for key in keys:
+        assert not any(
+            each.count(f"v{key}") for each in (state.by_email, state.by_city, state.by_tag)
+        )
+        state.orders[key] = Order(f"v{key}", tags=[f"v{key}"], address=Address(f"v{key}"))
+
+
+def set_email(order):
+    order.email = "new"
+
+
+@pytest.mark.parametrize(
+    ("keep", "change", "index"),
+    [
+        (lambda s: s.orders[0], set_email, "by_email"),
+        (lambda s: s.orders, lambda orders: set_email(orders[0]), "by_email"),
+        (lambda s: s.orders, lambda orders: set_email(next(iter(dict.values(orders)))), "by_email"),
+        (lambda s: s.orders.values(), lambda all_: set_email(next(iter(all_))), "by_email"),
+        (lambda s: s.orders, lambda orders: set_email(orders.copy()[0]), "by_email"),
+        (lambda s: s.orders, lambda orders: set_email({**orders}[0]), "by_email"),
+        (lambda s: s, lambda s: set_email(s.by_tag.find("v0")[0]), "by_email"),
+        (lambda s: weakref.ref(s.orders[0]), lambda ref: set_email(ref()), "by_email"),
+        (lambda s: vars(s.orders[0]), lambda fields: fields.update(email="new"), "by_email"),
+        (lambda s: s.orders[0].tags.append, lambda append: append("new"), "by_tag"),
+        (lambda s: s.orders[0].address, lambda each: setattr(each, "city", "new"), "by_city"),
+        (
+            lambda s: weakref.ref(s.orders[0].address),
+            lambda ref: setattr(ref(), "city", "new"),
+            "by_city",
+        ),
+    ],
+)
+def test_lookup_sees_a_change_to_a_record_from_long_before(keep, change, index):
+    def command(state):
+        import_orders(state, [0])
+        kept = keep(state)
+        import_orders(state, range(1, 80))
+        change(kept)
+        return getattr(state, index).find_keys("new")
+
+    assert Replica(Imports).write(command) == "[0]"
