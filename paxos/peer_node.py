@@ -99,7 +99,12 @@ async def run_from_peers(
         ConfigurationInvalid, StorageError, TransportError: As for ``service.run_from_file``.
     """
     for variable, intended in settings.misspelled.items():
-        logger().error("unknown variable", variable=variable, hint=f"did you mean {intended}?")
+        logger().error(
+            "unknown variable",
+            code="unknown_variable",
+            variable=variable,
+            hint=f"did you mean {intended}?",
+        )
     if options.storage is not None:
         raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
     factories = options.machines or {}
@@ -128,7 +133,9 @@ async def run_from_peers(
                 await trio.sleep(CHECK_INTERVAL_S)  # one directory may be giving way to another
                 if not await trio.Path(settings.data).is_dir():
                     raise _directory_lost(settings.data) from error
-                logger().warning("reading the directory again", why=str(error))
+                logger().warning(
+                    "reading the directory again", code="directory_reloaded", why=str(error)
+                )
         yield running
 
 
@@ -149,6 +156,7 @@ def _check_restore_setting(settings: NodeSettings, factories: _Factories) -> Non
     if request.key and not is_new:
         logger().warning(
             "restore ignored",
+            code="restore_ignored",
             why="this node has data",
             advice="unset PAXOS_RESTORE, or set it to latest: empty nodes will refuse this point",
         )
@@ -262,7 +270,9 @@ class _MemberSupervisor:
         """Open the node's log, after getting a new one if it is absent or corrupt."""
         directory = self._directory
         if directory.file.requires_tls and self._settings.tls is None:
-            self._log.info("TLS is on", why=f"{directory.file.path} has a [tls] table")
+            self._log.info(
+                "TLS is on", code="tls_enabled", why=f"{directory.file.path} has a [tls] table"
+            )
         while True:
             if not directory.may_open:
                 await self._wait_for_log()
@@ -286,11 +296,17 @@ class _MemberSupervisor:
                 if self.has_started:
                     raise
                 directory.abandon_log(error)
-                self._log.error("the log is corrupt, so this node replaces itself", why=str(error))
+                self._log.error(
+                    "the log is corrupt, so this node replaces itself",
+                    code="log_corrupt",
+                    why=str(error),
+                )
             else:
                 if self._settings.placement.cluster not in ("", directory.file.cluster):
                     advice = f"clients need PAXOS_CLUSTER={directory.file.cluster}"
-                    self._log.warning("cluster ID outdated", advice=advice)
+                    self._log.warning(
+                        "cluster ID outdated", code="cluster_id_outdated", advice=advice
+                    )
                 directory.record_tls(self._settings.tls)
                 return node
 
@@ -324,7 +340,11 @@ class _MemberSupervisor:
                 directory.check_unchanged()
                 directory.record_tls(self._settings.tls)
                 if directory.node is None:
-                    self._log.info("no log yet", peers=list(self._settings.placement.peers))
+                    self._log.info(
+                        "no log yet",
+                        code="bootstrapping",
+                        peers=list(self._settings.placement.peers),
+                    )
                 if directory.me.record is None and settings.archive and not settings.restore:
                     from paxos.formation.archive_tasks import watch_archive  # lazy: it is large
 
@@ -347,7 +367,9 @@ class _MemberSupervisor:
                     if not directory.may_open:
                         rules = directory.rules(trio.current_time(), check)
                     if isinstance(step, Bind):
-                        self._log.info("bound to a cluster", cluster=step.record.cluster)
+                        self._log.info(
+                            "bound to a cluster", code="cluster_bound", cluster=step.record.cluster
+                        )
             except FilesChanged as error:
                 await self._wait_for_restart(driver, str(error))
             nursery.cancel_scope.cancel()
@@ -480,7 +502,7 @@ class _MemberSupervisor:
     def _check_conflict(self) -> None:
         before, self._conflict = self._conflict, self._rules.conflict(trio.current_time())
         if self._conflict[0] not in ("", before[0]):
-            self._log.error("a peer is in conflict", why=self._conflict[0])
+            self._log.error("a peer is in conflict", code="peer_conflict", why=self._conflict[0])
 
     def _record_machines(self) -> None:
         """Record a new state machine only once it is added, so that it can be rolled back."""
@@ -503,6 +525,7 @@ class _MemberSupervisor:
         if known_address not in ("", address(url)):
             self._log.warning(
                 "the cluster may know this node under another URL",
+                code="url_mismatch",
                 known=member.url,
                 advice=f"if that is wrong, run `paxos member update {node.id} --url {url}`",
             )
@@ -523,9 +546,13 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
                     await handle.removed.wait()
                     return handle.node.id, await handle.node.released()
             except ClusterRetired as error:
-                logger().error("cluster retired", why=str(error))
+                logger().error("cluster retired", code="cluster_retired", why=str(error))
             except RestartNeeded as error:
-                logger().warning("this node replaces itself", why=str(error.__cause__ or error))
+                logger().warning(
+                    "this node replaces itself",
+                    code="self_replacement",
+                    why=str(error.__cause__ or error),
+                )
     finally:
         # Only now: systemd kills a service that keeps running after this message.
         sd_notify("STOPPING=1")

@@ -31,7 +31,9 @@ def isolate_errors(remote: str) -> Iterator[None]:
         from paxos.logging.setup import logger  # lazy, for faster client startup
 
         trace = "".join(traceback.format_exception(errors)).rstrip()
-        logger().error("connection failed", remote=remote, exception=trace)
+        logger().error(
+            "connection failed", code="connection_failed", remote=remote, exception=trace
+        )
 
 
 async def serve_isolated(

@@ -22,4 +22,4 @@ def log_rejection(remote: str, reason: str) -> None:
         _rate_limiter = LogRateLimiter(logger())
     now = time.monotonic()
     _rate_limiter.flush(now)
-    _rate_limiter.warn("connection refused", reason, now, remote=remote)
+    _rate_limiter.warn("connection refused", reason, now, code="connection_refused", remote=remote)

@@ -204,5 +204,5 @@ class Archiver:
             return None
         return lambda: (describe_snapshot(head), encode(Snapshot(head, tuple)))
 
-    def log(self, level: str, event: str, **fields: object) -> None:
+    def log(self, level: str, event: str, *, code: str, **fields: object) -> None:
         """See ``Host``."""

@@ -74,5 +74,5 @@ class Host(Protocol):
     def snapshot(self, slot_min: Slot) -> SnapshotReader | None:
         """Return a snapshot that includes ``slot_min``. If there is none yet, start to take one."""
 
-    def log(self, level: str, event: str, **fields: object) -> None:
+    def log(self, level: str, event: str, *, code: str, **fields: object) -> None:
         """Log an event at the level "info", "warning" or "error"."""

@@ -154,7 +154,9 @@ class S3Store:
                 if is_over or not self._is_transient(error):
                     raise
                 if not pause_s:
-                    logger().warning("retrying the archive", why=_summarize(error))
+                    logger().warning(
+                        "retrying the archive", code="archive_retry", why=_summarize(error)
+                    )
                 pause_s = min(BACKOFF_S_MAX, 2 * pause_s or 0.5)
                 time.sleep(pause_s * (1 + random()) / 2)
             else:

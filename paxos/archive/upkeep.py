@@ -122,7 +122,12 @@ class Upkeep:
             yield from self._fence.update(lambda latest: _merge_findings(latest, before, record))
         new_gaps = [gap for gap in record.gaps if gap not in before.gaps]
         for gap in new_gaps:
-            self._host.log("warning", "the archive has a gap", between=[*map(timestamp_text, gap)])
+            self._host.log(
+                "warning",
+                "the archive has a gap",
+                code="archive_gap",
+                between=[*map(timestamp_text, gap)],
+            )
         if files and self._expired_base and files[0].last < self._expired_base.last:
             self._expired_base = None  # a file has arrived late
         yield from self._history_scrubber.scrub(listed)

@@ -171,7 +171,7 @@ class Uploader:
             await _run_in_threads(self.writer.flush())
         if scope.cancelled_caught and backlog.lag(trio.current_time()):
             reason = f"the node stopped before it could upload slot {backlog.after + 1}"
-            self._log.error("archiving failed", task="log", why=reason)
+            self._log.error("archiving failed", code="archiving_failed", task="log", why=reason)
 
     # --- for the node ---
 
@@ -269,6 +269,6 @@ class Uploader:
         chunks = partial(read_local_snapshot, self._storage, self._directory, name)
         return describe_snapshot(read_stream(chunks).head), chunks()
 
-    def log(self, level: str, event: str, **fields: object) -> None:
+    def log(self, level: str, event: str, *, code: str, **fields: object) -> None:
         """See ``Host``."""
-        getattr(self._log, level)(event, **fields)
+        getattr(self._log, level)(event, code=code, **fields)

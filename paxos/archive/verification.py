@@ -31,7 +31,13 @@ DOWNLOADS_IN_FLIGHT_MAX = 8
 def mark_corrupt(fence: Fence, host: Host, file: FileInfo, error: HistoryCorrupt) -> Steps[None]:
     """Record that a file is unusable. A snapshot then makes up for it, and any gap is reported."""
     if file.key not in fence.record.corrupt:
-        host.log("error", "an archived file is corrupt", file=file.key, why=str(error))
+        host.log(
+            "error",
+            "an archived file is corrupt",
+            code="archive_corrupt",
+            file=file.key,
+            why=str(error),
+        )
         yield from fence.update(
             lambda r: r._replace(corrupt=(*r.corrupt[1 - CORRUPT_FILES_MAX :], file.key))
         )

@@ -113,10 +113,12 @@ class ArchiveWriter:
         had_error = bool(self.errors[task])
         is_logged = had_error or reason in self.errors.values()  # an outage fails every task
         if reason and (self.conflict or not is_logged):
-            self._host.log("error", "archiving failed", task=task, why=reason)
+            self._host.log(
+                "error", "archiving failed", code="archiving_failed", task=task, why=reason
+            )
         self.errors[task] = reason
         if had_error and not any(self.errors.values()):
-            self._host.log("info", "archiving resumed", task=task)
+            self._host.log("info", "archiving resumed", code="archiving_resumed", task=task)
 
     def flush(self) -> Steps[None]:
         """Upload the remaining slots of a node that stops, and store its keys."""

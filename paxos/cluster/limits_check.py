@@ -107,7 +107,9 @@ def _read_limits(directory: Path) -> LimitsByMachine:
         return {}  # a first start, or a directory from before release 0.8.0
     except (OSError, ValueError, AttributeError) as error:
         # Stopping here would keep a node from repairing or reporting a corrupt log.
-        log_setup.logger().warning("the replay check was skipped", why=f"{path}: {error}")
+        log_setup.logger().warning(
+            "the replay check was skipped", code="replay_check_skipped", why=f"{path}: {error}"
+        )
         return {}
     return recorded
 

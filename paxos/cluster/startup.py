@@ -139,7 +139,7 @@ async def _check_findings(
         )
     for each in machine.nondeterminism:
         log_setup.logger(node=node).warning(
-            "a state machine is not deterministic", machine=name, why=each
+            "a state machine is not deterministic", code="nondeterminism", machine=name, why=each
         )
 
 
@@ -160,7 +160,9 @@ async def _check_replay(
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
             # If the log itself is the cause, loading it fails next, and gives the fix.
-            log_setup.logger(node=node).warning("the replay check was skipped", why=str(error))
+            log_setup.logger(node=node).warning(
+                "the replay check was skipped", code="replay_check_skipped", why=str(error)
+            )
         else:
             with log_setup.recording_to(FlightRecorder(directory)):
                 log = log_setup.logger(node=node)

@@ -173,13 +173,22 @@ class _StateKeeper:
     def _take_over_directory(self) -> None:
         log = logger(node=_NODE)
         self._directory.stamp()
-        log.info("development mode", data=str(self._directory.path))
+        log.info("development mode", code="development_mode", data=str(self._directory.path))
         # These are errors, because a program that has not configured logging prints nothing less.
         if self._unusable_reason:
             path = self._directory.move_aside()
-            log.error("state moved aside", why=self._unusable_reason, to=str(path))
+            log.error(
+                "state moved aside",
+                code="state_moved_aside",
+                why=self._unusable_reason,
+                to=str(path),
+            )
         elif self._was_migrated:  # a save may have caught the migration half written
-            log.info("state migrated", previous=str(self._directory.copy_aside()))
+            log.info(
+                "state migrated", code="state_migrated", previous=str(self._directory.copy_aside())
+            )
         for name in self._removed_machines:
             hint = "its state is kept until the code has a state machine of that name again"
-            log.error("state machine removed", machine=name, hint=hint)
+            log.error(
+                "state machine removed", code="state_machine_removed", machine=name, hint=hint
+            )

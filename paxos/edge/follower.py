@@ -194,7 +194,11 @@ class Follower:
                 await self._connect()
             except* _RelayMismatch as errors:
                 reason = str(_first_error(errors))
-                self._log.error("the relay was wrong: this edge follows the cluster", why=reason)
+                self._log.error(
+                    "the relay was wrong: this edge follows the cluster",
+                    code="relay_digest_mismatch",
+                    why=reason,
+                )
                 self._needs_repair, self._backoff_s = True, RETRY_MIN_S
                 self._bypass_relay_until = trio.current_time() + RELAY_BYPASS_S
             except* RECOVERABLE_ERRORS as errors:
@@ -214,7 +218,9 @@ class Follower:
                 async with self._cluster() as cluster:
                     await self._reporter.report_stop(cluster)
             except* RECOVERABLE_ERRORS as errors:
-                self._log.info("stop not reported", why=str(_first_error(errors)))
+                self._log.info(
+                    "stop not reported", code="stop_not_reported", why=str(_first_error(errors))
+                )
 
     @property
     def _is_scope_segment_aligned(self) -> bool:
@@ -279,7 +285,10 @@ class Follower:
                 if is_relayed:
                     nursery.start_soon(self._verify_relay, cluster, position.scope)
                 if self._query_format == FORMAT:
-                    self._log.info("upstream is release 0.5.0 or earlier: replicating paths only")
+                    self._log.info(
+                        "upstream is release 0.5.0 or earlier: replicating paths only",
+                        code="upstream_outdated",
+                    )
                     await self._wait_for_upgrade(upstream, scope)
                     nursery.cancel_scope.cancel()  # reconnect in the new format
 
@@ -334,7 +343,9 @@ class Follower:
         except CommandFailed as failure:
             await source.read(CONFIG_MACHINE, key_info_query(prefix, "", 1, None), level="session")
             self._log.warning(
-                "schemas do not apply until the upstream is upgraded", why=str(failure)
+                "schemas do not apply until the upstream is upgraded",
+                code="schemas_not_enforced",
+                why=str(failure),
             )
             return tuple(prefix if each == SCHEMAS_KEY else each for each in self._scope)
         return self._scope

@@ -212,8 +212,11 @@ class Reporter:
                 raise
             if not self._was_report_refused:
                 is_denied = classify_error(error) is FailureCause.DENIED
-                event = "this site may not say what it runs" if is_denied else "report refused"
-                self._log.warning(event, why=str(error))
+                self._log.warning(
+                    "this site may not say what it runs" if is_denied else "report refused",
+                    code="report_denied" if is_denied else "report_refused",
+                    why=str(error),
+                )
             self._was_report_refused = True
         else:
             self._last_report, self._reported_at, self._was_report_refused = report, now, False

@@ -225,7 +225,12 @@ class Resynchronizer:
         ):
             await apply_locally(self._local_client, self._machine, command)
         self._fetched_items = {}
-        self._log.info("copy brought up to date", revision=target.revision, changed=len(items))
+        self._log.info(
+            "copy brought up to date",
+            code="resynchronized",
+            revision=target.revision,
+            changed=len(items),
+        )
         return target
 
     async def _list_local_keys(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:

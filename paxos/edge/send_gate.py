@@ -99,7 +99,9 @@ class SendGate:
                     await self._raise_feature_level(local)
                     await self._check_disk(local)
                 except PaxosError as error:
-                    self._log.warning("the send queue cannot be opened", why=str(error))
+                    self._log.warning(
+                        "the send queue cannot be opened", code="send_queue_closed", why=str(error)
+                    )
                     self._logged_limit = None
                     await trio.sleep(RETRY_S)
                     continue
@@ -128,7 +130,11 @@ class SendGate:
         try:
             await local.take_snapshot()
         except AdminRefused as error:
-            self._log.warning("a snapshot to free disk space has failed", why=str(error))
+            self._log.warning(
+                "a snapshot to free disk space has failed",
+                code="send_queue_snapshot_failed",
+                why=str(error),
+            )
         # The older snapshot goes only with the next one, which needs a new slot.
         self._logged_limit = None
 

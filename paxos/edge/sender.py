@@ -168,6 +168,7 @@ class Sender:
         if count := sum(verdict in (Verdict.REJECTED, Verdict.UNKNOWN) for verdict, _ in outcomes):
             self._log.warning(
                 "sent commands were rejected: see `paxos edge queue`",
+                code="sent_commands_rejected",
                 machine=self._machine,
                 count=count,
             )
@@ -280,6 +281,7 @@ class Sender:
         if (head.hold is None or head.hold[0] != hold.cause) and not await self._is_decided():
             self._log.warning(
                 "sent commands are held: see `paxos edge queue`",
+                code="sent_commands_held",
                 machine=self._machine,
                 cause=hold.cause,
                 why=hold.why,

@@ -192,7 +192,9 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
     stored = await trio.to_thread.run_sync(data_directory.read_site_name, settings.data)
     site, warning = choose_site(settings.scope, settings.site, stored)
     if warning:
-        log_setup.logger(node="edge").warning("check the site's name", site=site, why=warning)
+        log_setup.logger(node="edge").warning(
+            "check the site's name", code="site_name_unconfirmed", site=site, why=warning
+        )
     cluster = await trio.to_thread.run_sync(data_directory.bootstrap_or_load, settings.data)
     edge = _Edge(settings, cluster, site)
     await trio.to_thread.run_sync(edge.view.load)
@@ -354,7 +356,9 @@ class _Edge:
                 if not self._machine.send_queues.is_unused:
                     return
                 if failure.cause != reported:
-                    self._log.warning("waiting", why=_describe_first_failure(failure.why))
+                    self._log.warning(
+                        "waiting", code="waiting", why=_describe_first_failure(failure.why)
+                    )
                 reported = failure.cause
             with trio.move_on_after(_FIRST_COPY_POLL_S):
                 await follower.synced.wait()

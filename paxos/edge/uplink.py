@@ -7,15 +7,32 @@ from typing import Any, Final, NamedTuple
 from paxos.edge.failures import FailureCause, classify_error
 from paxos.logging.setup import NodeLog
 
-_REPLICATION_LOG_MESSAGES: Final = {
-    FailureCause.UNREACHABLE: "cluster not reached: this edge goes on by itself",
-    FailureCause.CERTIFICATE: "certificate unusable: this edge cannot connect to the cluster",
-    FailureCause.DENIED: "permission denied: this edge cannot read its scope",
-    FailureCause.DISK: "data directory not writable: this edge cannot update its copy",
+
+class _LogEvent(NamedTuple):
+    text: str
+    code: str
+
+
+_REPLICATION_EVENTS: Final = {
+    FailureCause.UNREACHABLE: _LogEvent(
+        "cluster not reached: this edge goes on by itself", code="cluster_unreachable"
+    ),
+    FailureCause.CERTIFICATE: _LogEvent(
+        "certificate unusable: this edge cannot connect to the cluster", code="certificate_unusable"
+    ),
+    FailureCause.DENIED: _LogEvent(
+        "permission denied: this edge cannot read its scope", code="permission_denied"
+    ),
+    FailureCause.DISK: _LogEvent(
+        "data directory not writable: this edge cannot update its copy",
+        code="data_directory_not_writable",
+    ),
 }
-_UPLOAD_LOG_MESSAGES: Final = {
-    FailureCause.DENIED: "this site may not write: its writes wait",
-    FailureCause.QUOTA: "upload postponed",
+_UPLOAD_EVENTS: Final = {
+    FailureCause.DENIED: _LogEvent(
+        "this site may not write: its writes wait", code="upload_denied"
+    ),
+    FailureCause.QUOTA: _LogEvent("upload postponed", code="upload_postponed"),
 }
 
 
@@ -56,31 +73,33 @@ class Uplink:
     def record_caught_up(self, revision: int) -> None:
         """Record that the copy has caught up with the cluster."""
         if self.replication_failure is not None:
-            self._log.info("cluster found again", revision=revision)
+            self._log.info("cluster found again", code="cluster_reconnected", revision=revision)
         self.is_up, self.replication_failure = True, None
 
     def record_failure(self, error: BaseException, advice: str = "") -> None:
         """Record that the edge has stopped following the cluster."""
         failure = UplinkFailure(classify_error(error), f"{error}{advice}")
         if self.replication_failure is None or self.replication_failure.cause != failure.cause:
-            default_message = "request rejected: this edge cannot update its copy"
-            self._log.warning(
-                _REPLICATION_LOG_MESSAGES.get(failure.cause, default_message), why=failure.why
+            default = _LogEvent(
+                "request rejected: this edge cannot update its copy", code="request_rejected"
             )
+            event, code = _REPLICATION_EVENTS.get(failure.cause, default)
+            self._log.warning(event, code=code, why=failure.why)
         self.is_up, self.replication_failure = False, failure
 
     def record_upload(self) -> None:
         """Record that the cluster has processed an upload."""
         if self.upload_failure is not None:
-            self._log.info("uploads resumed")
+            self._log.info("uploads resumed", code="uploads_resumed")
         self.upload_failure = None
 
     def record_upload_failure(self, error: BaseException) -> None:
         """Record that the cluster has refused an upload, which stays pending."""
         failure = UplinkFailure(classify_error(error), str(error))
         if self.upload_failure is None or self.upload_failure.cause != failure.cause:
-            default_message = "uploads rejected: this site's writes wait"
-            self._log.warning(
-                _UPLOAD_LOG_MESSAGES.get(failure.cause, default_message), why=failure.why
+            default = _LogEvent(
+                "uploads rejected: this site's writes wait", code="uploads_rejected"
             )
+            event, code = _UPLOAD_EVENTS.get(failure.cause, default)
+            self._log.warning(event, code=code, why=failure.why)
         self.upload_failure = failure

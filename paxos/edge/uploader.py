@@ -175,7 +175,9 @@ class Uploader:
             # stays pending.
             if classify_error(error) not in _PERMANENT_CAUSES:
                 raise
-            self._log.warning("a write of this site was refused", why=str(error))
+            self._log.warning(
+                "a write of this site was refused", code="write_rejected", why=str(error)
+            )
         await self._save_as_conflict(write)
         return False
 
@@ -294,7 +296,8 @@ class Uploader:
         if is_intact:
             return False  # a key was modified
         self._log.warning(
-            "this site's mark was changed: its directory was copied, or the cluster restored"
+            "this site's mark was changed: its directory was copied, or the cluster restored",
+            code="idempotency_key_changed",
         )
         command = record_outcome_command(0, None, current_marker)
         await apply_locally(self._local_client, self._machine, command)
@@ -370,11 +373,18 @@ class Uploader:
         }
         keys = ", ".join(site_values)
         if marker.endswith(OUTCOME_RESOLVED):
-            self._log.info("a write came too late, and a rule settled it", keys=keys)
+            self._log.info(
+                "a write came too late, and a rule settled it", code="conflict_resolved", keys=keys
+            )
             self._on_result(UploadResult(site_values, revision, current))
         else:
             conflict_key = self._conflict_key(write)
-            self._log.warning("a write of this site was put aside", keys=keys, kept_as=conflict_key)
+            self._log.warning(
+                "a write of this site was put aside",
+                code="conflict_saved",
+                keys=keys,
+                kept_as=conflict_key,
+            )
             self._on_result(UploadResult(site_values, None, current, conflict_key))
         return None
 

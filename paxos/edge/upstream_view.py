@@ -138,7 +138,12 @@ class UpstreamView:
     def _confirm(self, cluster: Succession, reachable: tuple[str, ...]) -> None:
         is_new = cluster.line[-1] != self.cluster_id
         if is_new and self.cluster_id:
-            self._log.warning("upstream replaced", old=self.cluster_id, new=cluster.line[-1])
+            self._log.warning(
+                "upstream replaced",
+                code="upstream_replaced",
+                old=self.cluster_id,
+                new=cluster.line[-1],
+            )
         # During an upgrade, some nodes of a cluster do not report its predecessors.
         if is_new or cluster.created_at > self.cluster.created_at:
             self.cluster = cluster
@@ -209,8 +214,12 @@ class UpstreamView:
         except FileNotFoundError:
             pass  # the edge is new, or an earlier release has run it so far
         except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:
-            event = "stored members unreadable: this edge dials only its configured upstream"
-            self._log.warning(event, file=str(self._path), why=repr(error))
+            self._log.warning(
+                "stored members unreadable: this edge dials only its configured upstream",
+                code="stored_members_unreadable",
+                file=str(self._path),
+                why=repr(error),
+            )
 
     async def _store(self) -> None:
         if (fields := self._fields()) == self._stored:
@@ -219,7 +228,12 @@ class UpstreamView:
             await trio.to_thread.run_sync(self._write, json.dumps(fields))
         except OSError as error:  # an edge keeps running on a full disk
             if not self._has_store_failed:
-                self._log.warning("members not stored yet", file=str(self._path), why=str(error))
+                self._log.warning(
+                    "members not stored yet",
+                    code="members_not_stored_yet",
+                    file=str(self._path),
+                    why=str(error),
+                )
             self._has_store_failed = True
         else:
             self._stored, self._has_store_failed = fields, False

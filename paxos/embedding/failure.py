@@ -30,7 +30,9 @@ def report_failure(node: Node | SharedNode, error: BaseException, *, must_exit: 
     trace = "".join(traceback.format_exception(error)).rstrip()
 
     def log(**fields: str) -> None:
-        logger(node=node.id).error("node failed", why=why, exception=trace, **fields)
+        logger(node=node.id).error(
+            "node failed", code="node_failed", why=why, exception=trace, **fields
+        )
 
     if must_exit:
         reason = f"node failed: node={node.id}, so exit_on_failure ends the process\n{trace}"

@@ -204,7 +204,9 @@ class _Worker:
             why = (
                 "another server runs the replica with other code, until all its workers have ended"
             )
-            self._log.warning("the replica runs other code", why=why)
+            self._log.warning(
+                "the replica runs other code", code="the_replica_runs_other_code", why=why
+            )
         self._code = code
 
     def leave(self) -> None:
@@ -232,7 +234,7 @@ class _Worker:
                 self._on_wait(reason)
                 if trio.current_time() >= report_at:
                     report_at = math.inf
-                    self._log.warning("waiting", why=reason)
+                    self._log.warning("waiting", code="waiting", why=reason)
             await trio.sleep(POLL_INTERVAL_S)
 
     def _poll(self) -> bool:
@@ -252,7 +254,9 @@ class _Worker:
             self.leave()
             if not current_code.endswith(_RELOADED):  # a reloader's parent serves no requests
                 why = "a process with newer code has taken over the development node"
-                self._log.error("outdated code", why=why, hint="restart this process")
+                self._log.error(
+                    "outdated code", code="outdated_code", why=why, hint="restart this process"
+                )
         elif (serving := self._files.find_serving()) is not None and serving.code == current_code:
             self._use(serving)
         return False
@@ -319,7 +323,9 @@ class _Worker:
                 await self._serve(replica)
                 node.lifecycle.set_leader(False)
                 self._read_heartbeat()
-                self._log.info("handover", why="a process with newer code has started")
+                self._log.info(
+                    "handover", code="handover", why="a process with newer code has started"
+                )
 
     async def _serve(self, replica: Node) -> None:
         lifecycle = self._node.lifecycle
@@ -342,12 +348,14 @@ class _Worker:
         if handover_s >= SLOW_HANDOVER_S:
             self._log.warning(
                 "slow handover",
+                code="slow_handover",
                 why=f"the replica took {handover_s:.1f} s to restart in this worker",
                 advice=_SERVE_ADVICE,
             )
         if starts >= FREQUENT_STARTS:
             self._log.warning(
                 "frequent handovers",
+                code="frequent_handovers",
                 why=f"the replica has started {starts} times in {FREQUENT_WINDOW_S / 60:g} minutes",
                 advice=f"recycle workers less often, or {_SERVE_ADVICE}",
             )
@@ -362,7 +370,11 @@ class _Worker:
                 try:
                     self._files.beat(is_healthy=replica.is_running)
                 except OSError as error:
-                    self._log.error("the heartbeat cannot be written", why=str(error))
+                    self._log.error(
+                        "the heartbeat cannot be written",
+                        code="heartbeat_write_failed",
+                        why=str(error),
+                    )
                     return
 
         self._files.beat(is_healthy=True)

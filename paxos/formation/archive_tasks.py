@@ -93,6 +93,7 @@ async def restore_node(
         )
         logger().warning(
             "archive replayed",
+            code="archive_replayed",
             source=chosen.archive.location,
             through=state.replay.position,
             corrupt_files=timeline.skipped,
@@ -102,7 +103,7 @@ async def restore_node(
     def create_log(snapshot: Snapshot, plan: BootstrapPlan) -> ClusterFile:
         file = create_restored_log(snapshot, plan, entry, local.tls)
         if notes := plan.carry_over.notes:
-            logger().warning("protection carried over", notes=notes)
+            logger().warning("protection carried over", code="protection_carried_over", notes=notes)
         return file
 
     try:

@@ -110,7 +110,12 @@ class FormationDriver:
             )
         except (AdminRefused, NoReplicaReachable, OutcomeUnknown) as error:
             return Wait(f"cannot {step.text}: {error.reason}")
-        self._log.info("membership changed", what=step.text, version=step.configuration.version)
+        self._log.info(
+            "membership changed",
+            code="membership_changed",
+            what=step.text,
+            version=step.configuration.version,
+        )
         return None
 
     def log_wait(self, step: Wait) -> None:
@@ -123,4 +128,4 @@ class FormationDriver:
             self._last_logged = (reason, now)
         elif now - since >= pause_s:
             self._last_logged = (reason, now)
-            self._log.warning("waiting", why=reason)
+            self._log.warning("waiting", code="waiting", why=reason)

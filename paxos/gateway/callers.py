@@ -134,6 +134,7 @@ def _warn_about_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
         if urlsplit(url).scheme == "unix":
             logger().warning(
                 "NOT AUTHENTICATED: the gateway's port bypasses the file permissions of a socket",
+                code="not_authenticated",
                 url=url,
                 advice="every user who can reach the port can use the socket; see docs/etcd.md",
             )
@@ -256,7 +257,12 @@ class CallerRegistry:
                     yield
             except RpcError as error:
                 # The user name is not logged, because it may be a token in the wrong field.
-                self._warn("login failed", error.message, remote=call.connection.remote)
+                self._warn(
+                    "login failed",
+                    error.message,
+                    code="login_failed",
+                    remote=call.connection.remote,
+                )
                 await trio.sleep(FAILED_LOGIN_DELAY_S)
                 raise
 
@@ -323,7 +329,7 @@ class CallerRegistry:
             reason = (
                 f"the gateway serves {IDENTITIES_MAX} identities, its limit: use another gateway"
             )
-            self._warn("caller refused", reason)
+            self._warn("caller refused", reason, code="caller_refused")
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, reason)
         self._entries.pop(min(idle)[1]).run_scope.cancel()
 
@@ -357,17 +363,19 @@ class CallerRegistry:
                 return
             del self._entries[credential]
             assert entry.caller is not None
-            self._warn("caller revoked", error.message, caller=entry.caller.name)
+            self._warn(
+                "caller revoked", error.message, code="caller_revoked", caller=entry.caller.name
+            )
             entry.revocation_error = error
             # Closing the client ends a write in flight with an unknown outcome, which is accurate.
             entry.run_scope.cancel()
             for scope in entry.calls:
                 scope.deadline = trio.current_time() + REVOCATION_GRACE_S
 
-    def _warn(self, event: str, reason: str, **fields: str) -> None:
+    def _warn(self, event: str, reason: str, *, code: str, **fields: str) -> None:
         now = trio.current_time()
         self._log_limiter.flush(now)
-        self._log_limiter.warn(event, reason, now, **fields)
+        self._log_limiter.warn(event, reason, now, code=code, **fields)
 
 
 def _extract_token(call: Call) -> str:

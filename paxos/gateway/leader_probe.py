@@ -52,7 +52,9 @@ class LeaderProbe:
         except RequestRefused as error:
             # No other probe succeeded.
             if self._is_available and self._success_count == success_count:
-                self._log.warning("the cluster is unavailable", why=error.reason)
+                self._log.warning(
+                    "the cluster is unavailable", code="cluster_unavailable", why=error.reason
+                )
                 self._is_available = False
                 for stream in self._stream_cancel_scopes:
                     stream.cancel()
@@ -61,13 +63,14 @@ class LeaderProbe:
                 self._is_denied = True
                 self._log.error(
                     "the gateway cannot use the cluster",
+                    code="cluster_unusable",
                     why=error.reason,
                     advice="if the cluster was restored or the edge was replaced, restart the "
                     "gateway with the current cluster file or URLs; else check its certificate",
                 )
         else:
             if not self._is_available:
-                self._log.info("the cluster is available again")
+                self._log.info("the cluster is available again", code="cluster_available")
             self._is_available, self._is_denied = True, False
             self._success_count += 1
         return self._is_available

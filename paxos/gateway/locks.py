@@ -206,6 +206,7 @@ class _LockService:
         except (PaxosError, CommandFailed, RpcError) as error:
             logger().warning(
                 "a cancelled lock request stays in its queue until its lease ends",
+                code="lock_cancel_failed",
                 key=entry.key,
                 why=str(error),
             )

@@ -189,7 +189,7 @@ class _Interceptor:
             now = trio.current_time()
             self._warning_limiter.flush(now)
             self._warning_limiter.warn(
-                "a call failed", type(error).__name__, now, detail=str(error)
+                "a call failed", type(error).__name__, now, code="rpc_failed", detail=str(error)
             )
 
 

@@ -6,6 +6,8 @@ that they cannot flood the log.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from paxos.logging.setup import NodeLog
 
 INTERVAL_S = 60.0
@@ -17,7 +19,14 @@ DISTINCT_WARNINGS_MAX = 100
 The limit is needed because remote clients control parts of the warning texts.
 """
 
-_OVERFLOW_KEY = ("more of many kinds", "")
+
+class _Key(NamedTuple):
+    event: str
+    why: str
+    code: str
+
+
+_OVERFLOW_KEY = _Key("more of many kinds", "", code="warnings_suppressed")
 
 
 class LogRateLimiter:
@@ -30,18 +39,19 @@ class LogRateLimiter:
     def __init__(self, log: NodeLog) -> None:
         self._log = log
         # Interval start, and count.
-        self._suppressed_counts: dict[tuple[str, str], tuple[float, int]] = {}
+        self._suppressed_counts: dict[_Key, tuple[float, int]] = {}
 
-    def warn(self, event: str, why: str, now: float, **fields: object) -> None:
+    def warn(self, event: str, why: str, now: float, *, code: str, **fields: object) -> None:
         """Log a warning, or only count it if the same one was logged recently.
 
         Args:
             event: The event name.
             why: The reason. It is part of the key, so it should not identify a single connection.
             now: The current time.
+            code: The event's code.
             fields: Additional fields for the first occurrence.
         """
-        key = (event, why)
+        key = _Key(event, why, code)
         if (
             key not in self._suppressed_counts
             and len(self._suppressed_counts) >= DISTINCT_WARNINGS_MAX
@@ -50,7 +60,7 @@ class LogRateLimiter:
         entry = self._suppressed_counts.get(key)
         if entry is None:
             self._suppressed_counts[key] = (now, 0)
-            self._log.warning(event, why=why, **fields)
+            self._log.warning(event, code=code, why=why, **fields)
         else:
             self._suppressed_counts[key] = (entry[0], entry[1] + 1)
 
@@ -61,7 +71,9 @@ class LogRateLimiter:
                 continue
             if count:
                 self._suppressed_counts[key] = (now, 0)
-                event, why = key
-                self._log.warning(event, why=why, more=count, within_s=round(now - since))
+                event, why, code = key
+                self._log.warning(
+                    event, code=code, why=why, more=count, within_s=round(now - since)
+                )
             else:
                 del self._suppressed_counts[key]

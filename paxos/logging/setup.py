@@ -20,7 +20,6 @@ from typing import Any, Literal, TextIO
 
 import structlog
 
-from paxos.logging.codes import event_code
 from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
 
@@ -48,9 +47,9 @@ def configure(
     )
 
 
-def format_log_line(log_format: LogFormat, event: str, **fields: object) -> str:
+def format_log_line(log_format: LogFormat, event: str, *, code: str, **fields: object) -> str:
     """Format a warning as ``configure`` would, for callers that write to the log directly."""
-    line: Any = {"event": event, **fields, "code": event_code(event)}
+    line: Any = {"event": event, **fields, "code": code}
     for process in _build_processors(log_format, colors=False):
         line = process(None, "warning", line)
     return str(line)
@@ -88,6 +87,9 @@ _MULTILINE_FIELDS = frozenset({"exception", "stack"})
 class NodeLog:
     """A logger that does not raise when its output cannot be written.
 
+    Every event above debug level has a ``code``, which ``docs/log-events.md`` lists. Users' alerts
+    match the code or the text, so neither changes after a release.
+
     Args:
         bound_logger: The underlying structlog logger.
         recorder: A flight recorder that also receives all events above debug level.
@@ -106,30 +108,31 @@ class NodeLog:
         """Log a debugging detail."""
         self._log(self._bound_logger.debug, event, fields)
 
-    def info(self, event: str, **fields: object) -> None:
+    def info(self, event: str, *, code: str, **fields: object) -> None:
         """Log a normal event."""
-        self._record_and_log(self._bound_logger.info, event, fields)
+        self._record_and_log(self._bound_logger.info, event, code, fields)
 
-    def warning(self, event: str, **fields: object) -> None:
+    def warning(self, event: str, *, code: str, **fields: object) -> None:
         """Log an event that an operator should know about."""
-        self._record_and_log(self._bound_logger.warning, event, fields)
+        self._record_and_log(self._bound_logger.warning, event, code, fields)
 
-    def error(self, event: str, **fields: object) -> None:
+    def error(self, event: str, *, code: str, **fields: object) -> None:
         """Log a problem that an operator should fix."""
-        self._record_and_log(self._bound_logger.error, event, fields)
+        self._record_and_log(self._bound_logger.error, event, code, fields)
 
     def _record_and_log(
-        self, log: Callable[..., object], event: str, fields: dict[str, object]
+        self, log: Callable[..., object], event: str, code: str, fields: dict[str, object]
     ) -> None:
         if self._recorder is not None:
             self._recorder.record(event, **fields)
-        self._log(log, event, {**fields, "code": event_code(event)})
+        self._log(log, event, {**fields, "code": code})
 
     def _log(self, log: Callable[..., object], event: str, fields: dict[str, object]) -> None:
         try:
             if self._lost_lines:
-                notice = "log lines were lost"
-                self._bound_logger.warning(notice, lines=self._lost_lines, code=event_code(notice))
+                self._bound_logger.warning(
+                    "log lines were lost", lines=self._lost_lines, code="log_lines_dropped"
+                )
                 self._lost_lines = 0
             log(event, **fields)
         except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error

@@ -128,7 +128,7 @@ async def serve_endpoints(
     log = logger(node=node)
     metrics = _try_create_collector(directory)
     if metrics is None:
-        log.warning("no metrics", why=NO_PROMETHEUS_MESSAGE)
+        log.warning("no metrics", code="metrics_unavailable", why=NO_PROMETHEUS_MESSAGE)
     pages = NodeEndpoints(get_metrics, metrics, wait_reason, cluster.backlogs)
     server = HttpServer(
         {
@@ -169,7 +169,7 @@ async def _listen(server: HttpServer, address: str, log: NodeLog) -> AsyncIterat
     with unwrap_groups():
         async with trio.open_nursery() as nursery:
             url = await nursery.start(server.run, parse(f"http://{address}", "http"))
-            log.info("monitoring", url=url)
+            log.info("monitoring", code="monitoring", url=url)
             yield url
             nursery.cancel_scope.cancel()
 

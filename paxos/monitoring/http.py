@@ -111,7 +111,12 @@ class HttpServer:
         try:
             return await handler()
         except Exception as error:  # noqa: BLE001 - a handler must not stop the node
-            self._log.error("a page failed", path=path, why=f"{type(error).__name__}: {error}")
+            self._log.error(
+                "a page failed",
+                code="http_handler_failed",
+                path=path,
+                why=f"{type(error).__name__}: {error}",
+            )
             return Page(500, b"internal error; see the node's log\n")
 
 

@@ -28,4 +28,9 @@ def sd_notify(*lines: str) -> None:
             sock.setblocking(False)
             sock.sendto("\n".join(lines).encode(), path)
     except OSError as error:
-        logger().warning("the service manager was not told", lines=lines, why=str(error))
+        logger().warning(
+            "the service manager was not told",
+            code="systemd_notify_failed",
+            lines=lines,
+            why=str(error),
+        )

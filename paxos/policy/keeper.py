@@ -94,7 +94,12 @@ def local_settings(
         unset = {"archive", *VARIABLE_KEYS} - {*file.overrides, *(["archive"] if archive else [])}
         misspelled = find_misspelled(dict.fromkeys(SETTINGS.keys() - unset, ""), "")
         for variable, intended in misspelled.items():  # a node with a peer list has done so
-            logger().error("unknown variable", variable=variable, hint=f"did you mean {intended}?")
+            logger().error(
+                "unknown variable",
+                code="unknown_variable",
+                variable=variable,
+                hint=f"did you mean {intended}?",
+            )
     return LocalSettings(archive, names, misspelled)
 
 
@@ -129,7 +134,9 @@ class PolicyKeeper:
         self._update(Policy())
         self._described_settings = describe_settings(cluster, cluster.http(node))
         for variable, reason in cluster.ignored_variables.items():
-            self._log.error("variable ignored", variable=variable, why=reason)
+            self._log.error(
+                "variable ignored", code="variable_ignored", variable=variable, why=reason
+            )
 
     def _read_memory(self) -> PolicyMemory:
         path = self._directory / POLICY_FILE
@@ -221,7 +228,7 @@ class PolicyKeeper:
 
     def _report(self, task: str, reason: str) -> None:
         if reason != self._errors.get(task):
-            self._log.error("policy error", task=task, why=reason)
+            self._log.error("policy error", code="policy_error", task=task, why=reason)
         self._errors[task] = reason
 
     # --- background tasks ---
@@ -267,7 +274,12 @@ class PolicyKeeper:
                     await self._changed.wait()
             self._node.archiver = None
             location, retention_us = self._archive
-            self._log.info("archive changed", location=location, retention_s=retention_us // 10**6)
+            self._log.info(
+                "archive changed",
+                code="archive_changed",
+                location=location,
+                retention_s=retention_us // 10**6,
+            )
 
     def _validate(self, location: str) -> ArchiveSettings:
         """Check a location that may come from another host, which may have other packages."""
@@ -309,7 +321,11 @@ class PolicyKeeper:
                 command = policy_command(propose=rules[start : start + PROPOSAL_RULES_MAX])
                 await client.submit(POLICY_MACHINE, command)
             if rules:
-                self._log.info("policy tightened", kinds=sorted({rule.kind for rule in rules}))
+                self._log.info(
+                    "policy tightened",
+                    code="policy_tightened",
+                    kinds=sorted({rule.kind for rule in rules}),
+                )
 
     @property
     def _configuration(self) -> Configuration:

@@ -232,6 +232,7 @@ class ResultsRecorder:
             self._has_warned = True
             self._log.warning(
                 "the log replays to different results or a different state than were recorded",
+                code="replay_mismatch",
                 slot=self._diverged_slot,
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
                 " command; see docs/evolution.md",
@@ -250,6 +251,7 @@ class ResultsRecorder:
             if not self._last_flush_failed:
                 self._log.warning(
                     "results cannot be recorded, so the replay check will skip them",
+                    code="results_not_recorded",
                     path=str(self._writer.path),
                     why=error.strerror or str(error),
                 )

@@ -52,4 +52,6 @@ def log_unfinished(
     if commands := describe_unfinished(entries, record, last_finished_slot(record, snapshot)):
         hint = "if the node now hangs or is killed, run `paxos doctor` on this machine"
         with recording_to(None):  # a start that is refused must leave the directory unchanged
-            logger(node=node).info("unfinished commands", commands=commands, hint=hint)
+            logger(node=node).info(
+                "unfinished commands", code="unfinished_commands", commands=commands, hint=hint
+            )

@@ -64,7 +64,9 @@ class VoteFile:
         body = data[: _LAYOUT.size]
         if len(body) < _LAYOUT.size or not body.startswith(MAGIC) or data != _add_checksum(body):
             self._log.warning(
-                "vote corrupt: earlier results do not bind this node", path=str(self._path)
+                "vote corrupt: earlier results do not bind this node",
+                code="vote_corrupt",
+                path=str(self._path),
             )
             return VoteRecord()
         _, owner, epoch, *digests, disputed_slot, answered_through = _LAYOUT.unpack(body)
@@ -106,7 +108,9 @@ class VoteFile:
     def _report(self, error: OSError) -> None:
         if not self._has_failed:
             self._has_failed = True
-            self._log.error("vote not recorded", path=str(self._path), why=str(error))
+            self._log.error(
+                "vote not recorded", code="vote_not_recorded", path=str(self._path), why=str(error)
+            )
 
 
 def make_confirmation_setup(

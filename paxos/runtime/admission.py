@@ -148,7 +148,13 @@ class ConnectionLimits:
         if evicted is not None:
             reason = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
             now = trio.current_time()
-            self._log_limiter.warn("connection refused", reason, now, remote=evicted.channel.remote)
+            self._log_limiter.warn(
+                "connection refused",
+                reason,
+                now,
+                code="connection_refused",
+                remote=evicted.channel.remote,
+            )
             self._drop_connection(evicted, reason)
 
     def add_client(self, connection: Connection) -> None:
@@ -191,7 +197,9 @@ class ConnectionLimits:
         if evicted is not None:
             reason = "evicted at the connection limit: its address or name has the most connections"
             remote = evicted.channel.remote
-            self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
+            self._log_limiter.warn(
+                "client cut off", reason, trio.current_time(), code="client_evicted", remote=remote
+            )
             self._drop_connection(evicted, reason)
             return None
         node = self._node
@@ -253,7 +261,9 @@ class ConnectionLimits:
     def _reject_frame(self, connection: Connection, reason: str) -> None:
         self.bad_frames += 1
         remote = connection.channel.remote
-        self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
+        self._log_limiter.warn(
+            "client cut off", reason, trio.current_time(), code="client_evicted", remote=remote
+        )
         self._drop_connection(connection, reason)
 
     def _limit_send_buffers(self) -> None:
@@ -272,7 +282,9 @@ class ConnectionLimits:
                 reason = "clients of this address or name do not read their responses"
                 remote = slowest_client.channel.remote
                 fields = {"remote": remote, "unsent_bytes": size}
-                self._log_limiter.warn("client cut off", reason, trio.current_time(), **fields)
+                self._log_limiter.warn(
+                    "client cut off", reason, trio.current_time(), code="client_evicted", **fields
+                )
                 self._drop_connection(slowest_client, reason)
 
 
@@ -496,11 +508,17 @@ class HandshakeHandler:
         if reason.startswith(handshake.ROLLBACK_PREFIX):
             self.peer_errors[peer.node] = reason
             self._emit(PeerRollback(peer))
-            self._log.error("peer went back", peer=peer.node, why=reason)
+            self._log.error("peer went back", code="peer_rolled_back", peer=peer.node, why=reason)
 
     def _refuse(self, connection: Connection, reason: str) -> bool:
         now = trio.current_time()
-        self._log_limiter.warn("connection refused", reason, now, remote=connection.channel.remote)
+        self._log_limiter.warn(
+            "connection refused",
+            reason,
+            now,
+            code="connection_refused",
+            remote=connection.channel.remote,
+        )
         try:
             connection.channel.send_nowait([handshake.encode(Rejected(reason))])
         except ChannelClosed:
@@ -542,7 +560,9 @@ class HandshakeHandler:
         if find_fatal_mismatches(settings, self._welcome.settings):
             connection.feature = min(connection.feature, FEATURE_ROLLBACK_DETECTION - 1)
         if text != previous:
-            self._log.warning("settings differ", peer=peer.node, what=text)
+            self._log.warning(
+                "settings differ", code="settings_mismatch", peer=peer.node, what=text
+            )
         return mismatches
 
     def has_same_code(self, settings: str) -> bool:

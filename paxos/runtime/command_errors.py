@@ -58,7 +58,9 @@ class CommandErrorLogger:
         error. The others log a warning, so that an error tracker gets no old error again.
         """
         if isinstance(error, NotAllowed):
-            self._log_limiter.warn("refused", str(error), time.monotonic(), slot=slot)
+            self._log_limiter.warn(
+                "refused", str(error), time.monotonic(), code="access_denied", slot=slot
+            )
             return
         if isinstance(error, MemoryError):  # its frames hold whatever the read has allocated
             traceback.clear_frames(error.__traceback__)
@@ -73,6 +75,7 @@ class CommandErrorLogger:
             "state machine raised: a query or watch ran out of memory, on this replica only"
             if isinstance(error, MemoryError)  # in a command, it stops the node instead
             else "state machine raised: a command that did so failed, on every replica",
+            code="state_machine_raised",
             machine=machine,
             slot=slot,
             exception=_format_traceback(error),
@@ -82,7 +85,9 @@ class CommandErrorLogger:
         """Log each timer that has begun to fail since the last call."""
         for machine, reason in errors.items():
             if machine not in self._timer_errors:
-                self._log_limiter.warn("timer fails", reason, time.monotonic(), machine=machine)
+                self._log_limiter.warn(
+                    "timer fails", reason, time.monotonic(), code="timer_failed", machine=machine
+                )
         self._timer_errors = errors
 
     def log_divergence(
@@ -101,6 +106,7 @@ class CommandErrorLogger:
             if self._differences.get(voter) != difference:
                 self._log.error(
                     "a command gave other results",
+                    code="result_diverged",
                     other=voter.node,
                     **difference_fields(difference),
                 )
@@ -111,6 +117,7 @@ class CommandErrorLogger:
             if self._diverged_slots.get(voter) != slot:
                 self._log.error(
                     "states differ: the same commands gave other results",
+                    code="state_diverged",
                     other=voter.node,
                     slot=slot,
                     hint="check that state machines are deterministic and the same on both nodes",

@@ -113,8 +113,8 @@ class DiskSpaceManager:
 
     def _set_disk_full(self, full: bool, reason: str) -> None:
         if full and not self.full:
-            self._log.error("disk full", why=reason)
+            self._log.error("disk full", code="disk_full", why=reason)
         elif self.full and not full:
-            self._log.info("disk has room again")
+            self._log.info("disk has room again", code="disk_space_recovered")
         self.full = full
         self._on_change()

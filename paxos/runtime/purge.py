@@ -130,11 +130,11 @@ class Purger:
                 await self._purge(self._storage, slot)
             except (StorageFull, OSError) as error:
                 self._wait_reason = f"a retry after this error: {error}"
-                self._log.error("purge failed", slot=slot, why=str(error))
+                self._log.error("purge failed", code="purge_failed", slot=slot, why=str(error))
                 await trio.sleep(RETRY_INTERVAL_S)
             else:
                 self._wait_reason, self._needed_slot = "", 0
-                self._log.info("purge finished", slot=slot)
+                self._log.info("purge finished", code="purge_finished", slot=slot)
             self._wakeup = trio.Event()
 
     async def _purge(self, storage: Purgeable, slot: Slot) -> None:

@@ -147,7 +147,7 @@ class RemovalWatcher:
         if previous is not None and (previous.settled or not removal.settled):
             return
         self.removal = removal
-        self._log.warning(str(removal), configuration=removal.version)
+        self._log.warning(str(removal), code="node_removed", configuration=removal.version)
         if removal.settled:
             self._removal_complete.set()
 

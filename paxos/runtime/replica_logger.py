@@ -43,7 +43,9 @@ class ReplicaLogger:
                 self._totals.leader_changes += bool(self._last_leader)
                 self._last_leader = leader
             ballot = self._replica.status(now).ballot
-            self._log.info("leader changed", leader=leader, ballot=str(ballot))
+            self._log.info(
+                "leader changed", code="leader_changed", leader=leader, ballot=str(ballot)
+            )
 
     def log_role_changes(self) -> None:
         """Remove and log the replica's campaigns and step-downs."""
@@ -51,16 +53,24 @@ class ReplicaLogger:
             is_campaign, ballot, reason = self._replica.role_changes.popleft()
             if is_campaign:
                 self._proposals.on_campaign()
-                self._log.info("campaign started", ballot=str(ballot), why=reason)
+                self._log.info(
+                    "campaign started", code="campaign_started", ballot=str(ballot), why=reason
+                )
             else:
-                self._log.info("stepped down", ballot=str(ballot), why=reason)
+                self._log.info("stepped down", code="stepped_down", ballot=str(ballot), why=reason)
 
     def log_machine_changes(self) -> None:
         """Log the state machines' new versions, and the errors of their timers."""
         for name, (entry, slot) in self._replica.executor.versions.active.items():
             if name != ROSTER_NAME and self._logged_versions.get(name) != entry.version:
                 self._logged_versions[name] = entry.version
-                self._log.info("machine version", machine=name, version=entry.version, slot=slot)
+                self._log.info(
+                    "machine version",
+                    code="machine_version",
+                    machine=name,
+                    version=entry.version,
+                    slot=slot,
+                )
         self.check_timers()
 
     def check_timers(self) -> None:
@@ -82,11 +92,17 @@ class ReplicaLogger:
         self._hold = hold
         if votes.outvoted_at:
             hint = "this node still votes on the log; `paxos status` shows how it can rejoin"
-            self._log.error("results outvoted", after_slot=votes.through, hint=hint)
+            self._log.error(
+                "results outvoted", code="results_outvoted", after_slot=votes.through, hint=hint
+            )
         elif refusal:
-            self._log.error("state machines held", why=refusal)
+            self._log.error("state machines held", code="state_machines_held", why=refusal)
         else:
-            self._log.info("state machines resumed", confirmed_through=votes.through)
+            self._log.info(
+                "state machines resumed",
+                code="state_machines_resumed",
+                confirmed_through=votes.through,
+            )
 
     def describe_first_divergence(self, node: NodeId) -> str:
         """Describe the first command whose result on ``node`` differed from a peer's, if known."""

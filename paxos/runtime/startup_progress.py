@@ -40,7 +40,7 @@ class StartupProgress:
         done = 0
         for part in snapshot.parts():
             done += len(part.chunk)
-            self._report("restoring the snapshot", done, size)
+            self._report("restoring the snapshot", done, size, code="snapshot_restoring")
             yield part
 
     def on_replayed(self, slot: Slot) -> None:
@@ -49,10 +49,13 @@ class StartupProgress:
             self._replay_started_at = time.monotonic()
         self.replay_s = time.monotonic() - self._replay_started_at
         self._report(
-            "replaying the log", slot - self._first_slot, self._last_slot - self._first_slot
+            "replaying the log",
+            slot - self._first_slot,
+            self._last_slot - self._first_slot,
+            code="log_replaying",
         )
 
-    def _report(self, step: str, done: int, total: int) -> None:
+    def _report(self, step: str, done: int, total: int, *, code: str) -> None:
         if (now := time.monotonic()) >= self._next_report_at:
             self._next_report_at = now + INTERVAL_S
-            self._log.info(step, percent=100 * done // total)
+            self._log.info(step, code=code, percent=100 * done // total)

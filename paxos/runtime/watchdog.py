@@ -130,7 +130,13 @@ class Watchdog:
             self._set_call(call)
         self._polls += 1
         if self._polls == REPORT_POLLS:
-            self._report(HANG_EVENT, call, "has not returned", for_s=self._polls * POLL_INTERVAL_S)
+            self._report(
+                HANG_EVENT,
+                call,
+                "has not returned",
+                code="call_hangs",
+                for_s=self._polls * POLL_INTERVAL_S,
+            )
         is_request = call.kind in ("command", "timer", "query")
         if self._polls >= (HUNG_POLLS if is_request else LONG_WORK_HUNG_POLLS):
             self._hung_activity = previous
@@ -138,7 +144,9 @@ class Watchdog:
     def _set_call(self, call: RunningCall | None) -> None:
         if self._call is not None and self._polls >= REPORT_POLLS:
             seconds = self._polls * POLL_INTERVAL_S
-            self._log.warning(RETURN_EVENT, call=self._call.function, for_s=seconds)
+            self._log.warning(
+                RETURN_EVENT, code="call_returned", call=self._call.function, for_s=seconds
+            )
         self._call, self._polls, self._hung_activity = call, 0, None
 
     def _report_memory_error(self, error: MemoryError) -> None:
@@ -146,10 +154,14 @@ class Watchdog:
         traceback.clear_frames(error.__traceback__)  # they may hold the memory that logging needs
         if call.kind:
             # A failed start reaches the program only as this exception, whatever its logging.
-            error.add_note(self._report(OUT_OF_MEMORY_EVENT, call, "ran out of memory"))
+            error.add_note(
+                self._report(OUT_OF_MEMORY_EVENT, call, "ran out of memory", code="out_of_memory")
+            )
             error.add_note(_REMEDIES[call.kind])
 
-    def _report(self, event: str, call: RunningCall, outcome: str, **fields: object) -> str:
+    def _report(
+        self, event: str, call: RunningCall, outcome: str, *, code: str, **fields: object
+    ) -> str:
         """Log an event, and return its summary."""
         slot = 0 if call.kind in ("query", "") else call.slot or self._get_slot()
         kind = {"": "call", "rehearsal": "rehearsal of the migration"}.get(call.kind, call.kind)
@@ -158,5 +170,7 @@ class Watchdog:
         details = {"slot": slot, "command": call.command, "line": call.line}
         fields |= {name: value for name, value in details.items() if value}
         remedy = _REMEDIES[call.kind]
-        self._log.error(event, call=call.function, problem=summary, **fields, remedy=remedy)
+        self._log.error(
+            event, code=code, call=call.function, problem=summary, **fields, remedy=remedy
+        )
         return summary

@@ -242,7 +242,12 @@ class Credentials:
             from paxos.logging.setup import logger  # lazy, for faster client startup
 
             own = self._identity(self._tls_contexts.value.certificate)
-            logger().info("certificates read again", own=str(own), ends=format_date(own.ends))
+            logger().info(
+                "certificates read again",
+                code="certificates_reloaded",
+                own=str(own),
+                ends=format_date(own.ends),
+            )
 
     @property
     def _trusted_cas(self) -> tuple[bytes, ...]:

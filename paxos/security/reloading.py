@@ -46,7 +46,11 @@ class ReloadableValue(Generic[T]):
             if str(error) != self._error:
                 from paxos.logging.setup import logger  # lazy, for faster client startup
 
-                logger().error("new certificates cannot be used, the old ones stay", why=str(error))
+                logger().error(
+                    "new certificates cannot be used, the old ones stay",
+                    code="certificate_reload_failed",
+                    why=str(error),
+                )
             self._error = str(error)
             return False
         self._fingerprints, self._error = versions, ""

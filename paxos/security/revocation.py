@@ -136,6 +136,7 @@ def _warn_revocation_ignored(serial: str, reason: str) -> None:
 
     logger().warning(
         "certificate with a revoked serial number stays valid",
+        code="revocation_ignored",
         serial=serial,
         why=reason,
         advice=f"to revoke it, add the output of {_OPENSSL_COMMAND} to the revocation list",

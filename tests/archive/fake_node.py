@@ -118,5 +118,5 @@ class FakeNode:
         slot, time = len(self.cluster.log), self.view().moment.time
         return lambda: (FileInfo(slot, 0, time, time, time), [b"state"])
 
-    def log(self, level: str, event: str, **fields: object) -> None:
+    def log(self, level: str, event: str, *, code: str, **fields: object) -> None:
         self.events.append((event, fields))

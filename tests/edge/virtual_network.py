@@ -280,7 +280,7 @@ class Edge(MachineHost):
         log = SimpleNamespace(
             info=lambda *_, **__: None,
             warning=lambda *_, **__: None,
-            error=lambda text, why: self.errors.append(why),
+            error=lambda text, code, why: self.errors.append(why),
         )
         relay = self.relay
         local: Any = FakeClient(self, None, self._rng)

@@ -28,7 +28,7 @@ def structlog_as_it_was() -> Iterator[None]:
 def test_logger_with_a_log_handler_prints_nothing_itself(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    log_setup.logger(node=1).error("disk full", why="test")
+    log_setup.logger(node=1).error("disk full", code="disk_full", why="test")
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
 
@@ -37,12 +37,12 @@ def test_unconfigured_logger_forwards_to_standard_logging(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     log = log_setup.logger(node=1)
-    log.info("not shown", leader=2)
+    log.info("not shown", code="not_shown", leader=2)
     caplog.set_level("INFO", "paxos")
-    log.info("leader changed 100 %s", leader=2)
-    log.warning("disk full", why="no\nroom")
+    log.info("leader changed 100 %s", code="leader_changed", leader=2)
+    log.warning("disk full", code="disk_full", why="no\nroom")
     assert [(each.levelname, each.getMessage()) for each in caplog.records] == [
-        ("INFO", "leader changed 100 %s: node=1 leader=2 code=leader_changed_100_s"),
+        ("INFO", "leader changed 100 %s: node=1 leader=2 code=leader_changed"),
         ("WARNING", "disk full: node=1 why=no\\nroom code=disk_full"),
     ]
 
@@ -51,7 +51,7 @@ def test_json_logger_prints_one_object_per_event() -> None:
     stream = io.StringIO()
     log_setup.configure("json", stream=stream)
     log = log_setup.logger(node=1)
-    log.info("leader changed", leader=2)
+    log.info("leader changed", code="leader_changed", leader=2)
     log.debug("not shown")
     (line,) = stream.getvalue().splitlines()
     event = json.loads(line)
@@ -60,24 +60,17 @@ def test_json_logger_prints_one_object_per_event() -> None:
     assert event == {"event": "leader changed", "leader": 2, "level": "info", "node": 1}
 
 
-@pytest.mark.parametrize(
-    ("event", "code"),
-    [
-        ("stood still", "process_stalled"),
-        ("removed from the cluster by configuration 7", "node_removed"),
-        ("NOT ENCRYPTED: any client can read", "not_encrypted"),
-    ],
-)
-def test_event_keeps_its_name_and_has_a_code(event: str, code: str) -> None:
+def test_event_keeps_its_name_and_has_a_code() -> None:
+    event, code = "stood still", "process_stalled"
     with structlog.testing.capture_logs() as captured:
-        log_setup.logger().warning(event)
-    for line in (captured[0], json.loads(log_setup.format_log_line("json", event))):
+        log_setup.logger().warning(event, code=code)
+    for line in (captured[0], json.loads(log_setup.format_log_line("json", event, code=code))):
         assert (line["event"], line["code"]) == (event, code)
 
 
 def test_console_logger_writes_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     log_setup.configure("console")
-    log_setup.logger(node=1).warning("disk full", why="no room")
+    log_setup.logger(node=1).warning("disk full", code="disk_full", why="no room")
     captured = capsys.readouterr()
     assert captured.out == ""
     assert "disk full" in captured.err
@@ -116,31 +109,35 @@ def test_failing_log_stream_counts_lost_lines_without_raising():
     stream = FullDisk()
     log_setup.configure("json", stream=stream)
     log = log_setup.logger(node=1)
-    log.info("leader changed", leader=2)
-    log.warning("disk full")
+    log.info("leader changed", code="leader_changed", leader=2)
+    log.warning("disk full", code="disk_full")
     stream.full = False
-    log.info("leader changed", leader=3)
+    log.info("leader changed", code="leader_changed", leader=3)
     lost, told = (json.loads(line) for line in stream.getvalue().splitlines())
     assert (lost["event"], lost["lines"]) == ("log lines were lost", 2)
     assert lost["code"] == "log_lines_dropped"
     assert told["leader"] == 3
     stream.close()
-    log.info("to a closed file")
+    log.info("to a closed file", code="to_a_closed_file")
 
 
 def test_console_logger_escapes_control_characters():
     stream = io.StringIO()
     log_setup.configure("console", stream=stream)
-    log_setup.logger(node=1).warning("connection refused", why="\x1b]0;title\x07\nforged [error]")
+    log_setup.logger(node=1).warning(
+        "connection refused", code="connection_refused", why="\x1b]0;title\x07\nforged [error]"
+    )
     assert r"why='\x1b]0;title\x07\nforged [error]'" in stream.getvalue().replace("\\\\", "\\")
     assert stream.getvalue().count("\n") == 1
 
 
 def test_log_line_matches_the_logger_format():
-    told = json.loads(log_setup.format_log_line("json", "log lines were lost", lines=2))
+    told = json.loads(
+        log_setup.format_log_line("json", "log lines were lost", code="log_lines_dropped", lines=2)
+    )
     assert (told["event"], told["level"], told["lines"]) == ("log lines were lost", "warning", 2)
     assert "log lines were lost" in log_setup.format_log_line(
-        "console", "log lines were lost", lines=2
+        "console", "log lines were lost", code="log_lines_dropped", lines=2
     )
 
 

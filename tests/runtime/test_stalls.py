@@ -27,7 +27,7 @@ class Process:
         monkeypatch.setattr(stalls, "time", clocks)
         self.monitor = StallMonitor(self, DEFAULT_TIMING)
 
-    def warning(self, event, **fields):
+    def warning(self, event, *, code, **fields):
         self.events.append((event, fields))
 
     error = warning

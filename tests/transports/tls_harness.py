@@ -25,7 +25,7 @@ class RecordedRejections:
         self.told: list[str] = []
         self._changed = trio.Event()
 
-    def warn(self, event: str, why: str, _now: float, *, remote: str) -> None:
+    def warn(self, event: str, why: str, _now: float, *, code: str, remote: str) -> None:
         assert event == "connection refused"
         assert remote.startswith("127.0.0.")
         self.told.append(why)

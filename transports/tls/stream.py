@@ -70,6 +70,7 @@ async def _monitor_listener(credentials: Credentials, url: str) -> None:
     if credentials.lets_in_plain:
         logger().warning(
             "NOT ONLY ENCRYPTED: this port lets in plain connections, too",
+            code="plaintext_allowed",
             url=url,
             advice="once all nodes have certificates, remove `plain = true` from [tls]",
         )
@@ -89,7 +90,7 @@ async def monitor_certificates(credentials: Credentials) -> None:
         text = expiry_warning(credentials.own, time.time())
         if text and trio.current_time() >= warn_at:
             warn_at = trio.current_time() + EXPIRY_WARNING_INTERVAL_S
-            logger().warning("certificate ends soon", what=text)
+            logger().warning("certificate ends soon", code="certificate_expiring", what=text)
         await trio.sleep(CERT_CHECK_INTERVAL_S)
 
 

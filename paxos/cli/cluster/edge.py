@@ -194,7 +194,7 @@ def edge(
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
         lambda lines, reason: log_setup.format_log_line(
-            log_format, "log lines were lost", lines=lines, why=reason
+            log_format, "log lines were lost", code="log_lines_dropped", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
@@ -248,6 +248,7 @@ def _warn_if_exposed(listen: str, relay_listen: str) -> None:
         if is_exposed_without_tls(url):
             log_setup.logger().warning(
                 f"NOT ENCRYPTED: any client that reaches this port can {exposed_access}",
+                code="not_encrypted",
                 url=url,
                 advice="listen on loopback, or restrict the port with a firewall or a VPN",
             )

@@ -124,7 +124,7 @@ def gateway(
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
         lambda lines, reason: log_setup.format_log_line(
-            log_format, "log lines were lost", lines=lines, why=reason
+            log_format, "log lines were lost", code="log_lines_dropped", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
@@ -172,6 +172,7 @@ def _warn_if_exposed(url: str) -> None:
     if is_exposed_without_tls(url.replace("http://", "tcp://")):
         log_setup.logger().warning(
             "NOT ENCRYPTED: any client that reaches this port can read and change every key",
+            code="not_encrypted",
             url=url,
             advice="listen on loopback, or enable TLS on the cluster; see docs/etcd.md",
         )

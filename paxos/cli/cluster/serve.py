@@ -259,7 +259,7 @@ def serve(
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
         lambda lines, reason: log_setup.format_log_line(
-            log_format, "log lines were lost", lines=lines, why=reason
+            log_format, "log lines were lost", code="log_lines_dropped", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
@@ -336,7 +336,7 @@ async def _serve_until_stopped(run: NodeRunner) -> None:
 async def stop_on_signal(signals: Any, cancel_scope: trio.CancelScope) -> None:
     """Cancel ``cancel_scope`` on a signal, and force an exit after ``STOP_TIMEOUT_S``."""
     async for number in signals:
-        log_setup.logger().info("stopping", signal=signal.Signals(number).name)
+        log_setup.logger().info("stopping", code="stopping", signal=signal.Signals(number).name)
         signal.signal(signal.SIGALRM, _force_exit)
         signal.setitimer(signal.ITIMER_REAL, STOP_TIMEOUT_S)
         cancel_scope.cancel()
@@ -363,6 +363,7 @@ def warn_if_exposed(url: str) -> None:
         log_setup.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
+            code="not_encrypted",
             url=url,
             advice="use `paxos cert init --shared` or `paxos init --secure` for a new cluster, or "
             "`paxos cert init` to add certificates to this one; see docs/cluster-files.md",

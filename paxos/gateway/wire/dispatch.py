@@ -116,7 +116,13 @@ def _to_rpc_error(exchange: Exchange, exception: Exception) -> RpcError:
         return first
     trace = "".join(traceback.format_exception(exception)).rstrip()
     remote = exchange.context.connection.remote
-    logger().error("call failed", method=exchange.path, remote=remote, exception=trace)
+    logger().error(
+        "call failed",
+        code="rpc_internal_error",
+        method=exchange.path,
+        remote=remote,
+        exception=trace,
+    )
     return RpcError(StatusCode.INTERNAL, "internal error in the gateway; see its log")
 
 

@@ -25,7 +25,9 @@ def open_cache(storage: Storage, name: SnapshotName) -> SnapshotCache | None:
         try:
             yield from storage.snapshot_caches.read(name, machine)
         except CacheUnusable as error:
-            logger(node=storage.identity.node).info("index cache not used", why=str(error))
+            logger(node=storage.identity.node).info(
+                "index cache not used", code="index_cache_not_used", why=str(error)
+            )
 
     return SnapshotCache({}, read)
 
@@ -42,4 +44,6 @@ async def save_cache(
                     storage.snapshot_caches.write, name, machine, chunks, is_next
                 )
             except CacheUnusable as error:
-                logger(node=storage.identity.node).warning("index cache not saved", why=str(error))
+                logger(node=storage.identity.node).warning(
+                    "index cache not saved", code="index_cache_not_saved", why=str(error)
+                )

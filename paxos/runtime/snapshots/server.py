@@ -188,8 +188,12 @@ class SnapshotServer:
         try:
             return await trio.to_thread.run_sync(self._storage.read_snapshot, name, offset, length)
         except LookupError:
-            self._log.info("snapshot asked for is gone", through=name.through)
+            self._log.info(
+                "snapshot asked for is gone", code="snapshot_not_found", through=name.through
+            )
         except DataDamaged as error:
-            self._log.error("snapshot damaged", through=name.through, why=str(error))
+            self._log.error(
+                "snapshot damaged", code="snapshot_corrupt", through=name.through, why=str(error)
+            )
             self._emit(SnapshotSpoilt(name))
         return b""

@@ -152,7 +152,7 @@ class SnapshotSaver:
     async def _save(self, snapshot: Snapshot) -> Event:
         through = snapshot.head.through
         started_at = trio.current_time()
-        self._log.info("snapshot begins", through=through)
+        self._log.info("snapshot begins", code="snapshot_started", through=through)
         writer: SnapshotWriter | None = None
         try:
             writer = await trio.to_thread.run_sync(self._storage.begin_snapshot, through)
@@ -167,7 +167,12 @@ class SnapshotSaver:
             name = await trio.to_thread.run_sync(writer.finish)
         except (StorageFull, _SerializationError) as error:
             self.last_error = str(error)
-            self._log.error("snapshot not saved", through=through, why=self.last_error)
+            self._log.error(
+                "snapshot not saved",
+                code="snapshot_not_saved",
+                through=through,
+                why=self.last_error,
+            )
             if writer is not None:
                 await trio.to_thread.run_sync(writer.abandon)
             return SnapshotNotSaved(through)
@@ -177,7 +182,13 @@ class SnapshotSaver:
             raise
         self.last_error = ""
         elapsed_s = round(trio.current_time() - started_at, 3)
-        self._log.info("snapshot saved", through=through, size=name.size, took_s=elapsed_s)
+        self._log.info(
+            "snapshot saved",
+            code="snapshot_saved",
+            through=through,
+            size=name.size,
+            took_s=elapsed_s,
+        )
         return SnapshotSaved(name)
 
     async def _serialize_next_chunk(self, pieces: Iterator[bytes]) -> bytes | None:
@@ -358,7 +369,12 @@ class SnapshotFetcher:
         name = download.name
         self.last_error = download.validation_error()
         if self.last_error:
-            self._log.error("fetched snapshot spoilt", through=name.through, why=self.last_error)
+            self._log.error(
+                "fetched snapshot spoilt",
+                code="fetched_snapshot_corrupt",
+                through=name.through,
+                why=self.last_error,
+            )
             self._abort_download()
             self._emit(SnapshotSpoilt(name))
             return
@@ -370,10 +386,17 @@ class SnapshotFetcher:
         except (LookupError, DataDamaged) as error:
             # Newer local snapshots have superseded it, or the disk has corrupted it.
             self.last_error = str(error)
-            self._log.error("fetched snapshot is gone", through=name.through, why=self.last_error)
+            self._log.error(
+                "fetched snapshot is gone",
+                code="fetched_snapshot_missing",
+                through=name.through,
+                why=self.last_error,
+            )
             self._emit(SnapshotSpoilt(name))
             return
-        self._log.info("snapshot fetched", through=name.through, size=name.size)
+        self._log.info(
+            "snapshot fetched", code="snapshot_fetched", through=name.through, size=name.size
+        )
         restored = await self._restore(snapshot) if name.size > INLINE_RESTORE_BYTES_MAX else None
         self._emit(SnapshotFetched(name, snapshot, restored))
 
@@ -392,13 +415,22 @@ class SnapshotFetcher:
             await trio.to_thread.run_sync(executor.restore, snapshot._replace(parts=parts))
         except (PaxosError, LookupError) as error:
             # If the replica still needs this snapshot, it restores it and stops with this error.
-            self._log.warning("the fetched snapshot could not be restored", why=str(error))
+            self._log.warning(
+                "the fetched snapshot could not be restored",
+                code="snapshot_restore_failed",
+                why=str(error),
+            )
             return None
         return executor
 
     async def _on_disk_full(self, name: SnapshotName, reason: str) -> None:
         self.last_error = reason
-        self._log.error("no room for a fetched snapshot", through=name.through, why=reason)
+        self._log.error(
+            "no room for a fetched snapshot",
+            code="snapshot_disk_full",
+            through=name.through,
+            why=reason,
+        )
         self._abort_download()
         # The replica restarts the download immediately, so delay the event to limit retries.
         await trio.sleep(self._retry_interval_s)
