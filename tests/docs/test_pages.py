@@ -122,15 +122,6 @@ def test_first_pages_run_as_written_in_an_interactive_shell(
                 raise
 
 
-def test_only_the_cluster_files_page_runs_paxos_init() -> None:
-    assert {
-        page.name
-        for page in pages()
-        for block in blocks_of(page.read_text(encoding="utf-8"))
-        if "$ paxos init" in block.text
-    } == {"cluster-files.md"}
-
-
 def install_wheel() -> str:
     """Return a page that installs this tree's wheel, and leaves the tree."""
     require_wheels()

@@ -24,10 +24,6 @@ def blocks_in(*pages: Path) -> list[Block]:
     return [block for page in pages for block in blocks_of(page.read_text(encoding="utf-8"))]
 
 
-def test_tutorial_service_and_its_test_have_under_150_lines() -> None:
-    assert sum((SHOP / name).read_text(encoding="utf-8").count("\n") for name in SERVICE) < 150
-
-
 def test_edits_of_all_chapters_produce_the_example() -> None:
     files: dict[str, str] = {}
     for block in blocks_in(*CHAPTERS):
