@@ -56,8 +56,9 @@ from jepsen_like.harness.warm_up import WARM_UP_COMMAND_COUNT, plan_warm_up
 from paxos.core.state_machine import StateMachine, Watchable, supported_versions
 from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import at_newest
-from paxos.testing.typed_requests import Request, command_schemas, encode_request, has_timers
+from paxos.testing.typed_requests import Request, encode_request, has_timers
 from statemachines import typed
+from statemachines.typed.interface import command_schemas
 
 TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
 """The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""

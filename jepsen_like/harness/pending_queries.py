@@ -20,10 +20,10 @@ from paxos.core.state_machine import StateMachine, Watchable, request_name, supp
 from paxos.testing.typed_requests import (
     are_results_equivalent,
     is_known_request,
-    pretend_version,
     uses_pending_field,
 )
 from statemachines import typed
+from statemachines.typed.interface import pretend_version
 
 VERSION_PARAMETER = "`def answer(self, state, *, version: int = 1)`"
 

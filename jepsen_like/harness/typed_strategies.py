@@ -24,11 +24,12 @@ from hypothesis import strategies as st
 
 from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import PayloadStrategies
-from paxos.testing.typed_requests import command_schemas, encode_request, request_classes
+from paxos.testing.typed_requests import encode_request
 from statemachines import typed
 from statemachines.typed.codec.arms import schema_content, schema_kind
 from statemachines.typed.codec.serialization import form_of, unwrap_annotation
 from statemachines.typed.codec.text_values import text_codec
+from statemachines.typed.interface import command_schemas, request_classes
 from statemachines.typed.values.names import (
     declared_fields,
     is_record,

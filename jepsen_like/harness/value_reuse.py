@@ -25,9 +25,10 @@ from jepsen_like.harness.initial_data import has_initial_data
 from jepsen_like.harness.machine_calls import Factory, call
 from jepsen_like.harness.scenario import Ask, Read, Scenario, Step, Watch
 from paxos.testing.state_machine_suite import stamp_for, stamps
-from paxos.testing.typed_requests import decode_result, encode_request, request_classes
+from paxos.testing.typed_requests import decode_result, encode_request
 from statemachines import typed
 from statemachines.typed.indexes.index import find_indexes
+from statemachines.typed.interface import request_classes
 from statemachines.typed.requests.base import decode_request
 from statemachines.typed.values.names import DeclaredField, declared_fields, is_record
 

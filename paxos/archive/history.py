@@ -38,8 +38,7 @@ from statemachines import typed
 from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
-from statemachines.typed.requests.base import decode_request_result
-from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR
+from statemachines.typed.interface import ERROR_CLASS_SEPARATOR, decode_request_result, read_state
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -196,8 +195,8 @@ class History:
         found: list[LoggedCommand] = []
 
         def holds() -> bool:
-            if isinstance(instance, typed.Machine):  # unlike ``state``, this copies nothing
-                return instance._store.read(lambda state: bool(predicate(state)))
+            if isinstance(instance, typed.Machine):
+                return read_state(instance, lambda state: bool(predicate(state)))
             return bool(predicate(_view(instance)))
 
         def on_batch() -> None:

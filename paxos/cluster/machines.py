@@ -123,9 +123,7 @@ def _create(factory: MachineFactory) -> StateMachine:
     machine = factory()
     opener = OPENER_CONTEXT.get()
     if opener is not None and hasattr(machine, "_take_decimal_settings"):
-        from statemachines.typed.values.decimal_context import (
-            settings_of,  # lazy: only for typed machines
-        )
+        from statemachines.typed.interface import settings_of  # lazy: only for typed machines
 
         if settings_of(opener) != settings_of(Context()):
             with localcontext(opener):

@@ -32,7 +32,7 @@ from paxos.replay.unfinished import log_unfinished
 from paxos.runtime.watchdog import Watchdog
 from paxos.storage.base import Storage, StorageError
 from statemachines.typed import Machine
-from statemachines.typed.checks.findings import EXEMPTION_COMMENT
+from statemachines.typed.interface import EXEMPTION_COMMENT, checks_determinism, index_findings
 
 
 async def open_validated_storage(
@@ -99,9 +99,9 @@ def describe_run(cluster: ClusterFile, machines: Mapping[str, StateMachine]) -> 
 def _count_findings(machine: StateMachine) -> FindingCounts | None:
     if not isinstance(machine, Machine):
         return {}
-    if not machine._checks_determinism:
+    if not checks_determinism(machine):
         return None
-    return {key: len(texts) for key, texts in machine._generations[-1].index_findings().items()}
+    return {key: len(texts) for key, texts in index_findings(machine).items()}
 
 
 async def check_determinism(
@@ -125,7 +125,7 @@ async def _check_findings(
         )
     new = [
         text
-        for key, texts in machine._generations[-1].index_findings().items()
+        for key, texts in index_findings(machine).items()
         if accepted is not None and len(texts) > accepted.get(key, 0)
         for text in texts
     ]

@@ -30,9 +30,8 @@ from paxos.core.state_machine import (
 )
 from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
-from statemachines.typed import active_schema
-from statemachines.typed.conversion import convert_snapshot
-from statemachines.typed.values.encoding import Mismatch
+from statemachines.typed import Machine
+from statemachines.typed.interface import Mismatch, active_schema, convert_snapshot, last_migration
 
 
 class StateUnusable(Exception):
@@ -43,8 +42,8 @@ def last_migrations(machines: Mapping[str, Any]) -> dict[str, int]:
     """Return the last version that a migration leads to, for each state machine."""
     versions = {}
     for name, machine in machines.items():
-        if (generations := getattr(machine, "_generations", None)) is not None:
-            versions[name] = max((n for each in generations for n in each._migrations), default=0)
+        if isinstance(machine, Machine):
+            versions[name] = last_migration(machine)
         else:
             versions[name] = supported_versions(machine)[1] if hasattr(machine, "migrate") else 0
     return versions

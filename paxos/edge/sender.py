@@ -43,9 +43,7 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.config_copy.send_queue import UPLOADED_BY_COPY, entry_size
-from statemachines.typed.requests import marks
-from statemachines.typed.requests.base import NOT_KNOWN
-from statemachines.typed.sending import describe_command, describe_outcome
+from statemachines.typed.interface import NOT_KNOWN, describe_command, describe_outcome, marks
 
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
 """The backoff of a held queue. It is long because even a refused attempt takes a log entry."""

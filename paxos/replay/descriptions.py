@@ -12,10 +12,17 @@ from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, StateMachine, 
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
-from statemachines.typed.codec.defaults import DEFAULT_VALUE_MARKER
-from statemachines.typed.requests.base import decode_request, decode_request_result, parse
-from statemachines.typed.requests.idempotency import KEYED_COMMAND, KeyedCommand
-from statemachines.typed.requests.marks import SENT_COMMAND, SentCommand
+from statemachines.typed.interface import (
+    DEFAULT_VALUE_MARKER,
+    KEYED_COMMAND,
+    SENT_COMMAND,
+    KeyedCommand,
+    SentCommand,
+    command_classes,
+    decode_request,
+    decode_request_result,
+    parse,
+)
 
 OUTPUT_CHARS_MAX = 400
 """The maximum length of a decoded command or result, in characters."""
@@ -72,7 +79,7 @@ def _describe_failure(data: bytes) -> str:
 
 def decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
     """Decode a logged command, without its idempotency key or its place in an edge's queue."""
-    return decode_request(unwrap_command(command), machine._commands)
+    return decode_request(unwrap_command(command), command_classes(machine))
 
 
 def unwrap_command(command: bytes) -> bytes:

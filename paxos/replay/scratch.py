@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, cast
 
 from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
-from statemachines.typed.older_formats.plain_store import PlainStore
+from statemachines.typed.interface import copy_machine
 
 
 @contextmanager
@@ -23,15 +21,9 @@ def scratch_machines(machines: Mapping[str, StateMachine]) -> Iterator[dict[str,
     shared = {name: each for name, each in machines.items() if type(each) is not typed.Machine}
     initial = {name: list(read_snapshot(each)) for name, each in shared.items()}
     try:
-        yield {name: m if name in initial else _copy(m) for name, m in machines.items()}
+        yield {
+            name: copy_machine(m) if type(m) is typed.Machine else m for name, m in machines.items()
+        }
     finally:
         for name, chunks in initial.items():
             restore(name, machines[name], chunks)
-
-
-def _copy(machine: Any) -> StateMachine:
-    # Only the state changes in place. A deep copy would include whatever a migration refers to.
-    clone = machine._fork()
-    if isinstance(clone._store, PlainStore):  # its values may be mutable
-        clone.state = copy.deepcopy(machine.state)
-    return cast("StateMachine", clone)

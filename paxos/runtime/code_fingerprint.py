@@ -42,7 +42,7 @@ from uuid import UUID
 from paxos.core.state_machine import StateMachine
 from paxos.release import version
 from statemachines.typed import Machine
-from statemachines.typed.checks.code_walk import (
+from statemachines.typed.interface import (
     OUR_PACKAGES,
     CodeWalk,
     closure_of,

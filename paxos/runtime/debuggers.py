@@ -9,8 +9,7 @@ from types import FunctionType
 from paxos.core.state_machine import StateMachine
 from paxos.replay.record import is_built_in
 from statemachines.typed import Machine
-from statemachines.typed.checks.code_walk import codes_of
-from statemachines.typed.checks.determinism import scan_code
+from statemachines.typed.interface import codes_of, scan_code, user_functions
 
 _BREAKPOINT_NAMES = frozenset({"breakpoint", "set_trace"})
 
@@ -45,11 +44,4 @@ def _find_functions(machine: StateMachine) -> Iterator[FunctionType]:
         methods = [(type(machine), name) for name in ("apply", "query", "watch", "pass_time")]
         yield from scan_code((), [type(machine)], methods).functions
         return
-    generation = machine._generations[-1]
-    commands, queries, watches = generation.requests
-    for cls, name in (
-        (generation.layout.cls, "pass_time"),
-        *((each, "apply") for each in commands.values()),
-        *((each, "answer") for each in (*queries.values(), *watches.values())),
-    ):
-        yield from generation._scan_method(cls, name).functions
+    yield from user_functions(machine)

@@ -21,8 +21,7 @@ from weakref import WeakValueDictionary
 
 from paxos.core.ids import Slot
 from paxos.core.serving.executor import Executor
-from statemachines.typed.store.repetition import check_repeatable
-from statemachines.typed.values.access import CURRENT_CALL
+from statemachines.typed.interface import CURRENT_CALL, check_repeatable
 
 if TYPE_CHECKING:
     from paxos.core.replica import Replica

@@ -11,7 +11,7 @@ from statemachines.common.quota import HasQuota
 
 if TYPE_CHECKING:
     from statemachines.common.quota import Usage
-    from statemachines.typed.requests.key_table import KeyUsage
+    from statemachines.typed.interface import KeyUsage
 
 DIGEST_BYTES_MAX = 128 * 1024
 """A status omits the digest of a state above this size, as hashing would block the event loop."""

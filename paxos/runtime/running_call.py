@@ -18,7 +18,7 @@ from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
 from paxos.replay.descriptions import command_name, format_command
 from paxos.runtime.thread_inspection import is_user_frame, name_running_code, read_stack
-from statemachines.typed.machine import Machine
+from statemachines.typed import Machine
 
 _KINDS = {
     Executor._apply_submit.__code__: "command",

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from paxos.runtime.removal import Removal
     from paxos.runtime.snapshots.store import Progress
     from statemachines.common.quota import Usage
-    from statemachines.typed.requests.key_table import KeyUsage
+    from statemachines.typed.interface import KeyUsage
 
 
 @dataclass(slots=True)

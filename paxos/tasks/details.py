@@ -14,8 +14,7 @@ from typing import Any, NamedTuple
 
 from paxos.tasks.legacy_origin import LegacyOrigin
 from paxos.tasks.origin import Origin, decode_origin
-from statemachines.typed.codec.defaults import make_default_adder
-from statemachines.typed.codec.serializers import Convert
+from statemachines.typed.interface import Convert, make_default_adder
 
 
 class Details(NamedTuple):

@@ -33,24 +33,32 @@ from paxos.tasks.origin import Origin, find_origin, is_stub
 from paxos.tasks.payload import decode_with_zones, encode_with_zones
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
-from statemachines.typed.codec.arms import Schema, children, kinds_in, schema_content, schema_kind
-from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
-from statemachines.typed.codec.serialization import (
+from statemachines.typed.interface import (
+    CURRENT_CALL,
+    Decoding,
     Mismatch,
+    Schema,
     Serializer,
+    StateError,
+    call_with_stack,
+    children,
+    fail_call,
     form_of,
     from_bytes,
+    join_zones,
+    kinds_in,
+    level_in_force,
+    make_default_adder,
+    make_default_resolver,
+    may_have_aware_datetime,
+    outbox,
+    resolve,
+    schema_content,
+    schema_kind,
+    split_zones,
     to_bytes,
+    without_zones,
 )
-from statemachines.typed.requests import outbox
-from statemachines.typed.values.access import CURRENT_CALL, fail_call
-from statemachines.typed.values.annotations import resolve
-from statemachines.typed.values.encoding import may_have_aware_datetime
-from statemachines.typed.values.level import level_in_force
-from statemachines.typed.values.nesting import call_with_stack
-from statemachines.typed.values.records import Decoding
-from statemachines.typed.values.state import StateError
-from statemachines.typed.values.zones import join_zones, split_zones, without_zones
 
 P = ParamSpec("P")
 R = TypeVar("R")

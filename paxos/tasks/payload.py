@@ -12,9 +12,13 @@ from typing import Any
 from msgpack import Packer, Unpacker
 
 from paxos.core.config import FEATURE_TYPED_RULES
-from statemachines.typed.values.encoding import from_bytes, to_bytes
-from statemachines.typed.values.level import level_in_force
-from statemachines.typed.values.zones import join_zones, split_zones
+from statemachines.typed.interface import (
+    from_bytes,
+    join_zones,
+    level_in_force,
+    split_zones,
+    to_bytes,
+)
 
 
 def encode_with_zones(arguments: dict[str, Any]) -> bytes:

@@ -27,14 +27,14 @@ from paxos.tasks.origin import Origin, decode_origin
 from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
-from statemachines.typed.requests.base import NOT_KNOWN
-from statemachines.typed.requests.outbox import (
+from statemachines.typed.interface import (
+    NOT_KNOWN,
     Entry,
     assignment_command,
+    from_bytes,
     removal_command,
     watch_query,
 )
-from statemachines.typed.values.encoding import from_bytes
 
 DISCOVERY_INTERVAL_S: Final = 10.0
 """How often a worker looks for new state machines, and retries one that has refused it."""

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from enum import Enum
 from typing import Any
 
 from paxos.core.state_machine import CommandFailed, Timed
 from statemachines import typed
-from statemachines.typed.requests import base as requests
-from statemachines.typed.requests.pending_fields import NOT_IN_FORCE_PREFIX
-from statemachines.typed.values.names import declared_fields, is_record
+from statemachines.typed import interface
+from statemachines.typed.interface import NOT_IN_FORCE_PREFIX, declared_fields, is_record
 
-Request = bytes | requests.Request
+Request = bytes | interface.Request
 """A command, query or watch: either a typed request or its encoding."""
 
 
@@ -35,31 +33,21 @@ def encode_request(request: object) -> bytes:
     )
 
 
-def request_classes(machine: typed.Machine[Any]) -> dict[str, type]:
-    """Return the classes of a machine's commands, queries and watches, by wire name."""
-    return {**machine._commands, **machine._queries, **machine._watches}
-
-
-def command_schemas(machine: typed.Machine[Any]) -> Mapping[str, object]:
-    """Return a description of each command's fields, by wire name."""
-    return machine._generation.commands
-
-
 def has_timers(machine: object) -> bool:
     """Return whether a state machine has timers. Every typed machine has the methods for them."""
     if isinstance(machine, typed.Machine):
-        return machine._generation.hooks.has_timers
+        return interface.defines_timers(machine)
     return isinstance(machine, Timed)
 
 
 def decode_request(machine: typed.Machine[Any], data: bytes) -> Any:
     """Return the request that ``data`` encodes, or raise ``CommandFailed``."""
-    return requests.decode_request(data, request_classes(machine))
+    return interface.decode_request(data, interface.request_classes(machine))
 
 
 def decode_result(request: Any, data: bytes) -> object:
     """Return the result of ``request`` that ``data`` encodes."""
-    return requests.decode_request_result(request, data)
+    return interface.decode_request_result(request, data)
 
 
 def is_known_request(machine: object, data: bytes) -> bool:
@@ -74,21 +62,10 @@ def uses_pending_field(machine: object, data: bytes) -> bool:
     """Return whether a query or watch reads a field that is not in force yet."""
     try:
         if isinstance(machine, typed.Machine):
-            # Not ``watch``, which reports such a watch as one without an event.
-            machine._read(data, machine._queries | machine._watches)
+            interface.answer_as_query(machine, data)
     except Exception as error:  # noqa: BLE001 - any other failure is the query's answer
         return isinstance(error, CommandFailed) and str(error).startswith(NOT_IN_FORCE_PREFIX)
     return False
-
-
-@contextmanager
-def pretend_version(machine: typed.Machine[Any], version: int) -> Iterator[None]:
-    """Pass ``version`` to the queries that take one, without migrating the state."""
-    in_force, machine._version = machine._version, version
-    try:
-        yield
-    finally:
-        machine._version = in_force
 
 
 def are_results_equivalent(

@@ -54,7 +54,7 @@ from statemachines.common.send_format import (
 )
 from statemachines.config_copy.block_list import BlockList
 from statemachines.config_copy.rejections import Rejections
-from statemachines.typed.requests.marks import RUNS_MAX
+from statemachines.typed.interface import RUNS_MAX
 
 RETENTION_US: Final = 24 * 3600 * 10**6
 """How long a settled command and its outcome are kept, unless their space is needed."""

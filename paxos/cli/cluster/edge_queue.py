@@ -29,7 +29,7 @@ from statemachines.common.send_format import (
     decode_status,
     encode_request,
 )
-from statemachines.typed.sending import Rejection, decode_rejections, queue_errors
+from statemachines.typed.interface import Rejection, decode_rejections, queue_errors
 
 COLUMNS: Final = ("machine", "pending", "size", "oldest", "rejected", "state")
 REJECTION_COLUMNS: Final = ("machine", "number", "sent", "command", "reason")

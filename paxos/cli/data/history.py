@@ -44,7 +44,7 @@ from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
 from paxos.input.quantities import timestamp_text
 from paxos.operations.bootstrap import require_empty_directory
-from statemachines.typed.values.nesting import call_with_stack
+from statemachines.typed.interface import call_with_stack
 
 _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
     HistoryCorrupt: Exit.CORRUPT,

@@ -1,0 +1,224 @@
+"""What the rest of the library may use of typed machines, besides their public API.
+
+It has three parts: the names that it imports ``as`` themselves, the hooks that a node calls on a
+machine, and functions that look inside one. None of it is public. That is why there is no
+``__all__``, whose names would have to stay in every later release.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from paxos.core.state_machine import Placement, Stamp
+from statemachines.typed import active_schema as active_schema
+from statemachines.typed.checks.code_walk import OUR_PACKAGES as OUR_PACKAGES
+from statemachines.typed.checks.code_walk import CodeWalk as CodeWalk
+from statemachines.typed.checks.code_walk import closure_of as closure_of
+from statemachines.typed.checks.code_walk import codes_of as codes_of
+from statemachines.typed.checks.code_walk import is_standard as is_standard
+from statemachines.typed.checks.code_walk import module_of as module_of
+from statemachines.typed.checks.code_walk import package_of as package_of
+from statemachines.typed.checks.code_walk import path_of as path_of
+from statemachines.typed.checks.determinism import scan_code as scan_code
+from statemachines.typed.checks.findings import EXEMPTION_COMMENT as EXEMPTION_COMMENT
+from statemachines.typed.codec.arms import Schema as Schema
+from statemachines.typed.codec.arms import children as children
+from statemachines.typed.codec.arms import kinds_in as kinds_in
+from statemachines.typed.codec.arms import schema_content as schema_content
+from statemachines.typed.codec.arms import schema_kind as schema_kind
+from statemachines.typed.codec.defaults import DEFAULT_VALUE_MARKER as DEFAULT_VALUE_MARKER
+from statemachines.typed.codec.defaults import make_default_adder as make_default_adder
+from statemachines.typed.codec.defaults import make_default_resolver as make_default_resolver
+from statemachines.typed.codec.serialization import Serializer as Serializer
+from statemachines.typed.codec.serialization import form_of as form_of
+from statemachines.typed.codec.serializers import Convert as Convert
+from statemachines.typed.conversion import convert_snapshot as convert_snapshot
+from statemachines.typed.machine import Machine
+from statemachines.typed.older_formats.plain_store import PlainStore
+from statemachines.typed.requests import marks as marks
+from statemachines.typed.requests import outbox as outbox
+from statemachines.typed.requests.base import NOT_KNOWN as NOT_KNOWN
+from statemachines.typed.requests.base import Request as Request
+from statemachines.typed.requests.base import decode_request as decode_request
+from statemachines.typed.requests.base import decode_request_result as decode_request_result
+from statemachines.typed.requests.base import parse as parse
+from statemachines.typed.requests.idempotency import KEYED_COMMAND as KEYED_COMMAND
+from statemachines.typed.requests.idempotency import KeyedCommand as KeyedCommand
+from statemachines.typed.requests.key_table import KeyUsage as KeyUsage
+from statemachines.typed.requests.key_table import decode_key_usage as decode_key_usage
+from statemachines.typed.requests.key_table import quota_request as quota_request
+from statemachines.typed.requests.marks import RUNS_MAX as RUNS_MAX
+from statemachines.typed.requests.marks import SENT_COMMAND as SENT_COMMAND
+from statemachines.typed.requests.marks import SentCommand as SentCommand
+from statemachines.typed.requests.outbox import Entry as Entry
+from statemachines.typed.requests.outbox import assignment_command as assignment_command
+from statemachines.typed.requests.outbox import removal_command as removal_command
+from statemachines.typed.requests.outbox import watch_query as watch_query
+from statemachines.typed.requests.pending_fields import NOT_IN_FORCE_PREFIX as NOT_IN_FORCE_PREFIX
+from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR as ERROR_CLASS_SEPARATOR
+from statemachines.typed.sending import Rejection as Rejection
+from statemachines.typed.sending import decode_rejections as decode_rejections
+from statemachines.typed.sending import describe_command as describe_command
+from statemachines.typed.sending import describe_outcome as describe_outcome
+from statemachines.typed.sending import queue_errors as queue_errors
+from statemachines.typed.store.repetition import check_repeatable as check_repeatable
+from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
+from statemachines.typed.values.access import fail_call as fail_call
+from statemachines.typed.values.annotations import resolve as resolve
+from statemachines.typed.values.decimal_context import settings_of as settings_of
+from statemachines.typed.values.encoding import Mismatch as Mismatch
+from statemachines.typed.values.encoding import from_bytes as from_bytes
+from statemachines.typed.values.encoding import may_have_aware_datetime as may_have_aware_datetime
+from statemachines.typed.values.encoding import to_bytes as to_bytes
+from statemachines.typed.values.level import level_in_force as level_in_force
+from statemachines.typed.values.names import declared_fields as declared_fields
+from statemachines.typed.values.names import is_record as is_record
+from statemachines.typed.values.nesting import call_with_stack as call_with_stack
+from statemachines.typed.values.records import Decoding as Decoding
+from statemachines.typed.values.state import StateError as StateError
+from statemachines.typed.values.stopping import STOP_REQUEST as STOP_REQUEST
+from statemachines.typed.values.stopping import StopRequest as StopRequest
+from statemachines.typed.values.zones import join_zones as join_zones
+from statemachines.typed.values.zones import split_zones as split_zones
+from statemachines.typed.values.zones import without_zones as without_zones
+
+R = TypeVar("R")
+
+
+class NodeHooks(Protocol):
+    """The members of a ``Machine`` that a node uses in addition to the state machine interface.
+
+    ``paxos.core`` cannot import this package, so it looks them up by name. The underscore keeps
+    them out of the public API, and apart from the methods of a user's own state machine.
+    """
+
+    _has_timers: bool
+
+    # Commands
+    def _repeats_key(self, command: bytes, at: Stamp) -> bool: ...
+    def _paxos_take_effect(self) -> int: ...
+    @property
+    def _records_effects(self) -> bool: ...
+    def _paxos_purge(self) -> None: ...
+    def _repeat_commands(self) -> None: ...
+
+    # Snapshots
+    def _snapshot_in_place(self) -> Iterable[bytes]: ...
+    def _capture_cache(self) -> Iterable[bytes] | None: ...
+    def _restore_with_cache(
+        self, chunks: Iterable[bytes], cache: Iterable[bytes]
+    ) -> Iterable[bytes] | None: ...
+    @property
+    def _is_transactional(self) -> bool: ...
+    def _blank(self) -> Machine[Any] | None: ...
+    def _restore_shares_objects(self) -> bool: ...
+    def _take_state(self, other: Machine[Any]) -> None: ...
+
+    # Queries and rehearsals in a thread
+    def _declares_background(self, query: bytes) -> bool: ...
+    def _place_query(self, name: bytes) -> Placement: ...
+    def _place_rehearsal(self, version: int) -> Placement: ...
+    def _keeps_state(self, version: int) -> bool: ...
+    def _copy_for_rehearsal(self) -> Callable[[], Machine[Any]]: ...
+    def _rehearse_and_keep(
+        self, version: int, at: Stamp, keep: Callable[[Callable[[], None]], None] | None
+    ) -> Iterable[bytes]: ...
+
+    # Startup and status
+    def _take_decimal_settings(self, other: Machine[Any]) -> None: ...
+    def _replicated_code(self) -> Iterator[object]: ...
+    def _key_usage(self) -> KeyUsage: ...
+    def _outbox_backlog(self, time: int) -> dict[str, dict[str, float]]: ...
+
+
+if TYPE_CHECKING:
+    _IMPLEMENTATION: type[NodeHooks] = Machine  # makes mypy compare the two
+
+
+# --- the version in force ---
+
+
+def command_classes(machine: Machine[Any]) -> Mapping[str, type]:
+    """Return the classes of a machine's commands, by wire name."""
+    return machine._commands
+
+
+def request_classes(machine: Machine[Any]) -> dict[str, type]:
+    """Return the classes of a machine's commands, queries and watches, by wire name."""
+    return {**machine._commands, **machine._queries, **machine._watches}
+
+
+def command_schemas(machine: Machine[Any]) -> Mapping[str, object]:
+    """Return a description of each command's fields, by wire name."""
+    return machine._generation.commands
+
+
+@contextmanager
+def pretend_version(machine: Machine[Any], version: int) -> Iterator[None]:
+    """Pass ``version`` to the queries that take one, without migrating the state."""
+    in_force, machine._version = machine._version, version
+    try:
+        yield
+    finally:
+        machine._version = in_force
+
+
+def defines_timers(machine: Machine[Any]) -> bool:
+    """Return whether the state class has timers, even if the cluster has not enabled them."""
+    return machine._generation.hooks.has_timers
+
+
+# --- the state ---
+
+
+def read_state(machine: Machine[Any], function: Callable[[Any], R]) -> R:
+    """Call a function with the state. Unlike ``machine.state``, this copies nothing."""
+    return machine._store.read(function)
+
+
+def answer_as_query(machine: Machine[Any], request: bytes) -> bytes | None:
+    """Answer a query or watch. Unlike ``machine.watch``, raise if a field is not in force."""
+    return machine._read(request, machine._queries | machine._watches)
+
+
+def copy_machine(machine: Machine[Any]) -> Machine[Any]:
+    """Return a machine whose state shares nothing mutable with that of the original."""
+    # Only the state changes in place. A deep copy would include whatever a migration refers to.
+    clone = machine._fork()
+    if isinstance(clone._store, PlainStore):  # its values may be mutable
+        clone.state = copy.deepcopy(machine.state)
+    return clone
+
+
+# --- the code ---
+
+
+def checks_determinism(machine: Machine[Any]) -> bool:
+    """Return the machine's ``check_determinism`` argument."""
+    return machine._checks_determinism
+
+
+def index_findings(machine: Machine[Any]) -> dict[str, list[str]]:
+    """Return the scan's findings in the newest version, by an identity that survives edits."""
+    return machine._generations[-1].index_findings()
+
+
+def last_migration(machine: Machine[Any]) -> int:
+    """Return the last version that a migration leads to, or 0."""
+    return max((n for each in machine._generations for n in each._migrations), default=0)
+
+
+def user_functions(machine: Machine[Any]) -> Iterator[FunctionType]:
+    """Yield the user's functions that the requests and timers of the newest version can reach."""
+    generation = machine._generations[-1]
+    commands, queries, watches = generation.requests
+    for cls, name in (
+        (generation.layout.cls, "pass_time"),
+        *((each, "apply") for each in commands.values()),
+        *((each, "answer") for each in (*queries.values(), *watches.values())),
+    ):
+        yield from generation._scan_method(cls, name).functions
