@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import secrets
 import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -14,7 +13,11 @@ from typing import Protocol
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.settings import S3_PREFIX
 from paxos.forks import hold_flock
-from paxos.storage.disk import create_private_file, flush_and_fsync, fsync_directory, rename_durably
+from paxos.storage.disk import (
+    fsync_directory,
+    unique_temp_name,
+    write_atomically,
+)
 
 CHUNK_BYTES = 8 * 1024 * 1024
 """The size of one read, and of one part of a multipart upload."""
@@ -126,9 +129,10 @@ class DirectoryStore:
                     raise OSError("its disk has less than 1 GiB free")
                 yield chunk
 
+        path = self._root / key
         with self._translate_errors():
-            self._make_parents(self._root / key)
-            write_atomically(self._root / key, while_space_is_free())
+            self._make_parents(path)
+            write_atomically(path, while_space_is_free(), temp_name=unique_temp_name(path))
 
     def _make_parents(self, path: Path) -> None:
         for directory in [each for each in reversed(path.parents) if not each.exists()]:
@@ -164,17 +168,5 @@ class DirectoryStore:
             with hold_flock(path.with_name(f"{path.name}.lock"), os.O_WRONLY | os.O_CREAT):
                 if (self.read_record(key) or (b"", None))[1] != version:
                     return False
-                write_atomically(path, [data])
+                write_atomically(path, [data], temp_name=unique_temp_name(path))
         return True
-
-
-def write_atomically(path: Path, chunks: Iterable[bytes]) -> None:
-    """Create or replace a private file, durably."""
-    temp_path = path.with_name(f"{path.name}.{secrets.token_hex(4)}.tmp")
-    try:
-        with create_private_file(temp_path) as file:
-            file.writelines(chunks)
-            flush_and_fsync(file)
-        rename_durably(temp_path, path)
-    finally:
-        temp_path.unlink(missing_ok=True)

@@ -26,7 +26,7 @@ from paxos.archive.local_snapshot import read_local_snapshot
 from paxos.archive.owner import KeyRing
 from paxos.archive.settings import ArchiveSettings
 from paxos.archive.steps import Steps
-from paxos.archive.store import open_store, write_atomically
+from paxos.archive.store import open_store
 from paxos.archive.writer import ArchiveWriter
 from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
 from paxos.codec.snapshot import read_stream
@@ -37,6 +37,7 @@ from paxos.logging.setup import logger
 from paxos.net.urls import address
 from paxos.replay.recorder import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
 from paxos.storage.directory import IDENTITY_FILE_NAME
+from paxos.storage.disk import unique_temp_name, write_atomically
 
 if TYPE_CHECKING:
     from paxos.runtime.node import Node
@@ -235,7 +236,8 @@ class Uploader:
         """See ``Host``."""
         if self._keys_path is not None:
             with self._keys_lock:
-                write_atomically(self._keys_path, [keys.text.encode()])
+                temp_name = unique_temp_name(self._keys_path)
+                write_atomically(self._keys_path, [keys.text.encode()], temp_name=temp_name)
 
     def announce(self, message: Archived) -> None:
         """See ``Host``."""

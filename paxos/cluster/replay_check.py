@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
 from paxos import codec
-from paxos.cluster import write_durably
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.acl import ACCESS
 from paxos.core.consensus.records import replay
@@ -38,6 +37,7 @@ from paxos.core.serving.versions import VERSIONS_SECTION, VersionRegistry
 from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.storage.base import StorageError
+from paxos.storage.disk import write_atomically
 from paxos.storage.read_only import open_snapshot, read_directory
 
 SCHEMAS_FILE_NAME = "machines.json"
@@ -140,8 +140,7 @@ def write_startup_record(path: Path, record: Mapping[str, object]) -> None:
         StorageError: The file cannot be written.
     """
     try:
-        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
-        write_durably(path, json.dumps(record))
+        write_atomically(path, [json.dumps(record).encode()], mode=None)
     except OSError as error:
         raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
 

@@ -10,7 +10,7 @@ from typing import Any
 from paxos.cluster.model import KEYS, LATER_KEYS, SETTING_FIELDS, TUNING_TABLES, ClusterFile
 from paxos.security.settings import KEY_DESCRIPTIONS as TLS_KEYS
 from paxos.security.settings import TlsSettings, to_table
-from paxos.storage.disk import flush_and_fsync, rename_durably
+from paxos.storage.disk import unique_temp_name, write_atomically
 
 _TLS_TABLE_COMMENT = "# TLS certificates: paths of PEM files, relative to this file."
 
@@ -113,13 +113,9 @@ def _escape_toml_char(character: str) -> str:
 
 
 def write_durably(path: Path, text: str) -> None:
-    """Write a file atomically and durably: write a temporary file, fsync it, then rename it.
+    """Atomically write a text file that other users may read, and that no lock protects.
 
     Raises:
-        OSError: The write failed. The previous contents are intact.
+        OSError: The write failed. The file has either its old or its new contents.
     """
-    temp_path = path.with_suffix(".tmp")
-    with temp_path.open("x", encoding="utf-8") as file:
-        file.write(text)
-        flush_and_fsync(file)
-    rename_durably(temp_path, path)
+    write_atomically(path, [text.encode()], mode=None, temp_name=unique_temp_name(path))

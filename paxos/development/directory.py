@@ -21,13 +21,14 @@ from paxos.cluster import FILE_NAME
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.files import NodeFileSystem
 from paxos.storage.base import StorageFailed
-from paxos.storage.directory import CANDIDATE_FILE, TEMPORARY_SUFFIX
+from paxos.storage.directory import CANDIDATE_FILE
 from paxos.storage.disk import (
     LOCK_NAME,
     LOST_AND_FOUND,
+    TEMPORARY_SUFFIX,
     create_private_file,
     flush_and_fsync,
-    rename_durably,
+    write_atomically,
 )
 
 STAMP_FILE = "development"
@@ -85,14 +86,9 @@ class DevelopmentDirectory:
 
     def write_state(self, pieces: Iterable[bytes]) -> None:
         """Replace the saved state, atomically and durably."""
-        temp_path = self.path / f"{STATE_FILE}{TEMPORARY_SUFFIX}"
         self._check_in_place()
         with self._wrap_errors():
-            temp_path.unlink(missing_ok=True)
-            with create_private_file(temp_path) as file:
-                file.writelines(pieces)
-                flush_and_fsync(file)
-            rename_durably(temp_path, self.path / STATE_FILE)
+            write_atomically(self.path / STATE_FILE, pieces)
 
     def move_aside(self) -> Path:
         """Move the saved state to a new subdirectory, and return that."""

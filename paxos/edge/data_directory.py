@@ -18,6 +18,7 @@ from paxos.fleet.key_layout import site_from_scope
 from paxos.forks import hold_flock
 from paxos.storage.base import Storage, StorageError
 from paxos.storage.deferred_start import open_deferred_start_storage
+from paxos.storage.disk import TEMPORARY_SUFFIX, write_atomically
 
 EDGE_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
 """The state machine of an edge. The text is stored in every edge's cluster file."""
@@ -69,11 +70,12 @@ def _require_space(data: Path) -> None:
 
 def _remove_interrupted_bootstrap(data: Path) -> None:
     """Empty the directory if it holds nothing but an unused log and an unfinished cluster file."""
-    log, temp_path = data / NODE_DIRECTORY_NAME, (data / FILE_NAME).with_suffix(".tmp")
-    if not log.is_dir() or not set(data.iterdir()) <= {log, temp_path}:
+    log, temp_paths = data / NODE_DIRECTORY_NAME, list(data.glob(f"cluster*{TEMPORARY_SUFFIX}"))
+    if not log.is_dir() or not set(data.iterdir()) <= {log, *temp_paths}:
         return
     if all(path.stem in _UNOPENED_LOG_FILE_STEMS for path in log.iterdir()):
-        temp_path.unlink(missing_ok=True)
+        for path in temp_paths:
+            path.unlink()
         shutil.rmtree(log)
 
 
@@ -107,7 +109,6 @@ def write_site_name(data: Path, site: str) -> None:
     """Durably record the name of the edge's site. The caller must hold the lock of the log."""
     path = data / SITE_FILE_NAME
     try:
-        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
-        cluster_file.write_durably(path, json.dumps({"site": site}))
+        write_atomically(path, [json.dumps({"site": site}).encode()], mode=None)
     except OSError as error:
         raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error

@@ -21,11 +21,11 @@ import trio
 
 from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
 from paxos.client.client import Client
-from paxos.cluster import write_durably
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes
 from paxos.logging.setup import NodeLog
 from paxos.net.succession import Succession, read_succession
+from paxos.storage.disk import write_atomically
 
 FILE_NAME: Final = "upstream.json"
 
@@ -239,8 +239,7 @@ class UpstreamView:
             self._stored, self._has_store_failed = fields, False
 
     def _write(self, text: str) -> None:
-        self._path.with_suffix(".tmp").unlink(missing_ok=True)  # left by a failed write
-        write_durably(self._path, text)
+        write_atomically(self._path, [text.encode()], mode=None)
 
 
 def _is_texts(value: object) -> bool:

@@ -64,8 +64,8 @@ from paxos.storage.directory import (
     CANDIDATE_FILE,
     IDENTITY_FILE_NAME,
     OLD_LOG_SUFFIX,
-    TEMPORARY_SUFFIX,
 )
+from paxos.storage.disk import TEMPORARY_SUFFIX
 
 T = TypeVar("T")
 

@@ -15,13 +15,11 @@ from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
 from paxos.directory_pin import DirectoryPin
 from paxos.storage.base import DataDamaged, StorageError
-from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import (
     RealDisk,
-    create_private_file,
-    flush_and_fsync,
     fsync_directory,
     rename_durably,
+    write_atomically,
 )
 
 
@@ -109,14 +107,9 @@ class _RealFileSystem:
         return load(self._directory / FILE_NAME)
 
     def write(self, name: str, text: str) -> None:
-        temp_path = self._directory / f"{name}{TEMPORARY_SUFFIX}"
-        with wrap_storage_errors(temp_path):
+        with wrap_storage_errors(self._directory / name):
             self._pin.check()
-            temp_path.unlink(missing_ok=True)
-            with create_private_file(temp_path) as file:
-                file.write(text.encode())
-                flush_and_fsync(file)
-            rename_durably(temp_path, self._directory / name)
+            write_atomically(self._directory / name, [text.encode()])
 
     def rename(self, old: str, new: str) -> None:
         with wrap_storage_errors(self._directory / old):

@@ -10,7 +10,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import secrets
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -31,7 +30,12 @@ from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.storage.disk import create_private_file, flush_and_fsync, rename_durably
+from paxos.storage.disk import (
+    create_private_file,
+    flush_and_fsync,
+    rename_durably,
+    unique_temp_name,
+)
 
 BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
@@ -217,7 +221,7 @@ class _BackupWriter:
         self._progress = progress
         self._bytes_written = 0
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        self._temp_path = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
+        self._temp_path = path.with_name(f".{unique_temp_name(path)}")
         self._file: BinaryIO = create_private_file(self._temp_path)
         self._write_and_hash(
             _MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n"

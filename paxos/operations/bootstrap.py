@@ -50,8 +50,8 @@ from paxos.operations.protection import CarryOver
 from paxos.security.authority import INITIAL_ADMIN_NAME, INITIAL_SETTINGS, TLS_DIRECTORY, Authority
 from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
 from paxos.storage.base import DirectoryInUse
-from paxos.storage.directory import CANDIDATE_FILE, TEMPORARY_SUFFIX
-from paxos.storage.disk import LOST_AND_FOUND, RealDisk, create_private_file
+from paxos.storage.directory import CANDIDATE_FILE
+from paxos.storage.disk import LOST_AND_FOUND, TEMPORARY_SUFFIX, RealDisk, create_private_file
 from paxos.storage.lock import LOCK_NAME
 
 SESSION_IDS_SKIPPED = 2**32

@@ -21,8 +21,9 @@ from paxos.core.serving.policy import (
     policy_command,
 )
 from paxos.core.state_machine import CommandFailed
-from paxos.storage.directory import TEMPORARY_SUFFIX
-from paxos.storage.disk import create_private_file, flush_and_fsync, rename_durably
+from paxos.storage.disk import (
+    write_atomically,
+)
 
 POLICY_FILE = "policy"
 
@@ -96,9 +97,4 @@ def write_memory(directory: Path, memory: PolicyMemory) -> None:
         "pending": policy_command(propose=memory.pending).decode(errors="surrogateescape"),
         "settings": sorted(memory.settings),
     }
-    temp_path = directory / f"{POLICY_FILE}{TEMPORARY_SUFFIX}"
-    temp_path.unlink(missing_ok=True)
-    with create_private_file(temp_path) as file:
-        file.write(json.dumps(fields).encode())
-        flush_and_fsync(file)
-    rename_durably(temp_path, directory / POLICY_FILE)
+    write_atomically(directory / POLICY_FILE, [json.dumps(fields).encode()])

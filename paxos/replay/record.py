@@ -42,8 +42,12 @@ from paxos.core.serving.hooks import compared_chunks
 from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
 from paxos.forks import close_descriptor, open_descriptor
-from paxos.storage.directory import TEMPORARY_SUFFIX
-from paxos.storage.disk import create_private_file, flush_and_fsync
+from paxos.storage.disk import (
+    TEMPORARY_SUFFIX,
+    create_private_file,
+    flush_and_fsync,
+    write_atomically,
+)
 
 RESULTS_FILE_NAME = "results.log"
 ROTATED_FILE_NAME = "results.before.log"
@@ -406,8 +410,7 @@ class RecordWriter:
 
         def filter_files() -> None:
             if rotated.is_file():
-                _write_private_file(temp_path, _drop_results(rotated.read_bytes(), through))
-                temp_path.replace(rotated)
+                write_atomically(rotated, [_drop_results(rotated.read_bytes(), through)])
             data = _read_optional_file(self.path)[:size]
             _write_private_file(temp_path, _drop_results(data, through))
 

@@ -25,8 +25,8 @@ import trio
 from paxos.core.ids import Slot
 from paxos.core.serving.policy import ARCHIVE
 from paxos.storage.base import Identity, Storage, StorageError, StorageFull
-from paxos.storage.directory import OLD_LOG_SUFFIX, TEMPORARY_SUFFIX, read_identity
-from paxos.storage.disk import RealDisk, fsync_directory, rename_durably
+from paxos.storage.directory import OLD_LOG_SUFFIX, read_identity
+from paxos.storage.disk import TEMPORARY_SUFFIX, RealDisk, fsync_directory, rename_durably
 from paxos.storage.purge import Purgeable
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import Machine

@@ -25,7 +25,12 @@ from paxos.security import certificates
 from paxos.security.credentials import format_date
 from paxos.security.revocation import read_revocation_list
 from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
-from paxos.storage.disk import flush_and_fsync, rename_durably
+from paxos.storage.disk import (
+    PRIVATE_MODE,
+    TEMPORARY_SUFFIX,
+    flush_and_fsync,
+    write_atomically,
+)
 
 TLS_DIRECTORY = "tls"
 INITIAL_ADMIN_NAME = "admin"
@@ -351,19 +356,12 @@ def _update_ca_file(path: Path, authority: bytes) -> None:
 def _write_if_changed(path: Path, data: bytes) -> None:
     """Replace a file's contents if they differ, and keep its mode."""
     if data != path.read_bytes():
-        mode = path.stat().st_mode
-        _write(path, data)
-        path.chmod(mode)
+        _write(path, data, path.stat().st_mode)
 
 
-def _write(path: Path, data: bytes) -> None:
-    """Write a file atomically and durably, readable only by its owner."""
-    temp_path = path.with_name(f".{path.name}.tmp")
-    temp_path.unlink(missing_ok=True)
-    with open(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(data)
-        flush_and_fsync(file)
-    rename_durably(temp_path, path)
+def _write(path: Path, data: bytes, mode: int = PRIVATE_MODE) -> None:
+    # The temporary name is hidden, so that `cp tls/*` never copies a key that a crash has left.
+    write_atomically(path, [data], mode=mode, temp_name=f".{path.name}{TEMPORARY_SUFFIX}")
 
 
 def _append(path: Path, text: str) -> None:

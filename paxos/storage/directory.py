@@ -12,11 +12,10 @@ import zlib
 from pathlib import Path
 
 from paxos.storage.base import DataDamaged, Identity, StorageError, WrongIdentity
-from paxos.storage.disk import LOCK_NAME, LOST_AND_FOUND, Disk, Lock, ReadableDisk
+from paxos.storage.disk import LOCK_NAME, LOST_AND_FOUND, TEMPORARY_SUFFIX, Disk, Lock, ReadableDisk
 
 IDENTITY_FILE_NAME = "identity"
 IDENTITY_FORMAT = 1
-TEMPORARY_SUFFIX = ".tmp"
 """Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
 CANDIDATE_FILE = "candidate"

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import errno
 import os
+import secrets
 import shutil
 import struct
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
@@ -23,6 +25,8 @@ from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
 
 LOST_AND_FOUND = "lost+found"
+TEMPORARY_SUFFIX = ".tmp"
+PRIVATE_MODE = 0o600
 
 __all__ = [
     "LOCK_NAME",
@@ -322,7 +326,7 @@ def fsync_directory(directory: Path) -> None:
 
 def create_private_file(path: Path) -> BinaryIO:
     """Create a file for stored state, which only its owner may read. It must not exist."""
-    return open(path, "xb", opener=partial(os.open, mode=0o600))
+    return open(path, "xb", opener=partial(os.open, mode=PRIVATE_MODE))
 
 
 def flush_and_fsync(file: IO[Any]) -> None:
@@ -335,6 +339,44 @@ def rename_durably(temp_path: Path, path: Path) -> None:
     """Atomically and durably replace ``path`` with ``temp_path``, which must already be synced."""
     temp_path.replace(path)
     fsync_directory(path.parent)
+
+
+def write_atomically(
+    path: Path, chunks: Iterable[bytes], *, mode: int | None = PRIVATE_MODE, temp_name: str = ""
+) -> None:
+    """Create or replace a file: write a temporary file, fsync it, rename it, fsync the directory.
+
+    The result is always a new file that this user owns. A symlink is replaced, never followed.
+
+    Args:
+        path: The file.
+        chunks: Its contents.
+        mode: Its permissions, from the first byte on. With None, the umask decides.
+        temp_name: The name of the temporary file, by default ``NAME.tmp``. An existing file is
+            taken for the leftover of a crash and deleted, so concurrent writers must each pass a
+            ``unique_temp_name``.
+
+    Raises:
+        OSError: The write failed. The file has either its old or its new contents.
+    """
+    temp_path = path.with_name(temp_name or path.name + TEMPORARY_SUFFIX)
+    temp_path.unlink(missing_ok=True)
+    try:
+        with temp_path.open("xb") if mode is None else create_private_file(temp_path) as file:
+            if mode is not None and mode != PRIVATE_MODE:  # some network mounts refuse any chmod
+                os.fchmod(file.fileno(), mode)
+            file.writelines(chunks)
+            flush_and_fsync(file)
+        rename_durably(temp_path, path)
+    except BaseException:
+        with suppress(OSError):  # the first error names the cause
+            temp_path.unlink()
+        raise
+
+
+def unique_temp_name(path: Path) -> str:
+    """Return a temporary name that no concurrent writer has, such as ``NAME.0123abcd.tmp``."""
+    return f"{path.name}.{secrets.token_hex(4)}{TEMPORARY_SUFFIX}"
 
 
 def disable_copy_on_write(directory: Path) -> None:

@@ -14,8 +14,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from paxos.storage.directory import TEMPORARY_SUFFIX
-from paxos.storage.disk import Disk, ReadableDisk
+from paxos.storage.disk import TEMPORARY_SUFFIX, Disk, ReadableDisk
 from paxos.storage.recovery import Segment
 from paxos.storage.segment_format import BLOCK_BYTES, ID_BYTES, SECTOR_BYTES
 

@@ -52,12 +52,11 @@ from paxos.storage.base import (
 from paxos.storage.batch_body import HighWaterMarks, frame_record
 from paxos.storage.batches import EncodedBatch, StagedBatch, batch_slot_range, usable_bytes
 from paxos.storage.directory import (
-    TEMPORARY_SUFFIX,
     create_directory,
     lock_directory,
     write_identity,
 )
-from paxos.storage.disk import Disk, Lock, RealDisk
+from paxos.storage.disk import TEMPORARY_SUFFIX, Disk, Lock, RealDisk
 from paxos.storage.inspection import Inspection, SegmentReport, inspect
 from paxos.storage.recovery import Batch, LogScan, scan_log, segment_location
 from paxos.storage.rollback_detection import LocationHistory

@@ -28,8 +28,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.core.serving.snapshots.compaction import SNAPSHOT_RETENTION_COUNT
 from paxos.storage.base import DataDamaged, StorageError, StorageFull
-from paxos.storage.directory import TEMPORARY_SUFFIX
-from paxos.storage.disk import Disk, File, ReadableDisk
+from paxos.storage.disk import TEMPORARY_SUFFIX, Disk, File, ReadableDisk
 from paxos.storage.purge import read_marker, write_marker
 from paxos.storage.segment_format import (
     BLOCK_BYTES,

@@ -51,12 +51,11 @@ from paxos.storage.batch_body import HighWaterMarks, frame_record, read_records
 from paxos.storage.directory import (
     DATABASE_NAME,
     SQLITE_WAL_NAME,
-    TEMPORARY_SUFFIX,
     create_directory,
     lock_directory,
     write_identity,
 )
-from paxos.storage.disk import Disk, Lock, RealDisk
+from paxos.storage.disk import TEMPORARY_SUFFIX, Disk, Lock, RealDisk
 from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
 from paxos.storage.snapshots import SnapshotFiles, SnapshotFilesMixin

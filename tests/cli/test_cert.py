@@ -42,6 +42,15 @@ def test_secure_init_issues_node_and_administrator_certificates(founded: Path) -
     assert all(not each.fault and each.ends > time.time() + 364 * 86_400 for each in shown)
 
 
+@pytest.mark.parametrize("leftover", ["cluster.tmp", "cluster.toml.tmp"])
+def test_cert_init_succeeds_after_an_interrupted_write(tmp_path: Path, leftover: str) -> None:
+    assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
+    (tmp_path / leftover).write_text("torn")
+    done = paxos("cert", "init", "--config", str(tmp_path / "cluster.toml"))
+    assert done.exit_code == 0, done.output
+    assert cluster.load(tmp_path / "cluster.toml").tls is not None
+
+
 def test_private_key_files_have_mode_0600(founded: Path) -> None:
     holding = [path for path in founded.parent.rglob("*") if path.is_file()]
     keys = [path for path in holding if b"PRIVATE KEY" in path.read_bytes()]

@@ -89,7 +89,7 @@ def test_busy_port_moves_nothing_aside(project):
     assert project.files() == before
 
 
-@pytest.mark.parametrize("target", [(Path, "read_bytes"), (directory, "flush_and_fsync")])
+@pytest.mark.parametrize("target", [(Path, "read_bytes"), (directory, "write_atomically")])
 def test_io_error_moves_nothing_aside(project, monkeypatch, target):
     def fail(*_):
         raise OSError(errno.EIO, "Input/output error")

@@ -37,6 +37,7 @@ def hasty(monkeypatch):
         ["node-1/lock", "node-1/segment-0000000001.tmp"],
         ["node-1/segment-0000000001.log", "node-1/identity.tmp"],
         ["node-1/segment-0000000001.log", "node-1/identity", "cluster.tmp"],
+        ["node-1/identity", "cluster.toml.0123abcd.tmp"],
     ],
     ids=len,
 )

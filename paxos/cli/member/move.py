@@ -13,7 +13,7 @@ from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
 from paxos.formation.messages import FormatInvalid, decode_home
 from paxos.net.urls import address
 from paxos.operations.membership_plans import PlanRefused
-from paxos.storage.disk import flush_and_fsync, rename_durably
+from paxos.storage.disk import write_atomically
 from paxos.storage.lock import read_holder_pid
 
 
@@ -56,12 +56,12 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
         if address(url) == address(home.url):
             (log / MOVED_TO_FILE).unlink(missing_ok=True)
             return False
-        temp_path = log / f"{MOVED_TO_FILE}.new"
-        with temp_path.open("w", encoding="utf-8") as output:
-            temp_path.chmod(0o644)  # the node may run as another user
-            output.write(f"{url}\n")
-            flush_and_fsync(output)
-        rename_durably(temp_path, log / MOVED_TO_FILE)
+        write_atomically(
+            log / MOVED_TO_FILE,
+            [f"{url}\n".encode()],
+            mode=0o644,  # the node may run as another user
+            temp_name=f"{MOVED_TO_FILE}.new",  # a node that starts meanwhile deletes *.tmp
+        )
     has_leader = any(each["role"] == "leader" for each in documents.values())
     is_taken = any(address(each.url) == address(url) and each.node != node for each in responses)
     return not is_running and (is_taken or not has_leader)
