@@ -124,7 +124,7 @@ class Timeline:
             reason = f"it ends before {text}"
             # Only an archive follows a cluster, and a corrupt file may be why it seems to end.
             if self.source.archived and not self.skipped:
-                reason += f"\n{_IDLE_ARCHIVE_ADVICE}"
+                reason += f".\n{_IDLE_ARCHIVE_ADVICE}"
             raise self.unreachable(later, reason)
         return later - 1
 

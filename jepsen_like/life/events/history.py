@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from contextlib import suppress
 from dataclasses import replace
@@ -37,7 +38,7 @@ def restore(world: World) -> None:
     world.ledger.rewind(point.sales)
     oldest_version = min(point.build.oldest_version, chain.build.oldest_version)
     chain.build = replace(chain.build, oldest_version=oldest_version)
-    chain.restore_point = datetime.fromtimestamp(point.time, UTC).isoformat()
+    chain.restore_point = _restorable_time(world, point.time)
     world.traffic.resume()
     _start_successor(world)
     if point.is_deployment_held and world.held_version is None:  # the restore undid the release
@@ -136,6 +137,19 @@ def outlive_retention(world: World) -> None:
     chain.wait(
         "the archive does not expire", lambda: oldest.exists() and oldest, 2.5 * world.retention_s
     )
+
+
+def _restorable_time(world: World, checkpoint_time: float) -> str:
+    """Return a checkpoint's time, or the earlier one that the archive offers instead.
+
+    The checkpoint's sales are archived. But if the disks were lost right afterward, the archive
+    ends a moment before its time, and rightly refuses to guess the state.
+    """
+    chain, text = world.chain, datetime.fromtimestamp(checkpoint_time, UTC).isoformat()
+    words = "inspect", chain.archive, "--until", text, "--state", "shop", MACHINE_OPTION
+    refusal = chain.attempt(*words).stderr
+    offer = re.search(r"it ends before .* can be restored is (\S+)", refusal, re.DOTALL)
+    return offer[1] if offer else text
 
 
 def _start_successor(world: World) -> None:
