@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -21,6 +22,7 @@ from paxos.client.admin.requests import AdminRefused
 from paxos.client.client import Client
 from paxos.core.config import FEATURE_RESEND, FEATURE_SEND
 from paxos.core.errors import PaxosError
+from paxos.core.state_machine import CommandFailed
 from paxos.edge.disk_budget import DiskUsage, measure_disk
 from paxos.edge.upstream import ClientFactory
 from paxos.logging.setup import NodeLog
@@ -30,6 +32,7 @@ from statemachines.common.send_format import (
     HISTORY_CONFLICTS,
     ID_BYTES,
     Kind,
+    decode_request,
     encode_request,
     has_kind,
 )
@@ -72,7 +75,7 @@ class SendGate:
 
     def admits(self, commands: Sequence[bytes]) -> bool:
         """Return whether commands for the local replica may pass. If not, they soon will."""
-        if self._level < FEATURE_RESEND and any(has_kind(c, Kind.DECIDE_CHANGE) for c in commands):
+        if self._level < FEATURE_RESEND and any(map(self._needs_resend_level, commands)):
             self._needed_level = FEATURE_RESEND
             self._needs_check.set()
             return False
@@ -84,6 +87,20 @@ class SendGate:
             self._needs_check.set()
         return has_credit
 
+    def _needs_resend_level(self, command: bytes) -> bool:
+        """Whether a command must wait for the level that protects what the cluster has lost."""
+        if has_kind(command, Kind.HOLD):
+            with suppress(CommandFailed):  # the state machine reports a malformed command
+                match decode_request(command):
+                    case _, _, (cause, _, _):
+                        return cause in HISTORY_CONFLICTS
+        if has_kind(command, Kind.SEND) or has_kind(command, Kind.SETTLE):  # these evict
+            return self._has_missing_commands()
+        return has_kind(command, Kind.DECIDE_CHANGE) or has_kind(command, Kind.REJOIN)
+
+    def _has_missing_commands(self) -> bool:
+        return any(each.missing for each in self._machine.send_queues.by_machine.values())
+
     async def run(self, open_local: ClientFactory) -> NoReturn:
         """Start the run once it is needed, and keep the queues within the disk's budget.
 
@@ -92,6 +109,8 @@ class SendGate:
         """
         if self._machine.send_queues.is_unused:
             await self._needs_check.wait()
+        if self._has_missing_commands():  # an earlier release may have logged the hold
+            self._needed_level = FEATURE_RESEND
         async with open_local() as local:
             while True:
                 self._needs_check = trio.Event()
@@ -148,16 +167,7 @@ class SendGate:
         size, stored_size = self._queue_sizes()
         ratio = max(1.0, size / max(1, stored_size))
         budget = int(ratio * usage.queue_budget(self._machine.copy_bytes))
-        limit = min(self._queue_bytes_max, budget)
-        if limit < size and not self._is_logged(limit) and self._has_history_conflict():
-            # That limit would drop confirmed commands, of which this may be the only copy. A limit
-            # of 0 drops nothing, and refuses new commands until the operator has decided.
-            return 0
-        return limit
-
-    def _has_history_conflict(self) -> bool:
-        holds = (each.head().hold for each in self._machine.send_queues.by_machine.values())
-        return any(hold is not None and hold[0] in HISTORY_CONFLICTS for hold in holds)
+        return min(self._queue_bytes_max, budget)
 
     def _is_logged(self, limit: int) -> bool:
         tolerance = 0 if limit == self._queue_bytes_max else limit * LIMIT_TOLERANCE

@@ -62,6 +62,7 @@ UNACKNOWLEDGED_BYTES_MAX: Final = 4096
 """What an idle site may leave in its mark. The next upload would acknowledge it at no cost."""
 
 _QUOTE_CHARS_MAX = 1000
+_OBSTACLE_PREFIX = ". A decision takes effect once this is corrected: "
 _OUTCOME_OVERHEAD_BYTES = 100  # in the memory of a replica
 _MARK_TIMEOUT_S = TIMEOUT_S + (marks.PAGE_BYTES + marks.ONE_RESULT_BYTES_MAX) / SLOWEST_BYTES_PER_S
 _HOLDS_ENDED_BY_A_MARK = (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED, HoldCause.OUTDATED)
@@ -209,7 +210,7 @@ class Sender:
             head = await self._read_head()
             found = await self._read_mark(head.queue_id, head.settled)
             if isinstance(found, Hold):
-                await self._wait_for_machine(head, found)
+                await self._wait_for_machine(head, _keep_conflict(head, found))
                 return None
             mark, kept = found
             if not mark.number and head.former_id and await self._try_rejoin(head):
@@ -390,6 +391,14 @@ def _describe_hold(error: Exception, upload: Upload) -> Hold:
         case _:
             raise error
     return Hold(cause.value, f"command {upload.number} ({name}): {reason}", name)
+
+
+def _keep_conflict(head: Head, obstacle: Hold) -> Hold:
+    """Return the hold for an unreadable mark. A conflict stays, since it prevents eviction."""
+    if head.hold is None or head.hold[0] not in HISTORY_CONFLICTS:
+        return obstacle
+    cause, why, name = head.hold
+    return Hold(cause, why.partition(_OBSTACLE_PREFIX)[0] + _OBSTACLE_PREFIX + obstacle.why, name)
 
 
 def _describe_change(change: ChangedResult, outcome: Outcome) -> Hold:

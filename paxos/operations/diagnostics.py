@@ -397,7 +397,8 @@ def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     if (fill := edge.get("send_fill", 0)) >= SEND_FILL_WARNING:
         yield Diagnostic(
             f"its send queue is {fill:.0%} full, and at 100% it refuses commands",
-            "Restore its link, dismiss its rejections, free disk space, or raise --queue-size.",
+            "Restore its link, end any hold, dismiss its rejections, free disk space, or raise"
+            " --queue-size.",
             is_urgent=True,
         )
     for queue in edge.get("send_queues", ()):  # an edge of release 0.8.0 has none

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import zlib
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -85,6 +86,17 @@ class BlockList:
             items = unpackb(zlib.decompress(block.data), use_list=False)
             self._cached = block, items
         return items[number - block.first]
+
+    def size_of(self, numbers: range) -> int:
+        """Return what these held items add to ``size``. It decompresses at most two blocks."""
+        whole = [each for each in self._blocks if each.first in numbers and each.last in numbers]
+        rest: Iterable[int] = numbers
+        if whole:
+            rest = chain(
+                range(numbers.start, whole[0].first), range(whole[-1].last + 1, numbers.stop)
+            )
+        rest_size = sum(len(self[number]) + _ITEM_OVERHEAD_BYTES for number in rest)
+        return rest_size + sum(each.size for each in whole)
 
     def drop_block(self, through: int) -> bool:
         """Drop the oldest block if it has no item after ``through``. Return whether it did."""

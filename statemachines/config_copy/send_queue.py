@@ -71,6 +71,7 @@ _OUTCOME_EXPIRED = b"the edge no longer has this command's outcome, and lists no
 
 _SETTLE_TIME_STEP_US = 60 * 10**6
 _DIGEST_BYTES = 8
+_REJOINED_DIGEST = b"?"  # no mark has it, so the next comparison reports the loss
 _ENTRY_HEADER = struct.Struct(f">q{_DIGEST_BYTES}s{ID_BYTES}s")  # the time, digest and run ID
 
 
@@ -150,6 +151,7 @@ class SendQueue:
         self._accepted_through = 0
         # The commands that an operator has skipped because they followed a changed result.
         self._skipped = range(0)
+        self._missing_bytes_cache = range(0), 0  # each ``send`` needs the size
         self.pending_bytes = 0
         self.rejections = Rejections()
 
@@ -279,6 +281,26 @@ class SendQueue:
     def stored_size(self) -> int:
         """About the bytes that the queue takes in a snapshot. No command may depend on it."""
         return self._entries.stored_size + self._outcomes.stored_size + self.rejections.size
+
+    @property
+    def missing(self) -> range:
+        """The kept, settled commands that the cluster is known to lack. There is no other copy."""
+        if self._hold is not None and self._hold.cause in HISTORY_CONFLICTS:
+            text = self._hold.name.partition(" ")[0]  # see ``_loss``
+            shared = int(text) if text.isdecimal() else 0
+        elif self._mark_digest == _REJOINED_DIGEST:
+            shared = self._id_starts_after
+        else:
+            return range(0)
+        return range(max(shared, self._last_not_kept) + 1, self._settled + 1)
+
+    @property
+    def missing_bytes(self) -> int:
+        """The bytes of the ``missing`` commands and their outcomes."""
+        if (missing := self.missing) != self._missing_bytes_cache[0]:
+            size = self._entries.size_of(missing) + self._outcomes.size_of(missing)
+            self._missing_bytes_cache = missing, size
+        return self._missing_bytes_cache[1]
 
     def _expire(self, time: int) -> None:
         """Drop what was settled a day ago.
@@ -416,8 +438,8 @@ class SendQueue:
     def _loss(self, mark: Mark) -> str:
         """Identify what a decision about a conflict would give up.
 
-        A second restore, or a full queue that drops kept commands, can enlarge the loss before the
-        decision is carried out. The operator has not seen that loss, and must decide again.
+        A second restore can enlarge the loss before the decision is carried out, and so can a full
+        queue until the hold is logged. The operator has not seen that loss, and must decide again.
         """
         shared = self._last_shared(mark)
         return f"{shared} {max(shared, self._last_not_kept)}"
@@ -529,7 +551,7 @@ class SendQueue:
             and max(former.starts_after, self._last_in_shared_run(former_mark)) < former.shared
         ):
             self._queue_id, self._id_starts_after, _ = self._former_ids.pop()
-            self._mark_digest = b"?"  # no mark has this digest
+            self._mark_digest = _REJOINED_DIGEST
             self._hold = self._decision = None
 
     def _rewind(self, settled: int) -> None:

@@ -38,8 +38,9 @@ _MACHINE_NAME_LENGTH_MAX = 255
 class SendQueues:
     """The queues by the name of their state machine. They are part of the edge's replicated state.
 
-    Pending commands and rejections never expire: a ``SEND`` is refused if they would exceed the
-    limit. Settled commands use the space that is left.
+    Pending commands and rejections are never evicted: a ``SEND`` is refused if they would exceed
+    the limit. From feature level 11 on, that includes the settled commands that the cluster has
+    lost. Other settled commands use the space that is left.
     """
 
     def __init__(self) -> None:
@@ -56,8 +57,9 @@ class SendQueues:
 
     @property
     def fill(self) -> float:
-        """The fraction of the limit that pending commands and rejections take, up to 1."""
-        used = sum(each.pending_bytes + each.rejections.size for each in self._queues.values())
+        """The fraction of the limit that cannot be freed by eviction, up to 1."""
+        queues = self._queues.values()
+        used = sum(q.pending_bytes + q.rejections.size + q.missing_bytes for q in queues)
         return min(1.0, used / self._bytes_max) if self._bytes_max else float(not self.is_unused)
 
     @property
@@ -84,7 +86,7 @@ class SendQueues:
                 result = self._send(machine, data, at)
             case Kind.SETTLE, str(machine), int(first), tuple(outcomes):
                 self._queue(machine).settle(first, outcomes, at)
-                self._free_space()
+                self._free_space(at)
             case Kind.START_RUN, bytes(run_id), int(bytes_max) if len(run_id) == ID_BYTES:
                 self._run_id, self._bytes_max = run_id, bytes_max
             case Kind.DISMISS, str(machine), None | tuple() as numbers:
@@ -127,7 +129,10 @@ class SendQueues:
             )
         pending = sum(queue.pending_bytes for queue in self._queues.values())
         rejected = sum(queue.rejections.size for queue in self._queues.values())
-        if pending + rejected + entry_size(command) > self._bytes_max:
+        room = self._bytes_max - pending - rejected - entry_size(command)
+        if at.feature >= FEATURE_RESEND:
+            self._protect_missing(room)
+        if room < 0:
             raise CommandFailed(
                 f"{QUEUE_FULL_PREFIX}: pending commands take {pending} of its {self._bytes_max}"
                 f" bytes, and rejections {rejected}. Retry when the site has uploaded some, dismiss"
@@ -142,14 +147,26 @@ class SendQueues:
                 )
             self._queues[machine] = SendQueue(self._run_id)
         receipt = self._queues[machine].append(command, self._run_id, at)
-        self._free_space()
+        self._free_space(at)
         return receipt
 
-    def _free_space(self) -> None:
-        """Drop settled commands until everything fits the limit, or none are left."""
+    def _protect_missing(self, room: int) -> None:
+        """Refuse a command that leaves too little ``room`` for those that the cluster has lost."""
+        sizes = {name: each.missing_bytes for name, each in self._queues.items() if each.missing}
+        if sizes and (size := sum(sizes.values())) > room:
+            names = ", ".join(sizes)
+            raise CommandFailed(
+                f"{QUEUE_FULL_PREFIX}: {size} of its {self._bytes_max} bytes hold the only copy of"
+                f" confirmed commands for {names}, which the cluster has lost. Run `paxos edge"
+                " queue` at the site to see them, and add --resend to upload them again"
+            )
+
+    def _free_space(self, at: Stamp) -> None:
+        """Evict settled commands until everything fits the limit, or none may be evicted."""
         for queue in self._queues.values() if self._bytes_max else ():
+            missing = queue.missing if at.feature >= FEATURE_RESEND else None
             while sum(each.size for each in self._queues.values()) > self._bytes_max:
-                if not queue.drop_oldest():
+                if not queue.drop_oldest(missing.start - 1 if missing else None):
                     break
 
     def query(self, query: bytes) -> bytes:

@@ -23,7 +23,7 @@ from paxos.edge.site import open_edge
 from paxos.edge.upstream import find_routes
 from paxos.storage.base import DataDamaged
 from paxos.testing.processes import free_base_port
-from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
+from statemachines.common.send_format import EDGE_MACHINE, Hold, Kind, encode_request
 from statemachines.config_copy import rejections
 from statemachines.typed.requests import marks
 from tests.cli.replicas import paxos as run_paxos
@@ -446,6 +446,38 @@ async def test_shrinking_disk_drops_no_command_that_a_restored_cluster_has_lost(
             assert "no longer has" not in (await held(edge)).why
             await resolve(edge, "restored")
         assert await shop_at(node).submit(Sell("last")) == len(items) + 2
+
+
+@trio_test
+async def test_full_queue_keeps_lost_commands_even_while_the_mark_is_unreadable(
+    cloud, tmp_path, monkeypatch
+):
+    async def deny(*_):
+        return Hold("denied", "no grant")
+
+    async def names_denial():
+        return "no grant" in (await held(edge)).why
+
+    items = [letter * 70_000 for letter in "abc"]
+    await cloud.create_edge()
+    shutil.copytree(tmp_path / "cloud", tmp_path / "earlier")
+    async with cloud.up(), cloud.edge() as edge:
+        await sell(edge, *items)
+        await drained(edge)
+    restore(tmp_path, "cloud", "earlier")
+    async with cloud.up() as node:
+        async with cloud.edge() as edge:
+            await held(edge)
+        read_mark = sender.Sender._read_mark
+        monkeypatch.setattr(sender.Sender, "_read_mark", deny)
+        async with cloud.edge(queue_size=250_000) as edge:
+            await until(names_denial)
+            with pytest.raises(typed.QueueFull, match="--resend"):
+                await sell(edge, items[0])
+            monkeypatch.setattr(sender.Sender, "_read_mark", read_mark)
+            await resolve(edge, "restored")
+            await result_of(*await sell(edge, items[0]))
+        assert await shop_at(node).read(Sales()) == [*items, items[0]]
 
 
 @trio_test

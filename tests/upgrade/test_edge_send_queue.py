@@ -12,6 +12,8 @@ import pytest
 import trio
 
 import paxos
+from paxos import typed
+from paxos.edge.send_gate import SendGate
 from paxos.testing.processes import free_base_port
 from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
 from tests.edge.shop import Sell, held, queue_status, shop_at
@@ -78,7 +80,7 @@ def test_release_0_8_refuses_a_directory_with_a_queue_and_leaves_it_whole(
     trio.run(reopen)
 
 
-def test_only_a_decision_about_a_changed_result_raises_a_directory_to_level_11(tmp_path):
+def test_decision_about_a_changed_result_raises_a_directory_to_level_11(tmp_path):
     directory, _ = unpack_edges(tmp_path, release.V0_9)
     decision = encode_request(Kind.DECIDE_CHANGE, "shop", "accept")
 
@@ -89,6 +91,34 @@ def test_only_a_decision_about_a_changed_result_raises_a_directory_to_level_11(t
             with pytest.raises(paxos.CommandFailed, match="not held for a changed result"):
                 await edge.client.submit(EDGE_MACHINE, decision)
             assert (await edge.client.latest_configuration()).configuration.feature == 11
+
+    trio.run(scenario)
+
+
+@pytest.mark.parametrize("is_held_at_level_10", [False, True])
+def test_directory_of_release_0_9_evicts_no_command_that_the_cluster_has_lost(
+    tmp_path, monkeypatch, is_held_at_level_10
+):
+    directory, _ = unpack_edges(tmp_path, release.V0_9)
+
+    async def level_after(edge, kind, *fields):
+        await edge.client.submit(EDGE_MACHINE, encode_request(kind, "shop", *fields))
+        return (await edge.client.latest_configuration()).configuration.feature
+
+    async def scenario():
+        if is_held_at_level_10:
+            monkeypatch.setattr(SendGate, "_needs_resend_level", lambda *_: False)
+        async with open_site(directory, SITE) as edge:
+            await shop_at(edge).send(Sell("a" * 70_000))
+            await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
+            assert await level_after(edge, Kind.HOLD, ("denied", "", "")) == 10
+            level = await level_after(edge, Kind.HOLD, ("restored", "", "0 0"))
+            assert level == (10 if is_held_at_level_10 else 11)
+        monkeypatch.undo()
+        monkeypatch.setattr(SendGate, "_limit_for", lambda *_: 1000)
+        async with open_site(directory, SITE) as edge:
+            with pytest.raises(typed.QueueFull, match="has lost"):
+                await shop_at(edge).send(Sell("b"))
 
     trio.run(scenario)
 

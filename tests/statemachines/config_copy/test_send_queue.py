@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.config import FEATURE_SEND
+from paxos.core.config import FEATURE_RESEND, FEATURE_SEND
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.send_format import (
     Head,
@@ -28,14 +28,14 @@ LARGE = bytes(block_list.BLOCK_BYTES)
 
 
 class Edge:
-    def __init__(self, bytes_max=2**30):
-        self.machine, self.time = ConfigCopy(), 0
+    def __init__(self, bytes_max=2**30, feature=FEATURE_SEND):
+        self.machine, self.time, self.feature = ConfigCopy(), 0, feature
         self._apply(encode_request(Kind.START_RUN, RUN, bytes_max))
 
     def _apply(self, command):
         self.time += 1
         at = Stamp(self.time, 0, self.time)
-        at.feature = FEATURE_SEND
+        at.feature = self.feature
         return decode_response(self.machine.apply(command, at))
 
     def apply(self, kind, *fields):
@@ -139,6 +139,50 @@ def test_decision_does_not_cover_a_loss_that_the_operator_has_not_seen(accident,
     assert edge.query(Kind.COMPARE, mark) is None
 
 
+def full_edge_whose_cluster_lacks_commands_3_and_4(cause, feature=FEATURE_RESEND):
+    edge = Edge(4 * len(LARGE) + 1000, feature)
+    digests = [edge.send_and_settle()[1] for _ in range(4)]
+    mark = (2, digests[1], ((RUN, 1),))
+    if cause == "copied":
+        mark = (3, b"other", ((RUN, 1), (b"o" * 12, 3)))
+    edge.apply(Kind.HOLD, edge.query(Kind.COMPARE, mark))
+    assert edge.status().hold[0] == cause
+    return edge, mark
+
+
+@pytest.mark.parametrize("cause", ["restored", "copied"])
+def test_commands_that_the_cluster_lacks_survive_every_cause_of_eviction(cause):
+    edge, mark = full_edge_whose_cluster_lacks_commands_3_and_4(cause)
+    edge.time += 30 * RETENTION_US
+    for machine in ("shop", "other"):  # these take the space of commands 1 and 2
+        edge._apply(encode_request(Kind.SEND, machine, LARGE))
+    edge.restart()
+    for machine in ("shop", "other"):
+        with pytest.raises(CommandFailed, match=r"is full.*for shop.*has lost.*--resend"):
+            edge._apply(encode_request(Kind.SEND, machine, LARGE))
+    assert edge.machine.send_queues.fill > 0.99
+    edge._apply(encode_request(Kind.START_RUN, RUN, 1000))
+    edge._apply(encode_request(Kind.SETTLE, "other", 1, [(Verdict.APPLIED, LARGE)]))
+    edge.apply(Kind.DECIDE, "resend")
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+    assert (edge.status().pending, edge.status().hold) == (3, None)
+    edge.apply(Kind.SETTLE, 3, [(Verdict.APPLIED, b"")] * 3)
+    assert edge.apply(Kind.SEND, b"a")[0] == 6
+
+
+def test_discarded_commands_free_their_space():
+    edge, mark = full_edge_whose_cluster_lacks_commands_3_and_4("restored")
+    edge.apply(Kind.DECIDE, "skip")
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+    assert [edge.apply(Kind.SEND, LARGE)[0] for _ in range(4)] == [5, 6, 7, 8]
+
+
+def test_log_of_feature_level_10_replays_its_sends_and_evictions_during_a_hold():
+    edge, mark = full_edge_whose_cluster_lacks_commands_3_and_4("restored", FEATURE_SEND)
+    assert [edge.apply(Kind.SEND, LARGE)[0] for _ in range(4)] == [5, 6, 7, 8]
+    assert "no longer has commands 3 to 4" in edge.query(Kind.COMPARE, mark)[1]
+
+
 def test_hold_names_the_commands_in_doubt_if_the_mark_has_forgotten_the_shared_run():
     edge = Edge()
     for _ in range(3):
@@ -184,3 +228,5 @@ def test_block_list_holds_what_a_list_holds(steps):
             items.append(expected[-1])
         assert [items[n] for n in range(items.first, items.last + 1)] == expected[items.first - 1 :]
         assert items.size == sum(len(each) + 4 for each in expected[items.first - 1 :])
+        inner = range(items.first + 1, items.last)
+        assert items.size_of(inner) == sum(len(items[number]) + 4 for number in inner)
