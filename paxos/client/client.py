@@ -102,6 +102,7 @@ FLUSH_THRESHOLD = 256
 """The queue length that triggers a flush, so that replicas can start on a large burst early."""
 
 _NO_MACHINE = ""  # not a valid state machine name
+_EDGE_MACHINE = "config"  # an edge serves it from its own log, which outlives a restore
 
 LocalReader = Callable[[str, bytes, float, Slot], Done | None]
 """The signature of ``Node.read_nowait``."""
@@ -482,6 +483,12 @@ class Client(RecipesMixin, AdminMixin):
             self._read_client.saw(self._core.seen_through)
             return await self._read_client.watch_once(machine, query, timeout=timeout)
         deadline = self._deadline(math.inf if timeout is None else timeout)
+        if machine == _EDGE_MACHINE:
+            return await self._wait_for_event(machine, query, deadline)
+        with self._identity.forwarded_watches.end_at_restore():
+            return await self._wait_for_event(machine, query, deadline)
+
+    async def _wait_for_event(self, machine: str, query: bytes, deadline: float) -> Answer:
         call = AwaitedCall(self._cancel_call, query)
         call.token = self._core.watch(machine, query, deadline)
         self._waiters[call.token] = call

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from paxos.client.forwarded_watches import ForwardedWatches
 from paxos.net.handshake import HandshakeInvalid, Welcome
-from paxos.net.succession import Succession, read_succession
+from paxos.net.succession import Succession, read_succession, read_upstream
 
 
 class ClusterIdentity:
@@ -23,11 +24,13 @@ class ClusterIdentity:
     Attributes:
         current: What the latest handshake said about the cluster.
         is_pinned: Whether the client refuses a successor too.
+        forwarded_watches: Follows the cluster behind an edge.
     """
 
     def __init__(self, cluster: str, on_replaced: Callable[[str, str], None]) -> None:
         self.current = Succession((cluster,))
         self.is_pinned = bool(cluster)
+        self.forwarded_watches = ForwardedWatches()
         self._on_replaced = on_replaced
 
     @property
@@ -61,5 +64,7 @@ class ClusterIdentity:
         # During an upgrade, some nodes of a cluster do not report its predecessors.
         if succession.created_at >= self.current.created_at:
             self.current = succession
-        if previous not in ("", welcome.cluster):
+        is_replaced = previous not in ("", welcome.cluster)
+        self.forwarded_watches.set_upstream(read_upstream(welcome), is_reported=is_replaced)
+        if is_replaced:
             self._on_replaced(previous, welcome.cluster)

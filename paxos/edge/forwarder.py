@@ -12,6 +12,7 @@ in-flight commands as unknown.
 
 The upstream client is replaced when the edge's view has moved on, for example after a restore. The
 outcome of its in-flight commands is then unknown: the restored state may already include them.
+A restore also ends each connection's waiting watches, or else its next one.
 """
 
 from __future__ import annotations
@@ -19,14 +20,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 import trio
 
 from paxos import codec
 from paxos.client.admin.node_connection import NodeConnection
 from paxos.client.client import Client
-from paxos.client.freshness import MAX_AGE_S, LevelName
+from paxos.client.forwarded_watches import describe_new_upstream
+from paxos.client.freshness import MAX_AGE_S, Answer, LevelName
 from paxos.core.acl import ACCESS
 from paxos.core.client.events import Done, Failed, Outcome, Unknown
 from paxos.core.client.protocol import MACHINE_NAME_LENGTH_MAX
@@ -51,8 +53,8 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.edge.send_gate import SendGate
-from paxos.edge.upstream_view import UpstreamView
-from paxos.errors import RequestFailed, RequestRefused, encode_request_error
+from paxos.edge.upstream_view import MEMBERS_QUERY, UpstreamView
+from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
 from paxos.security.settings import CredentialsInvalid
 
@@ -97,6 +99,11 @@ _LEVEL_NAMES: Mapping[Level, LevelName] = {
 }
 
 
+class _PendingRead(NamedTuple):
+    scope: trio.CancelScope
+    is_watch: bool
+
+
 class _Session:
     """A session's accepted requests, and the results that its client has not acknowledged."""
 
@@ -123,16 +130,25 @@ class UpstreamForwarder:
         node: The edge's node.
         local_machine: The name of the state machine that the node serves locally.
         send_gate: Says whether the node can take commands for its send queues yet.
+        view: Opens a client of the replicas, and says when it must be replaced.
+
+    Attributes:
+        cluster_id: The cluster to which requests go, or "". It may lag behind the view's.
     """
 
-    def __init__(self, node: Node, local_machine: str, send_gate: SendGate) -> None:
+    def __init__(
+        self, node: Node, local_machine: str, send_gate: SendGate, view: UpstreamView
+    ) -> None:
+        self._view = view
+        self.cluster_id = view.cluster_id
+        self._cluster_id_by_client: dict[ClientId, str] = {}  # what each was last told
         self._node = node
         self._send_gate = send_gate
         # ACL requests and liveness checks are also local.
         self._local_machines = (local_machine, ACCESS, "")
         self._sessions: dict[SessionId, _Session] = {}  # least recently used first
         self._max_evicted_session_id: SessionId | None = None  # None until ``run`` sets it
-        self._pending_reads: dict[tuple[ClientId, int], trio.CancelScope] = {}
+        self._pending_reads: dict[tuple[ClientId, int], _PendingRead] = {}
         self._last_response_at = -PROBE_INTERVAL_S
         self._is_offline = False  # the last liveness check failed
         self._open_error = ""  # why the upstream client cannot be opened or used
@@ -148,19 +164,18 @@ class UpstreamForwarder:
         silence = f"the leader has not responded within {PROBE_TIMEOUT_S:g} s"
         return self._open_error or (silence if self._is_offline else None)
 
-    async def run(self, view: UpstreamView, connect: NodeConnector) -> NoReturn:
+    async def run(self, connect: NodeConnector) -> NoReturn:
         """Forward requests until cancelled. The upstream client connects on the first request.
 
         Args:
-            view: Opens a client of the replicas, and says when it must be replaced.
             connect: Opens a connection to the edge's node.
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._expire_earlier_sessions, connect)
             while True:
                 try:
-                    async with view.open_client() as cluster:
-                        await self._forward_until_outdated(view, cluster)
+                    async with self._view.open_client() as cluster:
+                        await self._forward_until_outdated(cluster)
                 except CredentialsInvalid as error:
                     self._open_error = f"{UNREACHABLE_MESSAGE}: {error}"
                     await trio.sleep(CERTIFICATE_RETRY_S)
@@ -170,8 +185,9 @@ class UpstreamForwarder:
         self._max_evicted_session_id = await _new_session(connect)
         self._ready_event.set()
 
-    async def _forward_until_outdated(self, view: UpstreamView, cluster: Client) -> None:
+    async def _forward_until_outdated(self, cluster: Client) -> None:
         self._cluster, self._open_error, self._is_offline = cluster, "", False
+        view = self._view
         own = view.cluster
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -179,6 +195,7 @@ class UpstreamForwarder:
                 while True:
                     if view.continues(own) or not self._first_request_event.is_set():
                         own, self._open_error = view.cluster, ""
+                        self.cluster_id = view.cluster_id
                         if view.is_outdated(cluster):
                             break
                     else:  # like any client, it leaves its cluster only for a successor
@@ -194,23 +211,36 @@ class UpstreamForwarder:
     def _end_cancelled_requests(self) -> None:
         """Make clients repeat their reads, and keep their commands from being forwarded twice."""
         reads, self._pending_reads = self._pending_reads, {}
+        watchers = {client for (client, _), each in reads.items() if each.is_watch}
+        notices = {client: self._take_restore_notice(client) for client in watchers}
         for client, number in reads:
-            self._refuse(client, number, REPLACED_MESSAGE)
+            self._refuse(client, number, notices.get(client) or REPLACED_MESSAGE)
         for session in self._sessions.values():
             for number, result in session.results.items():
                 if result is None:
                     session.results[number] = _outcome_to_result(number, Unknown(REPLACED_MESSAGE))
 
+    def _take_restore_notice(self, client: ClientId) -> str:
+        """Return why a client's watches must end, once per restore, and otherwise ""."""
+        if client not in self._cluster_id_by_client:
+            return ""  # it has disconnected
+        known = self._cluster_id_by_client[client]
+        self._cluster_id_by_client[client] = self.cluster_id
+        return "" if known in ("", self.cluster_id) else describe_new_upstream(self.cluster_id)
+
     # --- called by the node -----------------------------------------------------------------------
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:
         """Consume the frames to be forwarded, and return those that the node must handle."""
+        if not self._cluster_id_by_client.get(client):
+            self._cluster_id_by_client[client] = self.cluster_id
         return [local_frame for frame in frames if (local_frame := self._intercept(client, frame))]
 
     def forget(self, client: ClientId) -> None:
         """Cancel the reads and watches of a disconnected client. Its commands continue."""
         for each in [each for each in self._pending_reads if each[0] == client]:
-            self._pending_reads.pop(each).cancel()
+            self._pending_reads.pop(each).scope.cancel()
+        self._cluster_id_by_client.pop(client, None)
 
     def _intercept(self, client: ClientId, frame: bytes) -> bytes:
         """Return the frame for the node to handle, or empty bytes if it was consumed."""
@@ -219,12 +249,16 @@ class UpstreamForwarder:
         except codec.ProtocolError:
             return frame  # the node handles malformed frames
         if isinstance(message, CancelWatch):
-            scope = self._pending_reads.pop((client, message.number), None)
-            if scope is not None:
-                scope.cancel()
+            pending = self._pending_reads.pop((client, message.number), None)
+            if pending is not None:
+                pending.scope.cancel()
                 return b""
         if not isinstance(message, Submit | Read | Watch):
             return frame
+        if isinstance(message, Read) and (message.machine, message.query) == MEMBERS_QUERY:
+            urls = "\n".join(self._view.members).encode()
+            self._node.answer(client, ReadAnswer(message.number, Status.DONE, 0, urls))
+            return b""
         if isinstance(message, Submit) and message.session in self._sessions:
             # Also for a local state machine, and for the request that closes the session.
             self._sessions[message.session].acknowledge(message.acked_through)
@@ -239,8 +273,14 @@ class UpstreamForwarder:
             if isinstance(message, Submit) or message.at_least <= self._node.applied_through:
                 return frame
             return codec.encode(_strip_min_slot(message))
+        self._forward(client, message)
+        return b""
+
+    def _forward(self, client: ClientId, message: Submit | Read | Watch) -> None:
         if isinstance(message, Submit):
             self._submit(client, message)
+        elif isinstance(message, Watch) and (notice := self._take_restore_notice(client)):
+            self._refuse(client, message.number, notice)
         elif self._nursery is None or self._open_error:
             self._refuse(client, message.number, self._open_error or STARTING_MESSAGE)
         elif self._is_offline and isinstance(message, Read):
@@ -248,7 +288,6 @@ class UpstreamForwarder:
             self._refuse(client, message.number, UNREACHABLE_MESSAGE)
         else:
             self._nursery.start_soon(self._forward_read, client, message)
-        return b""
 
     # --- commands ---------------------------------------------------------------------------------
 
@@ -344,7 +383,7 @@ class UpstreamForwarder:
         """Forward a read or watch, and send the response to the client."""
         key = (client, request.number)
         with trio.CancelScope() as scope:
-            self._pending_reads[key] = scope
+            self._pending_reads[key] = pending = _PendingRead(scope, isinstance(request, Watch))
             self._first_request_event.set()
             await self._ready_event.wait()
             assert self._cluster is not None
@@ -356,13 +395,13 @@ class UpstreamForwarder:
                 self._node.answer(client, response)
             except RequestRefused as error:
                 self._refuse(client, request.number, str(error))
-        if self._pending_reads.get(key) is scope:
+        if self._pending_reads.get(key) is pending:
             del self._pending_reads[key]
 
     async def _read_upstream(self, cluster: Client, request: Read | Watch) -> ClientAnswer:
         number, machine, query = request.number, request.machine, request.query
         if isinstance(request, Watch):
-            event = await cluster.watch_once(machine, query)
+            event = await self._watch_upstream(cluster, request)
             return ReadAnswer(number, Status.DONE, event.slot, event.data)
         await self._check_reachable(cluster)
         if isinstance(request, FreshRead):
@@ -372,6 +411,16 @@ class UpstreamForwarder:
             return FreshAnswer(number, Status.DONE, response.slot, response.data, age)
         response = await cluster.read(machine, query, level=_LEVEL_NAMES[request.level])
         return ReadAnswer(number, Status.DONE, response.slot, response.data)
+
+    async def _watch_upstream(self, cluster: Client, watch: Watch) -> Answer:
+        while True:
+            try:
+                return await cluster.watch_once(watch.machine, watch.query)
+            except ConnectionDenied as denial:
+                if not denial._is_other_cluster or self._view.is_pinned or self._open_error:
+                    raise
+            # The follower has yet to check for a successor. A worker would exit at this denial.
+            await trio.sleep(RETRY_DELAY_MS / 1000)
 
     def _refuse(self, client: ClientId, number: int, reason: str) -> None:
         self._node.answer(client, ReadAnswer(number, Status.REFUSED, 0, reason.encode()))

@@ -45,7 +45,7 @@ from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.edge.upstream_view import UpstreamView
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
-from paxos.net.succession import encode_edge_succession
+from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
@@ -338,7 +338,7 @@ class _Edge:
         nursery.start_soon(self._stall_detector.run)
         nursery.start_soon(self._open_send_gate)
         connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
-        nursery.start_soon(self._forwarder.run, self.view, connect)
+        nursery.start_soon(self._forwarder.run, connect)
         if not has_copy:
             await self._wait_for_copy(follower)
         self._is_serving = True
@@ -374,13 +374,17 @@ class _Edge:
         )
 
     def _configure_node(self, node: Node) -> None:
-        self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE, self._send_gate)
+        self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE, self._send_gate, self.view)
         node.forward_to(self._forwarder)
         node.set_staleness_tracker(self._staleness_tracker)
         node.edge_status = self._status
         now_us = time.time_ns() // 1000
-        node._get_succession = lambda: encode_edge_succession(self._site, self.view.cluster, now_us)
+        node._get_succession = partial(self._handshake_items, now_us)
         node.url = _INTERNAL_URL
+
+    def _handshake_items(self, started_at: int) -> str:
+        succession = encode_edge_succession(self._site, self.view.cluster, started_at)
+        return f"{succession} {encode_upstream(self._forwarder.cluster_id)}".strip()
 
     def _transport_for(self, url: str) -> Transport:
         if url == _INTERNAL_URL:

@@ -12,7 +12,7 @@ configured URL that the edge has seen a member leave.
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -21,8 +21,11 @@ import trio
 
 from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
 from paxos.client.client import Client
+from paxos.core.config import NODES_MAX
+from paxos.core.state_machine import CommandFailed
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes
+from paxos.errors import RequestRefused
 from paxos.logging.setup import NodeLog
 from paxos.net.succession import Succession, read_succession
 from paxos.storage.disk import write_atomically
@@ -32,6 +35,11 @@ FILE_NAME: Final = "upstream.json"
 SURVEY_TIMEOUT_S: Final = 5.0
 STRAGGLER_TIMEOUT_S: Final = 0.5
 """How long a survey waits for a usable replica, and then for the others."""
+
+RELAY_TIMEOUT_S: Final = 2.0
+
+MEMBERS_QUERY: Final = "", b"members"
+"""The machine name and query of a read to which a relay responds with one member's URL per line."""
 
 TRACK_INTERVAL_S: Final = 1.0
 """The interval at which the view takes over the members that its clients have learned."""
@@ -73,6 +81,16 @@ class UpstreamView:
         return tuple(dict.fromkeys((*self._routes.urls, *self._members)))
 
     @property
+    def members(self) -> tuple[str, ...]:
+        """The URLs of the last known members."""
+        return self._members
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether a cluster file keeps the edge from following a successor."""
+        return bool(self._routes.pinned_cluster)
+
+    @property
     def moved_to(self) -> tuple[str, ...]:
         """The members' URLs if none of them is configured, and otherwise nothing."""
         return self._members if set(self._members).isdisjoint(self._routes.urls) else ()
@@ -106,6 +124,28 @@ class UpstreamView:
 
     async def refresh(self) -> None:
         """Ask every known URL for its cluster, and choose the one to follow."""
+        answers = await self._survey(self.urls)
+        if self.cluster_id and not any(map(self._is_ours, answers.values())):
+            answers |= await self._survey(await self._ask_relay_for_members())
+        if (chosen := self._choose(answers)) is not None:
+            urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
+            self._confirm(chosen, tuple(urls))
+
+    async def _ask_relay_for_members(self) -> list[str]:
+        """Return the new URLs that a relay knows. All hosts can move between two digest checks."""
+        if self._routes.relay is None:
+            return []
+        async with self._routes.relay() as relay:
+            try:
+                _, data = await relay.read(*MEMBERS_QUERY, level="local", timeout=RELAY_TIMEOUT_S)
+            except (RequestRefused, CommandFailed):
+                return []  # it is down, or its release lacks this query
+        # A relay is not trusted, so it must not lead the edge from TLS to plaintext.
+        schemes = tuple(f"{url.partition(':')[0]}://" for url in self._routes.urls)
+        urls = data.decode(errors="replace").split()[:NODES_MAX]
+        return [url for url in urls if url.startswith(schemes) and url not in self.urls]
+
+    async def _survey(self, urls: Sequence[str]) -> dict[str, Succession]:
         answers: dict[str, Succession] = {}
 
         async def ask(url: str) -> None:
@@ -120,11 +160,9 @@ class UpstreamView:
 
         with trio.move_on_after(SURVEY_TIMEOUT_S) as scope:
             async with trio.open_nursery() as nursery:
-                for url in self.urls:
+                for url in urls:
                     nursery.start_soon(ask, url)
-        if (chosen := self._choose(answers)) is not None:
-            urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
-            self._confirm(chosen, tuple(urls))
+        return answers
 
     def _is_ours(self, other: Succession) -> bool:
         return self.cluster_id in ("", other.line[-1]) or other.replaces(self.cluster)

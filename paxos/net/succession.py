@@ -14,6 +14,7 @@ from typing import NamedTuple
 from paxos.net.handshake import Welcome
 
 _ITEM_PATTERN = re.compile(r"(?:^| )replaces=([0-9]{1,19}):(\S+)")
+_UPSTREAM_PATTERN = re.compile(r"(?:^| )upstream=(\S+)")
 
 
 class Succession(NamedTuple):
@@ -49,6 +50,17 @@ def encode_edge_succession(site: str, upstream: Succession, started_at: int) -> 
         return ""
     name = f"{upstream.line[0]}/{site}".encode(errors="surrogatepass")
     return encode_succession([blake2b(name, digest_size=16).hexdigest()], started_at)
+
+
+def encode_upstream(cluster: str) -> str:
+    """Return an edge's second item, which names the cluster to which it forwards requests."""
+    return f"upstream={cluster}" if cluster else ""
+
+
+def read_upstream(welcome: Welcome) -> str:
+    """Return the ID of the cluster to which an edge forwards requests, or ""."""
+    match = _UPSTREAM_PATTERN.search(welcome.settings)
+    return match[1] if match else ""
 
 
 def read_succession(welcome: Welcome) -> Succession:

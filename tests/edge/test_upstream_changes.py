@@ -10,6 +10,8 @@ import trio
 from trio.testing import trio_test
 
 import paxos
+from paxos import typed
+from paxos.client import reachability
 from paxos.client.client import Client
 from paxos.edge import follower, sender, stalls, upstream_view
 from paxos.edge.uploader import Uploader
@@ -18,6 +20,7 @@ from paxos.edge.upstream_view import FILE_NAME, UpstreamView
 from paxos.logging.setup import logger
 from paxos.operations.diagnostics import check_edge
 from paxos.testing.processes import free_base_port
+from statemachines.task_log.requests import watch_query
 from tests.cli.replicas import paxos as run_paxos
 from tests.edge.shop import Cloud, Sales, Sell, shop_at, without_refunds
 from tests.waiting import HANG_GUARD_S, until
@@ -125,6 +128,89 @@ async def test_forwarding_resumes_in_a_restored_cluster_without_repeating_a_comm
             await shop_at(edge).submit(Sell("a"), timeout=HANG_GUARD_S)
             assert await sales(edge) == ["in doubt", "a"]
             await until(lambda: not problems(edge))
+
+
+@pytest.mark.slow
+@trio_test
+@pytest.mark.parametrize("case", ["waiting", "idle", "slow follower", "edge restarts"])
+async def test_restore_ends_a_forwarded_watch_once(tmp_path, monkeypatch, case):
+    cloud, archive = Cloud(tmp_path), str(tmp_path / "archive")
+    url, ended = f"tcp://127.0.0.1:{free_base_port(1)}", []
+
+    async def run_edge(task_status):
+        with trio.CancelScope() as scope:
+            async with paxos.open_edge(
+                cloud.url, tmp_path / "site", scope=["site/"], listen=url
+            ) as edge:
+                task_status.started((scope, edge))
+                await trio.sleep_forever()
+        ended.append("edge")
+
+    async def watch(timeout_s=HANG_GUARD_S):
+        with pytest.raises(paxos.RequestRefused) as raised:
+            await client.watch_once(
+                "tasks", watch_query("everything", "", 2**62), timeout=timeout_s
+            )
+        ended.append(raised.type)
+
+    async def watch_copy():
+        with pytest.raises(paxos.RevisionCompacted):
+            await anext(client.config.watch("site/fps"))
+        ended.append("copy")
+
+    async def refresh_after_a_denial(view):
+        await until(lambda: "ConnectionDenied" in upstream_errors)
+        await refresh(view)
+
+    def record_error(client, outcome):
+        upstream_errors.append(type(error := make_error(client, outcome)).__name__)
+        return error
+
+    refresh, make_error, upstream_errors = UpstreamView.refresh, Client.error, []
+    async with paxos.open_client(url) as client, trio.open_nursery() as nursery:
+        async with cloud.up(archive=archive) as node:
+            await node.client.config.put("site/fps", 25)
+            scope, edge = await nursery.start(run_edge)
+            nursery.start_soon(watch_copy)
+            if case != "idle":
+                nursery.start_soon(watch)
+            await typed.Client(client, "shop").submit(Sell("a"), timeout=HANG_GUARD_S)
+            await until(lambda: (node.status()["archive"] or {}).get("lag_s") == 0)
+        if case == "slow follower":
+            monkeypatch.setattr(reachability, "DENIAL_GRACE_S", 0)
+            monkeypatch.setattr(Client, "error", record_error)
+            monkeypatch.setattr(UpstreamView, "refresh", refresh_after_a_denial)
+        async with cloud.up(data="second", archive=archive, restore="latest"):
+            if case == "edge restarts":
+                scope.cancel()
+                await until(lambda: "edge" in ended)
+                async with cloud.edge() as elsewhere:  # it moves on while the client is away
+                    await sales(elsewhere)
+                scope, edge = await nursery.start(run_edge)
+            assert await sales(edge) == ["a"]
+            if case == "idle":
+                await watch()
+            await until(lambda: len(set(ended) - {"edge"}) == 2)
+            assert paxos.ClusterReplaced in ended
+            client.rest()  # nor does the next handshake report this restore again
+            await watch(0.5)
+            assert ended.count(paxos.ClusterReplaced) == 1
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+@trio_test
+async def test_site_that_has_missed_a_move_learns_the_members_from_its_relay(tmp_path, monkeypatch):
+    gone, cloud = Cloud(tmp_path), Cloud(tmp_path)
+    relay_url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    members = ("tcp://[", "tcp://", "unknown://", cloud.url)
+    monkeypatch.setattr(UpstreamView, "members", members)
+    await cloud.create_edge()
+    async with cloud.up() as node, cloud.edge("relay", pass_on=relay_url):
+        store_view(tmp_path / "site", gone.url, node.status()["cluster_id"], gone.url)
+        async with gone.edge(via=relay_url) as edge:
+            assert await sell(edge, "a") == 1
+            assert await sales(edge) == ["a"]
 
 
 @pytest.mark.slow
