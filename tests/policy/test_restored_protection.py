@@ -13,7 +13,9 @@ from paxos.archive.files import ClusterArchive
 from paxos.archive.sources import list_clusters
 from paxos.cli.data.newer_archive import find_newer, read_sequel
 from paxos.cluster import load
-from paxos.operations.disaster_recovery import merge_sources, read_sources
+from paxos.core.acl import AccessControlList
+from paxos.core.consensus.value import NOOP
+from paxos.operations.disaster_recovery import build_snapshot, merge_sources, read_sources
 from tests.formation.deployment import TIMEOUT_S, Deployment
 from tests.golden import release
 
@@ -159,3 +161,26 @@ def test_archive_is_newer_than_a_survivor_whose_accepted_value_was_not_chosen(ho
         values = recovered.values | {second: source.entries[slot].value}
         recovered = replace(recovered, values=values, decided_through=second - 1)
         assert bool(find_newer(file, recovered, read_sequel(file, recovered))) == (slot == first)
+
+
+def test_recovery_keeps_a_revocation_whose_slot_has_an_unchosen_value_in_the_survivor(hosts):
+    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+    hosts.use_tls()
+    hosts.start("a")
+    own, token = paxos.Grant("node any", "administer"), paxos.Grant("job", "token", "", "0" * 64)
+    with hosts.client() as client:
+        client.access.grant(own, token)
+        deposed_at = hosts.archived_write("first")
+        client.access.revoke(token)
+    hosts.archived_write("second")
+    hosts.kill("a")
+    file = load(hosts.root / "a" / "cluster.toml")
+    chosen = merge_sources(file, read_sources(file, [file.data_directory(1)]))
+    chosen = replace(chosen, decided_through=deposed_at)
+    assert not read_sequel(file, chosen).carry_over().later
+    unchosen = dict.fromkeys(range(deposed_at + 1, chosen.through + 3), NOOP)
+    recovered = replace(chosen, values=chosen.values | unchosen)
+    acl = AccessControlList()
+    acl._replace_grants(sorted([own, token]))
+    read_sequel(file, recovered).carry_over().tighten_acl(acl, build_snapshot(file, recovered).head)
+    assert set(acl.grants) == {own}

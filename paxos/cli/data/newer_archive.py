@@ -18,7 +18,24 @@ from paxos.replay.record import value_checksum
 
 def read_sequel(file: ClusterFile, recovered: RecoveredState) -> Sequel:
     """Read the archive in ``PAXOS_ARCHIVE``, and those that the survivors remember."""
-    sequel = Sequel(file.lineage, recovered.through)
+    sequel = _read_after(file, recovered, recovered.through)
+    own = (each for each in sequel.clusters if each.lineage.cluster == file.cluster)
+    if recovered.undecided_slots and any(_may_diverge(each, recovered) for each in own):
+        # A deposed leader's log can be the longer one, and still lack a revocation.
+        return _read_after(file, recovered, recovered.decided_through)
+    return sequel
+
+
+def _may_diverge(cluster: ArchivedCluster, recovered: RecoveredState) -> bool:
+    last = min(recovered.through, max((each.last for each in cluster.files), default=0))
+    try:
+        return _has_other_values(cluster, recovered, last)
+    except (PaxosError, OSError):
+        return True  # the replay uses a later snapshot, or reports what it cannot read
+
+
+def _read_after(file: ClusterFile, recovered: RecoveredState, slot: int) -> Sequel:
+    sequel = Sequel(file.lineage, slot)
     locations = [os.environ.get("PAXOS_ARCHIVE", "").strip()]
     for path in (source.directory / POLICY_FILE for source in recovered.sources):
         try:
