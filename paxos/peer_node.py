@@ -435,6 +435,7 @@ class _MemberSupervisor:
             "waiting": self._driver.reason,
             "conflict": self._conflict[0],
             "is_pinned": bool(placement.cluster),
+            "has_archive": self._settings.archive is not None,
             "peers": len(placement.peers) - (not placement.is_listed),
         }
 

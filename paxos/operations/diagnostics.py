@@ -28,7 +28,7 @@ QUOTA_WARNING_RATIO = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
 ENQUEUED_WARNING_S = 30.0
-"""How long a task may wait in an outbox before a warning. A new worker finds it within 10 s."""
+"""How long a task may wait for a worker before a warning. A new worker finds it within 10 s."""
 
 ARCHIVE_LAG_URGENT_S = 60.0
 """A longer lag of the archive is an outage, not a slow request."""
@@ -338,16 +338,27 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
-def _check_enqueued_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
-    for machine, kinds in (document.get("enqueued") or {}).items():
-        overdue = [
-            f"{each['tasks']} of kind {kind} for up to {each['oldest_s']:.0f} s"
-            for kind, each in kinds.items()
-            if each["oldest_s"] > ENQUEUED_WARNING_S
-        ]
-        if overdue:
+def _describe_overdue(kinds: Mapping[str, Any]) -> str:
+    return ", ".join(
+        f"{each['tasks']} of kind {kind} for up to {each['oldest_s']:.0f} s"
+        for kind, each in kinds.items()
+        if each["oldest_s"] > ENQUEUED_WARNING_S
+    )
+
+
+def _check_waiting_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    """Report tasks without a worker. That is not urgent: scripts check before they start any."""
+    for machine, kinds in (document.get("without_worker") or {}).items():
+        if overdue := _describe_overdue(kinds):
             yield Diagnostic(
-                f"tasks that {machine} has enqueued are waiting: {', '.join(overdue)}",
+                f"no worker can run these tasks in the task log {machine!r}: {overdue}",
+                "start one with `paxos worker`, or cancel them. `paxos task explain ID` says what"
+                " each running worker lacks",
+            )
+    for machine, kinds in (document.get("enqueued") or {}).items():
+        if overdue := _describe_overdue(kinds):
+            yield Diagnostic(
+                f"tasks that {machine} has enqueued are waiting: {overdue}",
                 "run `paxos worker MODULE` for the module that defines them, and read its log if it"
                 ' is running. The cluster also needs a task log, such as "tasks": TaskLog()',
             )
@@ -491,7 +502,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 "correct due() or pass_time() in a new version; the node's log has the details",
                 is_urgent=True,
             )
-        yield from _check_enqueued_tasks(document)
+        yield from _check_waiting_tasks(document)
     for peer, reason in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)

@@ -51,6 +51,7 @@ NODE_STATUS_FIELDS = (
     "machines",
     "timer_errors",
     "enqueued",
+    "without_worker",
     "formation",
     "archive",
     "policy",

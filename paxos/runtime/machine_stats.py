@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 from statemachines.common.quota import HasQuota
+from statemachines.task_log.machine import TaskLog
 
 if TYPE_CHECKING:
     from statemachines.common.quota import Usage
@@ -32,6 +33,7 @@ class MachineStats:
         self._typed_machines: dict[str, Any] = {
             name: each for name, each in machines.items() if hasattr(type(each), "_outbox_backlog")
         }
+        self._task_logs = {n: m for n, m in machines.items() if isinstance(m, TaskLog)}
         # The applied slot at the last digest, and when it was first seen.
         self._last_progress = (0, 0.0)
 
@@ -66,3 +68,8 @@ class MachineStats:
             for name, machine in self._typed_machines.items()
             if (backlog := machine._outbox_backlog(time))
         }
+
+    def tasks_without_worker(self, wall_us: int) -> dict[str, Any]:
+        """Return the ready tasks of each task log that no worker can run, by kind."""
+        logs = self._task_logs.items()
+        return {name: kinds for name, log in logs if (kinds := log._without_worker(wall_us))}

@@ -64,6 +64,7 @@ class RuntimeStatus:
         edge: For an edge, the state of its uplink, copy and pending writes.
         timer_errors: The cause for each state machine whose timer is failing.
         enqueued: The tasks in each typed machine's outbox, by kind.
+        without_worker: The ready tasks of each task log that no worker can run, by kind.
         idempotency_keys: The usage and quota of each typed machine's idempotency keys.
         formation: For a node with a peer list, what it waits for and its conflicts.
         archive: For a node with an archive, its location, lag and error.
@@ -110,6 +111,7 @@ class RuntimeStatus:
     purge: Mapping[str, Any] = field(default_factory=dict)
     policy: Mapping[str, Any] | None = None
     speed: Mapping[str, Any] | None = None
+    without_worker: Mapping[str, Any] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -147,6 +149,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
         "timer_errors": dict(runtime.timer_errors),
         "enqueued": dict(runtime.enqueued),
+        "without_worker": dict(runtime.without_worker),
         "idempotency_keys": {n: each._asdict() for n, each in runtime.idempotency_keys.items()},
         "writes": runtime.writes,
         "stalls": dict(runtime.stalls),

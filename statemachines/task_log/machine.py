@@ -229,6 +229,10 @@ class TaskLog:
         """Return the ready tasks by kind and labels, for the node's metrics."""
         return self._queries.backlog()
 
+    def _without_worker(self, calendar: int) -> dict[str, dict[str, float]]:
+        """Return the ready tasks that no worker can run, for the node's status."""
+        return self._queries.without_worker(calendar)
+
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: nodes, changes, then tasks in submission order.
 

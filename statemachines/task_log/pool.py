@@ -101,6 +101,11 @@ class ReadyPool:
             else:
                 yield from (heads[kind].scan() for kind in kinds if kind in heads)
 
+    def queues(self) -> Iterator[tuple[int, int]]:
+        """Yield each queue's length, and the ``created`` of its head. The order is local."""
+        for queue in self._queues.values():
+            yield len(queue), next(queue.scan())[1]
+
     def backlog(self) -> Iterator[Backlog]:
         """Yield the ready tasks by kind and selector, with ``since`` in elapsed time."""
         for kind, selector in sorted(self._ready_times):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 from statemachines import placement
@@ -40,6 +40,9 @@ from statemachines.task_log.format import (
 from statemachines.task_log.nodes import NodeTable
 from statemachines.task_log.store import TaskStore
 from statemachines.task_log.transitions import TaskTransitions
+
+CHECKED_QUEUES_MAX = 100
+"""The queues that a status compares with every worker. It takes those that have lasted longest."""
 
 
 class TaskQueries:
@@ -169,6 +172,25 @@ class TaskQueries:
             if bytes_left < 0:
                 break
         return results
+
+    def without_worker(self, calendar: int) -> dict[str, dict[str, float]]:
+        """Return the ready tasks that no worker could run even if it were idle, by kind."""
+        workers = self._nodes.available_workers()
+        kinds: dict[str, dict[str, float]] = {}
+        for count, head in islice(self._store.ready_pool.queues(), CHECKED_QUEUES_MAX):
+            task = self._store.get_by_revision(head)
+            job = self._nodes.job(task.spec)
+            if not any(
+                each.has_handler(task.spec.kind)
+                and each.registration not in task.declined_by
+                and not placement.obstacle(job, each.view)
+                for each in workers
+            ):
+                row = kinds.setdefault(task.spec.kind, {"tasks": 0, "oldest_s": 0.0})
+                row["tasks"] += count
+                age_s = (calendar - task.changed - self._clock.offset) / 1e6
+                row["oldest_s"] = max(row["oldest_s"], age_s)
+        return kinds
 
     def _query_backlog(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)

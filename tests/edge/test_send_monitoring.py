@@ -62,6 +62,8 @@ async def test_backlog_hold_and_rejections_are_shown_everywhere_until_they_are_r
         at_cluster = await paxos("status --check", node)
         assert "held at site (unknown_command)" in at_cluster.stderr
         assert at_cluster.exit_code == 0
+        doctor = await paxos("doctor", node)
+        assert (doctor.exit_code, "held at site (unknown_command)" in doctor.stderr) == (1, True)
         document = json.loads((await paxos("status --json", node)).stdout)
         assert document["held_sites"] == {"site": "unknown_command"}
         assert summary in await get(edge_http, "/healthz")

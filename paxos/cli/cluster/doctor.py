@@ -18,6 +18,7 @@ import click
 from paxos.archive.preflight import check_restorable, check_writable
 from paxos.cli.connect import fetch_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.fleet.held_sites import describe_held_sites, read_held_sites
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import ERROR_STYLE, print_json, print_table, warn
@@ -255,6 +256,7 @@ async def _check_cluster(
         PreflightResult("replicas", summary, tuple(diagnostics)),
         *_check_cluster_id(documents),
         *_check_archive(document),
+        *await _check_sites(target, document),
         *check_stalls(documents),
         *check_slow_nodes(documents),
         *check_inline_calls(documents),
@@ -263,15 +265,38 @@ async def _check_cluster(
     ]
 
 
+async def _check_sites(target: Target, document: dict[str, Any]) -> list[PreflightResult]:
+    """Report the edge sites whose sent commands are held, as of their last reports."""
+    for node in document["nodes"]:
+        if node["role"] == "leader" and not node["is_edge"]:
+            causes = await read_held_sites(target, node["url"], target.timeout_s)
+            findings = tuple(describe_held_sites(causes))
+            if causes:
+                return [PreflightResult("edge sites", f"{len(causes)} held", findings)]
+            for finding in findings:  # a store that is too large to read is not a problem
+                warn(finding.text)
+    return []
+
+
 def _check_cluster_id(documents: Sequence[dict[str, Any]]) -> Iterator[PreflightResult]:
     """Say whether the nodes with a peer list are safe from forming a second cluster."""
-    pinned = [each["formation"]["is_pinned"] for each in documents if each.get("formation")]
-    if pinned:
-        advice = (
-            f"not set on {pinned.count(False)} of {len(pinned)} nodes, which form a new cluster if"
-            f" they lose their disks. In production, set PAXOS_CLUSTER={documents[0]['cluster_id']}"
+    nodes = [each for each in documents if each.get("formation")]
+    unpinned = [each for each in nodes if not each["formation"]["is_pinned"]]
+    # An empty node knows only its own settings, and not the archive in the cluster's policy.
+    if exposed := [each for each in unpinned if not each["formation"].get("has_archive")]:
+        yield PreflightResult(
+            "cluster ID",
+            f"not set on {len(exposed)} of {len(nodes)} nodes, which form a new cluster if they"
+            f" lose their disks. In production, set PAXOS_CLUSTER={documents[0]['cluster_id']}",
         )
-        yield PreflightResult("cluster ID", "set on every node" if all(pinned) else advice, ())
+    elif unpinned:
+        yield PreflightResult(
+            "cluster ID",
+            f"not set on {len(unpinned)} of {len(nodes)} nodes. Their archive keeps them from"
+            " forming a new cluster, unless it is lost with their disks",
+        )
+    elif nodes:
+        yield PreflightResult("cluster ID", "set on every node")
 
 
 def _check_archive(document: dict[str, Any]) -> Iterator[PreflightResult]:

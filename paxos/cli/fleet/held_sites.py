@@ -1,4 +1,4 @@
-"""The sites whose sent commands are held, for ``paxos status`` at the cluster."""
+"""The sites whose sent commands are held, for ``paxos status`` and ``doctor`` at the cluster."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ from statemachines.common.requests import AnswerInvalid
 LISTED_SITES_MAX: Final = 10
 
 
-async def read_held_sites(target: Target, url: str) -> dict[str, str] | None:
+async def read_held_sites(
+    target: Target, url: str, timeout_s: float = STATUS_TIMEOUT_S
+) -> dict[str, str] | None:
     """Return the cause of each site's hold, or None if the node at ``url`` takes too long."""
     # Reports may be anywhere among the keys, and a large store must not delay the status.
-    with trio.move_on_after(STATUS_TIMEOUT_S):
+    with trio.move_on_after(timeout_s):
         try:
             async with open_client(replace(target, endpoints=(url,), file=None)) as client:
                 sites = await SiteStatusReader(client, level="local").read()

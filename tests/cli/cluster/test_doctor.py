@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from paxos import connect
+from paxos.blocking import open_node
 from paxos.errors import NoReplicaReachable
-from paxos.operations import preflight
+from paxos.operations import diagnostics, preflight
+from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines, paxos, replicas
 
 
@@ -170,3 +172,23 @@ def test_disk_check_needs_no_permission_in_the_parent_directory(tmp_path, monkey
 def test_disk_check_reports_a_symbolic_link_loop(tmp_path):
     (tmp_path / "loop").symlink_to("loop")
     assert "symbolic links" in preflight.check_disk("disk", tmp_path / "loop").diagnostics[0].text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_archive", [False, True])
+def test_doctor_names_tasks_without_a_worker_and_knows_what_prevents_a_new_cluster(
+    tmp_path, monkeypatch, has_archive
+):
+    monkeypatch.setattr(diagnostics, "ENQUEUED_WARNING_S", -1)
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    options = {"archive": str(tmp_path / "archive")} if has_archive else {}
+    with open_node(
+        data=tmp_path / "a", url=url, peers=[url], machines={}, builtins=True, **options
+    ):
+        submitted = paxos("task", "submit", "t", "x", "--kind", "mail", "--endpoints", url)
+        assert submitted.exit_code == 0, submitted.output
+        seen = paxos("doctor", "--json", "--endpoints", url)
+        checked = paxos("status", "--check", "--endpoints", url)
+    assert (seen.exit_code, "1 of kind mail" in seen.stdout) == (1, True)
+    assert (checked.exit_code, "1 of kind mail" in checked.stderr) == (0, True)
+    assert ("which form a new cluster" in seen.stdout) != has_archive

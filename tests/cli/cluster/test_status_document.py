@@ -56,6 +56,7 @@ def test_status_has_the_documented_fields() -> None:
         "machines": None,
         "timer_errors": None,
         "enqueued": None,
+        "without_worker": None,
         "formation": None,
         "archive": None,
         "policy": None,

@@ -46,6 +46,21 @@ def test_task_without_a_handler_waits_for_a_worker_that_has_it(log: Driver) -> N
     assert log.claimed(*worker(log, "new", ["thumbnail"])) == ["t"]
 
 
+def test_status_lists_only_the_tasks_that_no_worker_could_run_if_idle(log: Driver) -> None:
+    log.task("unknown", "thumbnail")
+    log.task("large", "render", demand=2 * MICRO)
+    for name in ("a", "b"):
+        log.task(name, "train", labels={"gpu": "yes"})
+    busy = worker(log, "busy", ["mail", "render", "train"])
+    log.task("running", "mail")
+    assert log.claimed(*busy) == ["running"]
+    log.task("waiting", "mail")
+    kinds = log.log._without_worker(START + 60 * MICRO)
+    counts = {kind: each["tasks"] for kind, each in kinds.items()}
+    assert counts == {"thumbnail": 1, "render": 1, "train": 2}
+    assert kinds["train"]["oldest_s"] == pytest.approx(60, abs=1)
+
+
 def test_missing_handler_on_a_worker_without_declared_kinds_consumes_no_attempt(
     log: Driver,
 ) -> None:
