@@ -27,3 +27,6 @@ SILENCE_S_MAX = 180.0
 
 STOP_TIMEOUT_S = 1.0
 """How long a node that stops waits for its last upload."""
+
+OWNER_SILENCE_S = 90.0
+"""How long a take-over watches the key. A running owner rotates it every ``CHECK_INTERVAL_S``."""

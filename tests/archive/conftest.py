@@ -20,6 +20,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
         "CHECK_INTERVAL_S": 0.1,
         "AUDIT_INTERVAL_S": 0.5,
         "OWNERSHIP_VALID_S": 0.1,
+        "OWNER_SILENCE_S": 0.1,
         "STOP_TIMEOUT_S": 30.0,
     }.items():
         monkeypatch.setattr(intervals, name, seconds)

@@ -25,7 +25,8 @@ from tests.archive.clusters import (
 )
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_command
-from tests.waiting import until
+from tests.golden.release import move_to_free_ports
+from tests.waiting import HANG_GUARD_S, until
 
 
 async def command(made, *words):
@@ -56,6 +57,23 @@ async def test_moved_cluster_fails_the_check_until_it_takes_over_the_archive(tmp
         await archived(node)
         assert (await command(moved, "status", "--check")).exit_code == 0
         assert gauge(node, "paxos_archive_failing") == 0
+    assert paxos.open_history(archive).state("bank").money == {"ann": 3}
+
+
+@pytest.mark.slow
+async def test_copy_cannot_take_over_the_archive_of_a_running_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr(intervals, "OWNER_SILENCE_S", HANG_GUARD_S)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+    shutil.copytree(tmp_path / "c", tmp_path / "copy")
+    copy = move_to_free_ports(tmp_path / "copy/cluster.toml")
+    async with running(made, archive) as (node,), running(copy, archive) as (other,):
+        await add(other, "ann", 100)
+        await until(lambda: status(other)["error"])
+        refused = await command(copy, "archive", "take-over")
+        assert refused.exit_code == 1 and "paxos policy --archive" in refused.stderr
+        await add_files(node, [2])
     assert paxos.open_history(archive).state("bank").money == {"ann": 3}
 
 

@@ -11,10 +11,12 @@ import trio
 
 import paxos
 from paxos import cluster, typed
+from paxos.archive import intervals
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import task
 from paxos.testing.processes import free_base_port
 from paxos.testing.replay import ReplayDiffers, check_replay
+from tests.cli.replicas import paxos as run_paxos
 from tests.golden import hotel, release
 from tests.golden.recording import Recording
 from tests.waiting import until
@@ -200,12 +202,17 @@ def test_recorded_archive_restores_state_keys_and_outbox_from_its_snapshot_and_l
     recording.run(lambda client: assert_retries_change_nothing(client, recording.contents))
 
 
-def test_node_appends_to_the_recorded_archive(recording: Recording) -> None:
+def test_node_appends_to_the_recorded_archive(
+    recording: Recording, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(intervals, "OWNER_SILENCE_S", 0.1)
     archive, before = recording.root / "archive", recording.contents["history"]
 
     async def scenario(client: paxos.Client) -> None:
         if recording.release in release.SINCE_0_9:  # its archive has an owner, which has moved
-            await recording.run_command("archive", "take-over")
+            words = ("archive", "take-over", "--config", str(recording.made.path))
+            taken = await trio.to_thread.run_sync(run_paxos, *words)
+            assert taken.exit_code == 0, taken.output
         results = await hotel.run_round(client, 4)
 
         async def list_added() -> list[str] | None:

@@ -18,7 +18,7 @@ from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
-from paxos.cli.output import print_json, print_line
+from paxos.cli.output import print_json, print_line, warn
 from paxos.input.quantities import timestamp_text
 from paxos.operations.status import cluster_document
 
@@ -41,12 +41,15 @@ def take_over(target: Target) -> None:
     """Make this cluster the only one that writes its archive.
 
     A cluster that has moved as a whole looks like a copy, and stops archiving until you run this.
-    So does one whose archive has disappeared; this starts the archive again. Never run it on a
-    copy: the original would stop archiving, and a restore would return the copy's data.
+    So does one whose archive has disappeared; this starts the archive again.
+
+    If the archive has an owner, the command first watches it for 90 s, and refuses if that
+    deployment is still running. It cannot tell a move from a copy whose original is stopped.
     """
     files = _open(target)
     status = _wait_until(target, lambda s: s["error"] or s["has_conditional_puts"] is not None)
     if TAKE_OVER in status["error"]:
+        _refuse_running_owner(files)
         key = int(status["next_key"])
         _change(lambda: admin.take_over(files, key))
         _wait_until(target, lambda s: TAKE_OVER not in s["error"])
@@ -74,6 +77,17 @@ def accept_gaps(target: Target) -> None:
     else:
         for line in [f"accepted the gap from {a} to {b}" for a, b in gaps] or ["there is no gap"]:
             print_line(line)
+
+
+def _refuse_running_owner(files: ClusterArchive) -> None:
+    notice = f"waiting {intervals.OWNER_SILENCE_S:g} s to see that the archive's owner has stopped"
+    if _change(lambda: admin.is_owner_running(files, lambda: warn(notice))):
+        raise CommandError(
+            Exit.REFUSED,
+            f"refused: another deployment of this cluster is running, and owns {files.location}",
+            "If this is a copy, give it its own archive with `paxos policy --archive`. If the"
+            " cluster has moved, stop the old deployment first.",
+        )
 
 
 def _fetch(target: Target) -> tuple[str, dict[str, Any]]:
