@@ -17,6 +17,7 @@ from paxos import connect
 from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
 from paxos.cli.options import DurationParam, Target
 from paxos.client.client import Client
+from paxos.client.reachability import is_permanent_error
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import (
@@ -39,6 +40,11 @@ if TYPE_CHECKING:
     from paxos.operations.status import NodeResponse
 
 T = TypeVar("T")
+
+DENIAL_HINT = (
+    "A node responded, but the connection was denied. Check the certificate or token, and that the"
+    " URLs, PAXOS_CLUSTER and the cluster file belong to this cluster."
+)
 
 
 def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
@@ -83,12 +89,15 @@ def translate_request_errors() -> Iterator[None]:
             "PAXOS_CLUSTER and the cluster file belong to this cluster.",
         ) from error
     except NoReplicaReachable as error:
-        raise CommandError(
-            Exit.UNREACHABLE,
-            f"no replica could be reached: {error.reason}",
+        hint = (
             "Are they running? Check with `paxos status`, and start a node with `paxos "
             "serve` or the program that embeds it. If all listed nodes have been replaced, use a "
-            "current member's URL or cluster.toml.",
+            "current member's URL or cluster.toml."
+        )
+        if is_permanent_error(error.reason):  # a short timeout ends before a denial is certain
+            hint = DENIAL_HINT
+        raise CommandError(
+            Exit.UNREACHABLE, f"no replica could be reached: {error.reason}", hint
         ) from error
     except RequestForbidden as error:
         message, _, advice = error.reason.partition("; an administrator can ")

@@ -17,7 +17,7 @@ import click
 
 import transports
 from paxos.cli.access.scope import check_unscoped_grants
-from paxos.cli.connect import fetch_statuses, run
+from paxos.cli.connect import DENIAL_HINT, fetch_statuses, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.fleet.held_sites import describe_held_sites, read_held_sites
 from paxos.cli.help_examples import CommandWithExamples
@@ -32,6 +32,7 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.cli.styled_cell import StyledCell
+from paxos.client.reachability import is_permanent_error
 from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
@@ -113,6 +114,8 @@ def status(target: Target, check: bool) -> None:
             )
         elif any(FOREIGN_CLUSTER_TEXT in reason for reason in reasons.values()):
             hint = "After a restore, set PAXOS_CLUSTER to the new ID, or use the new cluster.toml."
+        elif any(map(is_permanent_error, reasons.values())):
+            hint = DENIAL_HINT
         raise CommandError(
             Exit.UNREACHABLE, f"no replica responded ({format_url_errors(reasons)})", hint
         )

@@ -7,6 +7,9 @@ from typing import Any
 import pytest
 
 from paxos.cli.cluster import status
+from paxos.cli.connect import translate_request_errors
+from paxos.cli.exits import CommandError
+from paxos.errors import NoReplicaReachable
 from paxos.operations.diagnostics import diagnose
 from paxos.operations.status import NodeResponse, cluster_document
 from tests.cli.cluster.node_statuses import answer, silent
@@ -89,3 +92,14 @@ def test_status_names_a_pending_upgrade_once_all_nodes_support_it(supported, is_
     found = [d for d in diagnose(cluster_document(None, answers), answers) if "upgrade" in d.text]
     # With a remedy, `paxos doctor` would fail while the user keeps the option to downgrade.
     assert [(d.remedy, d.is_urgent) for d in found] == [("", False)] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("reason", "advice"),
+    [("invalid token: it was revoked", "certificate or token"), ("refused", "Are they running")],
+)
+def test_timeout_gets_the_advice_that_fits_the_connection_error(monkeypatch, reason, advice):
+    assert advice in check(monkeypatch, [NodeResponse("tls://a:1", 1, None, reason)]).stderr
+    with pytest.raises(CommandError) as raised, translate_request_errors():
+        raise NoReplicaReachable(f"timed out (tls://a:1: {reason})")
+    assert advice in raised.value.hint
