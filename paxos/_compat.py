@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import FunctionType, ModuleType
 
 ALIASES = {
     "paxos.client.outcomes": "paxos.errors",
@@ -52,15 +52,39 @@ ALIASES = {
     "statemachines.task_worker_events": "statemachines.worker.events",
     "statemachines.typed.record_serializers": "statemachines.typed.codec.record_serializers",
     "statemachines.typed.serialization": "statemachines.typed.codec.serialization",
-    # These were private, but a pickle of a result or an error names them, for example in a cache.
+    # These were private, but their objects reach the user's code; see ``keep_qualified_names``.
+    "statemachines.typed.cells": "statemachines.typed.store.cells",
     "statemachines.typed.encoding": "statemachines.typed.values.encoding",
     "statemachines.typed.idempotency": "statemachines.typed.requests.idempotency",
+    "statemachines.typed.index": "statemachines.typed.indexes.index",
+    "statemachines.typed.lazy_state": "statemachines.typed.store.lazy_state",
+    "statemachines.typed.legacy": "statemachines.typed.older_formats.legacy",
+    "statemachines.typed.ordered_sets": "statemachines.typed.codec.ordered_sets",
     "statemachines.typed.ranges": "statemachines.typed.values.ranges",
     "statemachines.typed.sorted_map": "statemachines.typed.values.sorted_map",
     "statemachines.typed.state": "statemachines.typed.values.state",
+    "statemachines.typed.table": "statemachines.typed.store.table",
+    "statemachines.typed.table_views": "statemachines.typed.store.table_views",
     "statemachines.typed.zones": "statemachines.typed.values.zones",
 }
 """The current path for each old one. This project's own code must use the current paths."""
+
+
+def keep_qualified_names(package: str) -> None:
+    """Give the classes and functions of a package's moved modules their old ``__module__``.
+
+    A command can store that name, as in ``str(type(state.orders))``, and its log must replay with
+    the same result. A program's cache may also hold pickles, which two releases read in an upgrade.
+    """
+    for old, new in ALIASES.items():
+        parent, _, name = old.rpartition(".")
+        if parent == package:
+            # ``typing`` and ``inspect`` expect a class's module to be imported.
+            sys.modules[old] = module = import_module(new)
+            setattr(sys.modules[package], name, module)
+            for value in vars(module).values():
+                if isinstance(value, type | FunctionType) and value.__module__ == new:
+                    value.__module__ = old
 
 
 class _AliasImporter:

@@ -17,6 +17,10 @@ Classes and fields are stored under their wire names, which default to their nam
 Wire names, types and defaults are part of the stored format.
 """
 
+# The modules in this folder are the top layer: the machine with its versions, and the client. The
+# subpackages are the layers below; see docs/architecture.md.
+
+from paxos import _compat
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.client import Level, MachineClient
@@ -28,7 +32,6 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
-from statemachines.typed.codec import serialization as serialization  # as in earlier releases
 from statemachines.typed.codec.serialization import (
     ITEMS_MAX,
     Mismatch,
@@ -107,3 +110,5 @@ __all__ += [
     "schema_of",
     "to_bytes",
 ]
+
+_compat.keep_qualified_names(__name__)
