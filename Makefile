@@ -39,7 +39,7 @@ OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
 find_tests = $(sort $(foreach name,$(2),$(shell find $(1) -name 'test_$(name)*.py')))
 INTERPRETER_TESTS = \
 	$(call find_tests,tests/statemachines/typed,code_walk constants decimal_context definitions \
-		determinism freezegun index_updates legacy objects operators outlines pending_fields \
+		determinism freezegun handlers index_updates legacy objects operators outlines pending_fields \
 		read_without_memory reports schema sets sharing stopping table_texts types) \
 	$(call find_tests,tests/embedding,bad_requests host_ process_lifetime shared_objects slow_code) \
 	$(call find_tests,tests/runtime,background code_fingerprint stalls standby) \

@@ -224,8 +224,13 @@ class Generation:
         """Scan the code that every replica runs; see ``statemachines.typed.checks.determinism``."""
         return list(dict.fromkeys(str(each) for _, each in self._list_findings()))
 
+    def find_warnings(self) -> list[str]:
+        """Return what the same scan reports without stopping a node."""
+        scans = self._scans.values()
+        return list(dict.fromkeys(str(each) for scan in scans for each in scan.warnings))
+
     def index_findings(self) -> dict[str, list[str]]:
-        """Return the same texts by an identity that has no file, line or function name in it.
+        """Return the findings by an identity that has no file, line or function name in it.
 
         It names the command instead, so that another command's use of a helper is a new finding.
         """

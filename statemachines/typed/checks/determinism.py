@@ -1,9 +1,9 @@
 """A scan of a machine's code for clocks, randomness, I/O and state outside its fields.
 
 It reads bytecode and calls nothing, though it imports a library that a function imports. Only
-``set_order`` and exemptions need source files. It follows global names, attributes of modules and
-classes, and methods by their name. It enters a library only to look for a socket; see ``network``.
-It finds the common mistakes, and proves nothing.
+``set_order``, ``handlers`` and exemptions need source files. It follows global names, attributes of
+modules and classes, and methods by their name. It enters a library only to look for a socket; see
+``network``. It finds the common mistakes, and proves nothing.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ from statemachines.typed.checks.code_walk import (
 )
 from statemachines.typed.checks.data_flow import Use, trace_method, trace_migration
 from statemachines.typed.checks.findings import Finding, Hazard, is_exempt
+from statemachines.typed.checks.handlers import find_broad_handlers
 from statemachines.typed.checks.network import uses_network
 from statemachines.typed.checks.set_order import find_hash_orders
 from statemachines.typed.values.names import is_frozen, is_record
@@ -102,6 +103,8 @@ class ScanResult(NamedTuple):
 
     Attributes:
         findings: The forbidden uses, except those in or behind exempt lines.
+        warnings: The findings that stop no node, because released programs have them, and are
+            correct until a signal arrives or memory runs out.
         tasks: The task functions that it enqueues by name.
         constants: The objects outside the state of which it may store a mutable part.
         fallbacks: Those that it uses in place of a missing value, as in ``get(key, EMPTY)``.
@@ -111,6 +114,7 @@ class ScanResult(NamedTuple):
     """
 
     findings: list[Finding]
+    warnings: list[Finding]
     tasks: list[Any]
     constants: list[Any]
     fallbacks: list[Any]
@@ -139,9 +143,10 @@ def scan_code(
     roots = list(functions), list(classes), list(methods), skips_special_methods
     # A command's tasks and constants count wherever they are, and logged results depend on that.
     scan = _run_scan(*roots, is_for_findings=False)
-    findings = _run_scan(*roots, is_for_findings=True).findings if scan.findings else []
+    narrow = _run_scan(*roots, is_for_findings=True) if scan.findings or scan.warnings else scan
     return ScanResult(
-        list(dict.fromkeys(findings)),
+        list(dict.fromkeys(narrow.findings)) if scan.findings else [],
+        list(dict.fromkeys(narrow.warnings)),
         scan.tasks,
         scan.constants,
         scan.fallbacks,
@@ -236,6 +241,7 @@ class _Scan(CodeWalk[type | None]):
         super().__init__(packages)
         self.is_for_findings = is_for_findings
         self.findings: list[Finding] = []
+        self.warnings: list[Finding] = []
         self.tasks: list[Any] = []
         self.constants: list[Any] = []
         self.fallbacks: list[Any] = []
@@ -294,7 +300,8 @@ class _Scan(CodeWalk[type | None]):
         filename = function.__code__.co_filename
         if not is_exempt(filename, line, function.__globals__):
             place = f"{filename}, line {line}, in {function.__qualname__}"
-            self.findings.append(finding._replace(place=place, column=column))
+            found = self.warnings if finding.hazard is Hazard.BROAD_HANDLER else self.findings
+            found.append(finding._replace(place=place, column=column))
 
     def find_hash_orders(
         self,
@@ -429,6 +436,9 @@ class _FunctionScan:
                 self._arguments.append(each.argval)
                 if text:
                     self._loaded[self._start] = value, text
+        for node, text in find_broad_handlers(self._function):
+            finding = Finding(Hazard.BROAD_HANDLER, text, text)
+            self._scan.report(self._function, node.lineno, node.col_offset, finding)
         defaults = defaults_of(self._function)
         self._scan.constants += filter(_may_be_mutable, [*self._constants.values(), *defaults])
 

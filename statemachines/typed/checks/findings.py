@@ -34,6 +34,10 @@ class Hazard(Enum):
     LOCAL_DATE = "uses the host's time zone: use at.now.date()"
     TASK_CALL = "runs the task on every replica, and again at each restart: use {}.enqueue(...)"
     TASK_METHOD = "creates no task here: use {}.enqueue(...)"
+    BROAD_HANDLER = (
+        "can swallow an exception that only one replica gets, such as Ctrl-C, and that replica"
+        " would diverge: catch only what you expect, as in except ValueError, or end with raise"
+    )
     ZONED_DEFAULT = (
         "has a default whose time zone would become a fixed offset: use UTC, or set it in a command"
     )
