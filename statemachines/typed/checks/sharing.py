@@ -59,7 +59,7 @@ _IMMUTABLE_TYPES = frozenset(
         *(types.WrapperDescriptorType, type(vars(Wrapped)["functions"])),  # of a named tuple
     }
 )
-_SAFE_TYPES = {*_IMMUTABLE_TYPES, Logger, RootLogger}
+_SAFE_TYPES = {Logger, RootLogger} | _IMMUTABLE_TYPES
 
 _SAFE_LIBRARIES = ("pydantic", "pydantic_core", "typing_extensions")
 _SAFE_STANDARD_PACKAGES = frozenset(
