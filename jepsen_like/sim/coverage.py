@@ -151,6 +151,18 @@ COVERAGE_POINTS = (
         "a replica that only reads must wait for a slot that another follower learned first",
     ),
     CoveragePoint(
+        "barrier skipped a stuck slot",
+        "reads must continue if full disks keep a slot in flight from being chosen",
+    ),
+    CoveragePoint(
+        "follower had applied a stuck slot",
+        "a barrier must not skip a chosen slot, although full disks keep it from the leader",
+    ),
+    CoveragePoint(
+        "barrier slot decreased",
+        "a follower's read must stop waiting for a slot that was lost or skipped",
+    ),
+    CoveragePoint(
         "read was answered by a state of a known age",
         "a local read must not be staler than its reported age",
     ),

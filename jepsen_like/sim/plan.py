@@ -28,7 +28,7 @@ INTERVAL_FAULTS = (
     *("kill", "power cut", "kill all", "pause", "sleeping leader", "stale leader"),
     *("dying leader", "dying leaders", "dying candidate"),
     *("failed sync", "slow sync", "disk full", "bit rot", "wiped disk", "second process"),
-    *("clock jump", "time jump", "older copy"),
+    *("clock jump", "time jump", "older copy", "full quorum"),
 )
 """Fault types that have a start and an end."""
 
@@ -122,6 +122,12 @@ READ_REPLICA_PROBABILITY = 0.9
 The two are combined because, on equal links, a follower's vote reaches the leader before the
 barrier request of a read that began after the vote.
 """
+
+READ_BARRIER_FAULTS = ("full quorum",)
+"""Faults that need replicas that only read, because other clients stop at their first write."""
+
+READ_BARRIER_PROBABILITY = 0.5
+"""Fraction of eligible seeds with such replicas in which they replace all other interval faults."""
 
 KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
@@ -468,6 +474,12 @@ def _with_topology(seed: int, plan: Plan) -> Plan:
     if rng.random() >= READ_REPLICA_PROBABILITY or plan.feature < FEATURE_FOLLOWER_READS:
         return plan
     read_replicas = min(rng.choice((1, 2, 2)), plan.nodes - 1)
+    if rng.random() < READ_BARRIER_PROBABILITY and 3 <= plan.nodes <= 5:
+        background = (name for name in plan.faults if name in BACKGROUND_FAULTS)
+        timeout = plan.timing.election_timeout_s
+        faults = (*READ_BARRIER_FAULTS, *background)
+        plan = replace(plan, faults=faults, calm_s=1.5 * timeout, spell_s=1.5 * timeout)
+        read_replicas = plan.nodes - 1  # with full disks, only the last leader serves reads
     deliveries = plan.deliveries + 250 * read_replicas  # or the reads would shorten the fault phase
     return replace(
         plan, read_replicas=read_replicas, subscribers=plan.clients, deliveries=deliveries
@@ -766,7 +778,7 @@ def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
 def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     """Select faults: usually about half of them, often one main fault, and rarely none."""
     excluded = ROLLBACK_FAULTS if real_log else (*ROLLBACK_FAULTS, *REAL_LOG_FAULTS)
-    candidates = [name for name in INTERVAL_FAULTS if name not in excluded]
+    candidates = [name for name in INTERVAL_FAULTS if name not in (*excluded, *READ_BARRIER_FAULTS)]
     sample = rng.random()
     if sample < 0.02:
         return ()

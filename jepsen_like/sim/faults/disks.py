@@ -12,6 +12,9 @@ from paxos.core.messages import NO_LOG_END
 POWER_LOSS_PROBABILITY = 0.5
 """Probability that bit rot coincides with a cluster-wide power failure."""
 
+LOST_VOTES_PROBABILITY = 0.7
+"""Probability that the leader gets no votes just before the disks of a quorum fill up."""
+
 ROLLBACK_DELAY_FACTOR = 12
 """Maximum time between copying a data directory and restoring the copy, in election timeouts."""
 
@@ -61,6 +64,43 @@ def inject_disk_full(fault: ActiveFault) -> HealCallback | None:
         return None
     node.fill_disk(lambda: fault.count_effect("disk full"))
     return node.free_disk_space
+
+
+def fill_quorum_disks(fault: ActiveFault) -> HealCallback | None:
+    """Fill a disk in every quorum, while some of the leader's Accepts and votes are lost.
+
+    The leader then only confirms reads, with a slot in flight that a follower may have applied. One
+    full disk rarely leads there, because the other nodes continue without it.
+    """
+    context, rng = fault.context, fault.rng
+    if not (leaders := context.leaders()):
+        return None
+    leader = rng.choice(leaders).voter.node
+    followers = [node for node in context.nodes if node.voter.node != leader]
+    spared = rng.randrange(max(1, context.plan.phase2 - 1))
+    victims = rng.sample(followers, len(followers))[spared:]
+    fault.set_targets(*victims)
+    filled: list[SimNode] = []
+
+    def fill() -> None:
+        for node in victims:
+            if context.active and node.on_disk_full is None:
+                node.fill_disk(lambda: fault.count_effect("disk full"))
+                filled.append(node)
+
+    def undo() -> None:
+        for node in filled:
+            node.free_disk_space()
+
+    timeout = context.plan.timing.election_timeout_s
+    delay_s = min(fault.fault_record.interval.length_s, timeout) * rng.uniform(0.1, 0.4)
+    context.world.after(delay_s, fill)
+    if rng.random() < LOST_VOTES_PROBABILITY:
+        for node in followers:
+            votes, accepts = (node.voter.node, leader), (leader, node.voter.node)
+            restore_link = cut(fault, [rng.choice((votes, votes, accepts))], "drop")
+            context.world.after(delay_s + timeout * rng.uniform(0.0, 0.3), restore_link)
+    return undo
 
 
 def corrupt_disk(fault: ActiveFault) -> HealCallback | None:
@@ -192,6 +232,7 @@ KINDS: dict[str, FaultInjector] = {
     "failed sync": inject_fsync_failure,
     "slow sync": inject_slow_fsync,
     "disk full": inject_disk_full,
+    "full quorum": fill_quorum_disks,
     "bit rot": corrupt_disk,
     "wiped disk": wipe_disk,
     "second process": start_duplicate_process,

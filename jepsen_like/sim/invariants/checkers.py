@@ -13,7 +13,7 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import votes
 from jepsen_like.sim.invariants.bounds import LimitChecker
 from jepsen_like.sim.invariants.confirmations import ReadIndexChecker
-from jepsen_like.sim.invariants.coverage import MessageCoverage
+from jepsen_like.sim.invariants.coverage import MessageCoverage, has_stuck_slot
 from jepsen_like.sim.invariants.elections import ElectionChecker
 from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.histories import HistoryChecker
@@ -62,6 +62,7 @@ from paxos.core.messages import (
     Accept,
     Accepted,
     AdminAnswer,
+    BarrierAnswer,
     BarrierRequest,
     Busy,
     Compacted,
@@ -156,6 +157,7 @@ class InvariantMonitor:
             TakeOver: self._on_leadership_transfer,
             Compacted: self._on_compacted,
             BarrierRequest: self._on_barrier_request,
+            BarrierAnswer: self._message_coverage.on_barrier_response,
         }
         self._event_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
             Submitted: self._on_submissions,
@@ -189,6 +191,7 @@ class InvariantMonitor:
             Nack: self._on_nack_sent,
             Heartbeat: self._election_checker.on_heartbeat_sent,
             HeartbeatAnswer: self._read_index_checker.on_heartbeat_response_sent,
+            BarrierAnswer: self._message_coverage.on_barrier_response_sent,
             Settled: self._membership_checker.on_settled_sent,
         }
         self._reply_handlers: dict[type, Callable[[ObservedNodeState, Event, Reply, Any], None]] = {
@@ -376,6 +379,8 @@ class InvariantMonitor:
         is_unsubscribed = sender != facts.voter and sender not in replica.agreement.vote_subscribers
         if is_unsubscribed and self._is_behind_a_follower(replica):
             self.coverage.hit("unsubscribed replica needed a shared slot")
+        if has_stuck_slot(replica) and self._is_behind_a_follower(replica):
+            self.coverage.hit("follower had applied a stuck slot")
 
     def _is_behind_a_follower(self, leader: Replica) -> bool:
         applied = max(each.applied_through for each in self.facts.values())

@@ -6,9 +6,10 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import ObservedNodeState
 from paxos.core.effects import Reply
 from paxos.core.events import Event, ReadsRequested, Received, Submitted
-from paxos.core.ids import Voter
+from paxos.core.ids import Slot, Voter
 from paxos.core.messages import (
     Accepted,
+    BarrierAnswer,
     Decided,
     FreshAnswer,
     HeartbeatAnswer,
@@ -25,6 +26,12 @@ from paxos.core.replica import Replica
 _STATUS_EXPIRED, _STATUS_REFUSED = Status.EXPIRED.value, Status.REFUSED.value
 
 
+def has_stuck_slot(replica: Replica) -> bool:
+    """Return whether full disks keep a leader from deciding a slot that its barrier covers."""
+    is_read_only = replica.proposer.can_confirm_reads and not replica.proposer.leading
+    return is_read_only and replica.agreement.barrier_slot > replica.learner.decided_through
+
+
 class MessageCoverage:
     """Observes messages and counts the coverage points that they reach.
 
@@ -34,6 +41,7 @@ class MessageCoverage:
 
     def __init__(self, coverage: CoverageCounters) -> None:
         self._record_hit = coverage.hit
+        self._last_barriers: dict[Voter, tuple[int, Slot]] = {}  # request number and slot
 
     # --- from peers, before they are handled ---
 
@@ -63,7 +71,24 @@ class MessageCoverage:
         if replica.elector.is_campaign_due and message.leader.node not in (0, facts.voter.node):
             self._record_hit("pre-vote refused")
 
+    def on_barrier_response(
+        self, facts: ObservedNodeState, sender: Voter, message: BarrierAnswer, replica: Replica
+    ) -> None:
+        """Detect a barrier that requires a lower slot than an earlier one did."""
+        last_number, last_slot = self._last_barriers.get(facts.voter, (0, 0))
+        slot = max(message.decided_through, message.shared_through)
+        if message.number > last_number and slot < last_slot:
+            self._record_hit("barrier slot decreased")
+        self._last_barriers[facts.voter] = (message.number, slot)
+
     # --- to peers ---
+
+    def on_barrier_response_sent(
+        self, facts: ObservedNodeState, message: BarrierAnswer, replica: Replica
+    ) -> None:
+        """Detect a barrier that does not require the slots in flight."""
+        if has_stuck_slot(replica) and not message.shared_through:
+            self._record_hit("barrier skipped a stuck slot")
 
     def on_nack_sent(self, message: Nack, has_proposed: bool) -> None:
         """Detect dueling campaigns. ``has_proposed`` refers to either ballot."""
