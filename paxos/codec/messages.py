@@ -251,7 +251,6 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
     0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
     0x35: (SubscribeVotes, ()),
-    0x36: (Busy, (check_ballot, check_integer, check_text, check_bytes, check_bool)),
     0x38: (Purged, (check_integer,)),
     0x39: (Archived, (check_integer,) * 5),
     0x3A: (
@@ -383,6 +382,26 @@ def _build_heartbeat_response(fields: WireValue) -> HeartbeatAnswer:
         check_integer(decided_through),
         check_integer(clock),
         *_decode_digests(digests),
+    )
+
+
+def _encode_busy(m: Busy) -> bytes:
+    machine = check_text_length(m.machine)
+    fields = (m.ballot, m.decided_through, machine, m.query_name, m.is_candidate)
+    return b"\x36" + packer.pack((*fields, True) if m.is_receiving else fields)
+
+
+def _decode_busy(payload: bytes) -> Busy:
+    ballot, decided_through, machine, query_name, is_candidate, *tail = read_fields(payload)
+    if [*map(check_bool, tail)] not in ([], [True]):
+        raise field_error("true or no further field", tuple(tail))
+    return Busy(
+        check_ballot(ballot),
+        check_integer(decided_through),
+        check_text(machine),
+        check_bytes(query_name),
+        check_bool(is_candidate),
+        is_receiving=bool(tail),
     )
 
 
@@ -554,6 +573,7 @@ _MESSAGE_ENCODERS: dict[type[Message], Callable[[Any], bytes]] = {
     Decided: _encode_decided,
     BarrierAnswer: _encode_barrier_response,
     Supports: _encode_supports,
+    Busy: _encode_busy,
     SnapshotRequest: _encode_snapshot_request,
     SnapshotChunk: _encode_snapshot_chunk,
     OpenSession: encode_open_session,
@@ -593,6 +613,7 @@ _PEER_DECODERS: dict[int, Callable[[bytes], PeerMessage]] = {
     0x19: _decode_decided,
     0x31: _decode_barrier_response,
     0x33: _decode_supports,
+    0x36: _decode_busy,
     0x37: _decode_heartbeat_response_with_disk_report,
     0x1C: _decode_snapshot_request,
     0x1D: _decode_snapshot_chunk,

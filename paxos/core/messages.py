@@ -306,6 +306,9 @@ class Busy:
 
     With ``is_candidate``, the sender campaigns with ``ballot``, and a promise may still be arriving
     on a slow link. The receiver postpones its own campaign, which would restart that transfer.
+
+    With ``is_receiving``, the reason is the peer's data. Only then does a leader wait longer for a
+    larger value: user code may hang, but a transfer ends.
     """
 
     ballot: Ballot = BALLOT_ZERO
@@ -313,10 +316,12 @@ class Busy:
     machine: str = ""
     query_name: bytes = b""
     is_candidate: bool = False
+    is_receiving: bool = False
 
     def __str__(self) -> str:
         role = " candidate" if self.is_candidate else ""
-        return f"Busy({self.ballot}{role} decided={self.decided_through})"
+        reason = " receiving" if self.is_receiving else ""
+        return f"Busy({self.ballot}{role}{reason} decided={self.decided_through})"
 
 
 @dataclass(slots=True)

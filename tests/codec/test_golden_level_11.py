@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from paxos import codec
 from paxos.codec import snapshot
 from paxos.core.config import Governing
-from paxos.core.messages import SNAPSHOT_MARK_ITEM, Malformed, SnapshotMark
+from paxos.core.messages import SNAPSHOT_MARK_ITEM, Busy, Malformed, SnapshotMark
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from tests.codec.examples import LEVEL_10, LEVEL_11, MESSAGES_11, RECORDS_11
 
@@ -37,3 +39,15 @@ def test_snapshot_mark_is_an_array_that_no_client_frame_can_be():
     assert codec.unpack_batch(b"\x91\x01") == [SnapshotMark()]
     assert str(SnapshotMark()) == "SnapshotMark"
     assert codec.unpack_batch(b"\xc4\x02\x91\x01") == [Malformed(0, 0)]
+
+
+def test_busy_appends_its_reason():
+    frame = bytes.fromhex("36 96 920000 00 a0 c400 c2 c3")
+    assert codec.encode(Busy(is_receiving=True)) == frame
+    assert codec.decode_peer(frame) == Busy(is_receiving=True)
+
+
+@pytest.mark.parametrize(("array", "tail"), [("96", "c2"), ("96", "01"), ("97", "c3 c3")])
+def test_busy_with_an_invalid_reason_is_rejected(array, tail):
+    with pytest.raises(codec.ProtocolError):
+        codec.decode_peer(bytes.fromhex(f"36 {array} 920000 00 a0 c400 c2 {tail}"))

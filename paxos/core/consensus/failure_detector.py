@@ -31,7 +31,8 @@ BUSY_TIMEOUT_FACTOR, LINK_BYTES_PER_S_MIN = 60, 1024
 """A leader waits this long for a busy quorum, plus the time of the values in flight at this rate.
 
 A fixed limit would stop the cluster for good, because each successor must send those values again.
-Without any limit, a follower that hangs in user code would keep a leader that cannot decide.
+A voter inside user code gets only the fixed part. Otherwise one that hangs with 900 KB in flight
+would keep a leader that cannot decide for 15 minutes.
 """
 
 PROBE_TIMEOUT_FACTOR = 4
@@ -72,7 +73,8 @@ class FailureDetector:
         self._slow_vote_s = timing.heartbeat_interval_s
         self._responses: dict[Voter, HeartbeatAnswer] = {}  # the latest of each peer, however late
         self._alive_at: dict[Voter, float] = {}
-        self._busy_at: dict[Voter, float] = {}
+        self._user_code_at: dict[Voter, float] = {}
+        self._transferring_at: dict[Voter, float] = {}
         self._leader_due_at = -math.inf  # when the leader should have finished its commands
         self._last_apply_s = 0.0
         self._suspect: NodeId = 0
@@ -87,6 +89,7 @@ class FailureDetector:
         self._decided_at = self._reads_confirmed_at = now
         self._checked_at = now
         self._excused_s = 0.0  # the wait for a busy quorum since the last progress
+        self._user_code_s = 0.0  # the part of it that no transfer explains
         self._slow_votes, self._slow_votes_s = 0, 0.0  # in a row
 
     # --- any node: which peers are alive ---
@@ -101,13 +104,14 @@ class FailureDetector:
         if self.transfer is not None:
             self.transfer.probe.on_response(peer, response.number, now)
 
-    def on_busy(self, peer: Voter, now: float) -> None:
+    def on_busy(self, peer: Voter, now: float, *, is_transfer: bool) -> None:
         """Record that a peer is inside user code, or that a large frame is on its connection."""
-        self._alive_at[peer] = self._busy_at[peer] = now
+        busy_at = self._transferring_at if is_transfer else self._user_code_at
+        self._alive_at[peer] = busy_at[peer] = now
 
     def on_stalled(self, seconds: float) -> None:
         """Count this node's own stall against no peer, because it has read nothing meanwhile."""
-        for times in (self._alive_at, self._busy_at):
+        for times in (self._alive_at, self._user_code_at, self._transferring_at):
             times.update({peer: at + seconds for peer, at in times.items()})
         self._decided_at += seconds
         self._reads_confirmed_at += seconds
@@ -122,7 +126,15 @@ class FailureDetector:
 
     def busy(self, now: float) -> set[Voter]:
         """Return the peers that were busy within the election timeout."""
-        return {peer for peer, at in self._busy_at.items() if at > now - self._timeout_s}
+        return self.in_user_code(now) | self.transferring(now)
+
+    def in_user_code(self, now: float) -> set[Voter]:
+        """Return the busy peers that were inside user code, or that gave no reason."""
+        return {peer for peer, at in self._user_code_at.items() if at > now - self._timeout_s}
+
+    def transferring(self, now: float) -> set[Voter]:
+        """Return the busy peers that had a large frame on their connection."""
+        return {peer for peer, at in self._transferring_at.items() if at > now - self._timeout_s}
 
     # --- a follower: how long to wait without heartbeats ---
 
@@ -180,7 +192,7 @@ class FailureDetector:
 
     def on_progress(self, now: float) -> None:
         """Record that this leader has decided a slot, or waits on purpose."""
-        self._decided_at, self._excused_s = now, 0.0
+        self._decided_at, self._excused_s, self._user_code_s = now, 0.0, 0.0
 
     def on_reads_confirmed(self, now: float) -> None:
         """Record that this leader has completed a read barrier."""
@@ -211,11 +223,9 @@ class FailureDetector:
         if not self._completes_quorums(supporters, live):
             return "no quorum has responded within the election timeout"
         is_waiting = has_work or has_pending_reads
-        excused_s_max = BUSY_TIMEOUT_FACTOR * self._timeout_s
         if not is_waiting or self._completes_quorums(supporters - self.busy(now), live):
-            self._excused_s = 0.0
-        elif self._excused_s < excused_s_max + sum(in_flight_sizes) / LINK_BYTES_PER_S_MIN:
-            self._excused_s += elapsed_s
+            self._excused_s = self._user_code_s = 0.0
+        elif self._excuse_busy_quorum(supporters, live, sum(in_flight_sizes), elapsed_s, now):
             self._reads_confirmed_at = min(self._reads_confirmed_at + elapsed_s, now)
             if in_flight_sizes:  # otherwise the work waits for this node, such as for its disk
                 self._decided_at = min(self._decided_at + elapsed_s, now)
@@ -223,6 +233,26 @@ class FailureDetector:
         if stalled_s > STALL_TIMEOUT_FACTOR * self._timeout_s:
             return f"a write or read has made no progress for {stalled_s + self._excused_s:.1f} s"
         return ""
+
+    def _excuse_busy_quorum(
+        self,
+        supporters: set[Voter],
+        live: Sequence[Configuration],
+        in_flight_bytes: int,
+        elapsed_s: float,
+        now: float,
+    ) -> bool:
+        """Return whether ``elapsed_s`` of waiting are excused, and if so, count them."""
+        fixed_s = BUSY_TIMEOUT_FACTOR * self._timeout_s
+        if self._excused_s >= fixed_s + in_flight_bytes / LINK_BYTES_PER_S_MIN:
+            return False
+        blocked = self.in_user_code(now) - self.transferring(now)
+        if not self._completes_quorums(supporters - blocked, live):
+            if self._user_code_s >= fixed_s:
+                return False
+            self._user_code_s += elapsed_s
+        self._excused_s += elapsed_s
+        return True
 
     def has_writable_quorum(
         self, ballot: Ballot, live: Sequence[Configuration], now: float

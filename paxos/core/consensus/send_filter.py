@@ -11,6 +11,7 @@ buffer or a full disk. This module only withholds messages, so it cannot affect 
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -40,6 +41,9 @@ CATCH_UP_BYTES_MIN, CATCH_UP_GROWTH_FACTOR = 64 * 1024, 4
 
 OBSOLETE_BYTES_MAX = 64 * 1024
 """A former leader reconnects to discard a longer queue of its Accepts."""
+
+PROMISE_DELAY_FACTOR = 2
+"""It then leaves that peer this many timeouts to win an election without its promise."""
 
 _PREPARE: Slot = 0
 
@@ -71,10 +75,13 @@ class SendFilter:
         self._suspicions: dict[tuple[NodeId, Slot], _Suspicion] = {}
         self._catch_ups: dict[NodeId, tuple[Slot, float, int]] = {}  # first slot, send time, bytes
         self._windows: defaultdict[NodeId, PeerWindow] = defaultdict(PeerWindow)
+        # For each peer whose queue was discarded. It is infinite until that peer's first Prepare.
+        self._promise_at: dict[NodeId, float] = {}
 
     def on_elected(self) -> None:
         """Forget the Accepts of earlier ballots."""
         self._windows.clear()
+        self._promise_at.clear()
 
     def admit(self, peer: NodeId, m: Accept, now: Instant) -> bool:
         """Return whether a new Accept fits a voter's window, and if so, count it."""
@@ -99,12 +106,14 @@ class SendFilter:
                 out.append(send)
 
     def take_obsolete_queues(self, now: Instant) -> list[NodeId]:
-        """Return the peers whose connections are blocked by the Accepts of a replaced leader.
+        """Return the peers whose connections are blocked by the Accepts of a former leader.
 
         900 KB would keep its votes from the new leader for two minutes at 64 kbit/s. Only a new
-        connection discards what the kernel has buffered.
+        connection discards what the kernel has buffered. This does not wait for a successor:
+        the arriving data keeps the followers from electing one, and fills the uplink on which this
+        host's clients must renew their leases.
         """
-        if self._agreement.proposer.can_confirm_reads or not self._elector.leader(now).node:
+        if self._agreement.proposer.can_confirm_reads:
             return []
         since = now.monotonic - self._timing.election_timeout_s
         peers = [
@@ -115,7 +124,21 @@ class SendFilter:
         ]
         for peer in peers:
             del self._windows[peer]
+            self._promise_at[peer] = math.inf
+        if self._promise_at and self._elector.leader(now).node:
+            self._promise_at.clear()
         return peers
+
+    def may_promise(self, candidate: NodeId, now: Instant) -> bool:
+        """Return whether to respond to a Prepare now. Otherwise the candidate sends it again.
+
+        A promise carries the undecided values, so it would refill a queue that was just discarded.
+        """
+        if candidate not in self._promise_at:
+            return True
+        delay_s = PROMISE_DELAY_FACTOR * self._timing.election_timeout_s
+        self._promise_at[candidate] = min(self._promise_at[candidate], now.monotonic + delay_s)
+        return now.monotonic >= self._promise_at[candidate]
 
     def resend(self, now: Instant) -> Iterator[Effect]:
         """Yield the overdue requests that were lost."""

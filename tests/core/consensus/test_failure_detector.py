@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_BUSY
+from paxos.core.config import FEATURE_BUSY, FEATURE_BUSY_REASON
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.failure_detector import (
     BUSY_TIMEOUT_FACTOR,
@@ -15,6 +15,7 @@ from paxos.core.consensus.failure_detector import (
     FailureDetector,
 )
 from paxos.core.consensus.proposer import Phase
+from paxos.core.consensus.send_filter import PROMISE_DELAY_FACTOR
 from paxos.core.events import PeerConnected, PeerDisconnected, Received, Receiving, Stalled
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Limits
@@ -63,6 +64,16 @@ class Cluster(HostedCluster):
             for send in blocked.busy_messages():
                 self.send(self.leader, send.to, send.message)
             self.run(0.1)
+        return self.now.monotonic - start
+
+    def block_follower(self, seconds_max, slow_links=()):
+        """Keep a follower in user code. Return how long it takes until the leader steps down."""
+        blocked, start = self.replicas.pop(self.follower), self.now.monotonic
+        while not self.reasons(False) and self.now.monotonic < start + seconds_max:
+            for send in blocked.busy_messages():
+                if send.to in self.replicas:
+                    self.send(self.follower, send.to, send.message)
+            self.run_on_slow_links(0.05, slow_links)
         return self.now.monotonic - start
 
     def run_on_slow_links(self, seconds, links):
@@ -230,6 +241,32 @@ def test_leader_waits_for_a_busy_quorum_by_the_size_of_its_values_but_not_foreve
     assert "has made no progress" in cluster.reasons(False)[0]
 
 
+@pytest.mark.parametrize("transfer_s", [0.0, 35.0])
+def test_wait_for_a_hung_follower_depends_on_neither_size_nor_an_earlier_transfer(transfer_s):
+    cluster = Cluster()
+    cluster.stop(cluster.other)
+    cluster.write(size=900_000)
+    cluster.run_on_slow_links(transfer_s, cluster.uplinks[:1])
+    expected_s = (BUSY_TIMEOUT_FACTOR + STALL_TIMEOUT_FACTOR) * TIMEOUT_S
+    assert cluster.block_follower(40.0) == pytest.approx(expected_s, abs=2 * TIMEOUT_S)
+    assert "has made no progress" in cluster.reasons(False)[0]
+
+
+def test_hung_follower_does_not_shorten_the_wait_for_a_transfer_to_another():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    assert cluster.block_follower(40.0, cluster.uplinks[1:]) >= 40.0
+
+
+@pytest.mark.parametrize("feature", [FEATURE_BUSY, FEATURE_BUSY_REASON])
+def test_reason_for_busy_is_sent_only_to_peers_that_know_it(feature):
+    cluster = Cluster()
+    cluster.handle(cluster.follower, PeerConnected(cluster.identity[cluster.leader], feature))
+    cluster.handle(cluster.follower, Receiving(cluster.identity[cluster.leader]))
+    sent = [m for *_, m in cluster.messages if isinstance(m, Busy)]
+    assert sent == [Busy(is_receiving=feature == FEATURE_BUSY_REASON)]
+
+
 def test_followers_with_fast_links_replace_a_leader_with_a_slow_uplink():
     cluster = Cluster()
     cluster.write(size=900_000)
@@ -248,6 +285,59 @@ def test_replaced_leader_reconnects_once_if_its_queues_are_long(size):
     cluster.run_on_slow_links(10.0, cluster.uplinks)
     expected = [cluster.follower, cluster.other] if size > 10 else []
     assert sorted(cluster.replicas[cluster.leader].blocked_peers) == expected
+
+
+def step_down_amid_a_transfer():
+    cluster = Cluster()
+    cluster.write(size=900_000)
+    cluster.run(TIMEOUT_S + 0.3, lambda each: each.source == each.target)
+    cluster.messages.clear()
+    assert cluster.leaders() == []
+    return cluster
+
+
+def is_prepare_answered(cluster):
+    cluster.messages.clear()
+    cluster.send(cluster.follower, cluster.leader, Prepare(Ballot(99, cluster.follower), 0))
+    return count(cluster.messages, Promise) > 0
+
+
+def test_former_leader_discards_its_queues_before_it_has_a_successor():
+    cluster = step_down_amid_a_transfer()
+    assert sorted(cluster.replicas[cluster.leader].blocked_peers) == [
+        cluster.follower,
+        cluster.other,
+    ]
+
+
+def test_former_leader_sends_discarded_values_only_to_a_candidate_that_keeps_asking():
+    cluster = step_down_amid_a_transfer()
+    cluster.advance(5.0)
+    assert not is_prepare_answered(cluster)
+    cluster.advance(PROMISE_DELAY_FACTOR * TIMEOUT_S - 0.1)
+    assert not is_prepare_answered(cluster)
+    cluster.advance(0.2)
+    assert is_prepare_answered(cluster)
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_former_leader_delays_its_promise_in_only_one_election(is_needed):
+    cluster = step_down_amid_a_transfer()
+    if is_needed:
+        cluster.stop(cluster.other)
+    cluster.run((PROMISE_DELAY_FACTOR + 3) * TIMEOUT_S)
+    assert len(cluster.leaders()) == 1
+    assert is_prepare_answered(cluster)
+
+
+def test_queue_to_a_stopped_peer_does_not_delay_the_promise_to_another():
+    cluster = Cluster()
+    cluster.stop(cluster.other)
+    cluster.write(size=900_000)
+    cluster.run(1.0)
+    cluster.run(TIMEOUT_S + 0.3, lambda each: each.source == each.target)
+    assert cluster.replicas[cluster.leader].blocked_peers == [cluster.other]
+    assert is_prepare_answered(cluster)
 
 
 def test_one_follower_on_a_slow_link_does_not_depose_the_leader():

@@ -43,6 +43,7 @@ FOUND = {
     "E22": (f"{ONE_BALLOT} --reads", 11),
     "E24": (THREE_READERS, 11),
     "E25": (THREE_READERS, 11),
+    "E26": (THREE_READERS, 11),
     "G5": (ONE_CHANGE, 8),
     "G15": (ONE_CHANGE, 8),
 }
