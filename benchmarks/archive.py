@@ -19,9 +19,9 @@ from statistics import mean, stdev
 import trio
 
 import paxos
-from benchmarks.children import ClusterFailed
-from benchmarks.cluster import Cluster, load_average, temporary_cluster, wait_until
-from benchmarks.writers import writing
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.cluster import Cluster, load_average, temporary_cluster, wait_until
+from benchmarks.support.writers import writing
 from paxos import cluster as cluster_file
 from paxos.archive.files import ClusterArchive
 from statemachines.edge_config.client import put_command

@@ -21,9 +21,9 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.children import ClusterFailed, free_ports
-from benchmarks.cluster import load_average, temporary_cluster
 from benchmarks.peers.ours import PAXOS
+from benchmarks.support.children import ClusterFailed, free_ports
+from benchmarks.support.cluster import load_average, temporary_cluster
 
 LEASE_S = 2
 PAGED_KEYS = 24

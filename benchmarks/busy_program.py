@@ -17,7 +17,7 @@ from pathlib import Path
 import trio
 
 import paxos
-from benchmarks.cluster import load_average
+from benchmarks.support.cluster import load_average
 from paxos import cluster as cluster_file
 from paxos.embedding.node_thread import AsyncioNode
 from paxos.testing.processes import free_base_port

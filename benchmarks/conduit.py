@@ -19,12 +19,12 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from benchmarks.children import ClusterFailed
-from benchmarks.machine import cpu_s
 from benchmarks.peers import page
 from benchmarks.peers.figures import OURS, SQLITE, Record
 from benchmarks.peers.rounds import Results, run_rounds
-from benchmarks.progress import log_progress
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.machine import cpu_s
+from benchmarks.support.progress import log_progress
 
 SIZES = (1_000, 100_000, 1_000_000)
 ROUNDS_MAX = 25  # each deletes two users, and half of the smallest blog's users must remain
@@ -34,7 +34,7 @@ def start_worker(role: str, articles: int, directory: Path) -> subprocess.Popen[
     log_progress(f"{role}, {articles:,} articles")
     arguments = [role, str(articles), str(directory / f"{articles}.snapshot")]
     return subprocess.Popen(
-        [sys.executable, "-m", "benchmarks.conduit_worker", *arguments],
+        [sys.executable, "-m", "benchmarks.workers.conduit", *arguments],
         cwd=page.ROOT,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

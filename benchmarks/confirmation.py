@@ -15,10 +15,10 @@ from statistics import median
 import trio
 
 import paxos
-from benchmarks.children import ClusterFailed
 from benchmarks.embedded import TIMEOUT_S, measure_rate, open_workers
 from benchmarks.peers.figures import OURS, Record, embedded_rate
 from benchmarks.peers.rounds import Results, run_rounds
+from benchmarks.support.children import ClusterFailed
 from paxos import cluster
 from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 

@@ -1,7 +1,7 @@
 """Write latency with and without 2,000 misbehaving connections to the leader.
 
 ``python -m benchmarks.connection_flood [--rounds 15] [--plain] [--json FILE]`` runs sequential
-writes on four connections to a TLS cluster. ``benchmarks.flood_worker`` opens the other
+writes on four connections to a TLS cluster. ``benchmarks.workers.connection_flood`` opens the other
 connections. The target is that p99 latency grows by less than 25 %.
 """
 
@@ -17,8 +17,14 @@ from pathlib import Path
 from statistics import median
 from urllib.parse import urlsplit
 
-from benchmarks.cluster import Cluster, load_average, temporary_cluster, wait_until, write_results
-from benchmarks.machine import description
+from benchmarks.support.cluster import (
+    Cluster,
+    load_average,
+    temporary_cluster,
+    wait_until,
+    write_results,
+)
+from benchmarks.support.machine import description
 
 CONNECTIONS = 4
 TARGET = 1.25
@@ -48,7 +54,7 @@ class FloodResult:
 def flooded(cluster: Cluster, port: int) -> Iterator[None]:
     """Run the flood worker inside the context."""
     process = cluster.owned.serve(
-        "flood", [sys.executable, "-m", "benchmarks.flood_worker", str(port)]
+        "flood", [sys.executable, "-m", "benchmarks.workers.connection_flood", str(port)]
     )
     log = cluster.owned.directory / "flood.log"
     try:

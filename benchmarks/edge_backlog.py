@@ -24,10 +24,10 @@ from statistics import median
 import trio
 
 import paxos
-from benchmarks.children import HOST, ClusterFailed, free_ports
-from benchmarks.cluster import Cluster, temporary_cluster, write_results
-from benchmarks.machine import description, rss_mib
-from benchmarks.progress import log_progress
+from benchmarks.support.children import HOST, ClusterFailed, free_ports
+from benchmarks.support.cluster import Cluster, temporary_cluster, write_results
+from benchmarks.support.machine import description, rss_mib
+from benchmarks.support.progress import log_progress
 from examples.sales import RecordSale
 from paxos import typed
 from paxos.core.client.events import Done
@@ -131,7 +131,7 @@ class Site:
         self.url = f"tcp://{HOST}:{port}"
         self.peak_mib = 0.0
         self._owned = cluster.owned
-        self._command = [sys.executable, "-m", "benchmarks.edge_backlog_worker"]
+        self._command = [sys.executable, "-m", "benchmarks.workers.edge_backlog"]
         self._command += [",".join(urls_of(cluster)), "edge", self.url, str(port_offset)]
         self.process: subprocess.Popen[str]
 

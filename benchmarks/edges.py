@@ -27,11 +27,11 @@ from statistics import median
 
 import trio
 
-from benchmarks.children import ClusterFailed
-from benchmarks.cluster import Cluster, load_average, temporary_cluster, write_results
-from benchmarks.machine import cpu_s, description, rss_mib
-from benchmarks.progress import log_progress
-from benchmarks.writers import writing
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.cluster import Cluster, load_average, temporary_cluster, write_results
+from benchmarks.support.machine import cpu_s, description, rss_mib
+from benchmarks.support.progress import log_progress
+from benchmarks.support.writers import writing
 from paxos import service
 from statemachines.edge_config.client import put_command
 
@@ -85,7 +85,7 @@ class Edges:
         self._processes = [
             cluster.owned.talk(
                 [
-                    *(sys.executable, "-m", "benchmarks.edge_worker", urls),
+                    *(sys.executable, "-m", "benchmarks.workers.edges", urls),
                     *(str(data), str(first), str(following - first)),
                 ],
             )

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import trio
 
-from benchmarks.children import ClusterFailed
 from benchmarks.peers import page
 from benchmarks.peers.figures import EMBEDDED_LEVELS, OURS, PYSYNCOBJ, embedded_rate
 from benchmarks.peers.rounds import Results, run_rounds
+from benchmarks.support.children import ClusterFailed
 from paxos import cluster
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 
@@ -60,11 +60,11 @@ async def open_workers(system: str, directory: Path) -> AsyncIterator[ReplicaPro
     """Run a new cluster of three processes."""
     port = free_base_port(len(NODES))
     if system == OURS:
-        machines = {"inventory": "benchmarks.inventory:machine"}
+        machines = {"inventory": "benchmarks.support.inventory:machine"}
         cluster.bootstrap_cluster(directory, replicas=len(NODES), machines=machines, base_port=port)
 
     def command(node: int) -> list[str]:
-        worker = [sys.executable, "-m", "benchmarks.embedded_worker"]
+        worker = [sys.executable, "-m", "benchmarks.workers.embedded"]
         return [*worker, system, str(directory), str(port), str(node)]
 
     async with replica_processes(command, directory, accepts_requests=True) as processes:

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from benchmarks.cluster import Cluster, load_average, temporary_cluster, write_results
-from benchmarks.machine import description
+from benchmarks.support.cluster import Cluster, load_average, temporary_cluster, write_results
+from benchmarks.support.machine import description
 
 LOADS = {1: 1, 64: 8}
 """The number of connections, by writes in flight."""

@@ -19,7 +19,7 @@ from pathlib import Path
 import trio
 
 import paxos
-from benchmarks.read_rounds import (
+from benchmarks.support.read_rounds import (
     KEY,
     argument_parser,
     print_header,

@@ -18,14 +18,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
-from benchmarks.children import HOST, ClusterFailed, children
-from benchmarks.machine import busy_s, cpu_s, description, own_s
 from benchmarks.peers import go_load
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.ours import PAXOS, Ours
 from benchmarks.peers.run import SETTLING_S
 from benchmarks.peers.servers import NODES, Servers, cores, running_on
-from benchmarks.progress import log_progress
+from benchmarks.support.children import HOST, ClusterFailed, children
+from benchmarks.support.machine import busy_s, cpu_s, description, own_s
+from benchmarks.support.progress import log_progress
 from paxos.testing.processes import free_base_port
 
 LOADS = (("write", 64), ("write", 1), ("read", 64), ("read", 1))

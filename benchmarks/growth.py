@@ -4,9 +4,9 @@
 at 1,000,000 keys as at 1,000, and at 10,000,000 log entries as at 1,000,000: within 10 % in
 function calls, and within 1.4 times in CPU time. Otherwise the exit status is 1.
 
-Keys, entries and sessions are measured on ``benchmarks.hot_path``, with a real log and snapshots.
-The sizes alternate, so that noise affects all equally. Connections and replicas are measured on
-real clusters. ``benchmarks.growth_scaling`` describes the part ``scaling``.
+Keys, entries and sessions are measured on ``benchmarks.support.hot_path``, with a real log and
+snapshots. The sizes alternate, so that noise affects all equally. Connections and replicas are
+measured on real clusters. ``benchmarks.support.growth_scaling`` describes the part ``scaling``.
 
 ``--counters`` skips all timing, so its results are exact on a busy machine. It counts calls because
 most virtual machines hide the CPU's instruction counters.
@@ -25,13 +25,13 @@ from statistics import median
 from subprocess import Popen
 from typing import Any
 
-from benchmarks.children import Children, ClusterFailed, children
-from benchmarks.cluster import Cluster, load_average, temporary_cluster, write_results
-from benchmarks.growth_costs import RATIO_MAX, Cost, GrowthFactor, grown
-from benchmarks.growth_scaling import GROWTH_MAX, Scaling, measure
-from benchmarks.hot_path import CONFIG, MINIMAL
-from benchmarks.machine import description
-from benchmarks.progress import log_progress
+from benchmarks.support.children import Children, ClusterFailed, children
+from benchmarks.support.cluster import Cluster, load_average, temporary_cluster, write_results
+from benchmarks.support.growth_costs import RATIO_MAX, Cost, GrowthFactor, grown
+from benchmarks.support.growth_scaling import GROWTH_MAX, Scaling, measure
+from benchmarks.support.hot_path import CONFIG, MINIMAL
+from benchmarks.support.machine import description
+from benchmarks.support.progress import log_progress
 from paxos.cli.output import print_table
 
 ROUNDS = 5
@@ -131,11 +131,11 @@ class Growth:
 
 
 class WorkerProcess:
-    """A ``benchmarks.growth_worker``."""
+    """A ``benchmarks.workers.growth``."""
 
     def __init__(self, owned: Children, shape: Shape) -> None:
         self.shape = shape
-        argv = [sys.executable, "-m", "benchmarks.growth_worker"]
+        argv = [sys.executable, "-m", "benchmarks.workers.growth"]
         names = ("machine", "keys", "entries", "sessions", "submissions", "commands", "slots")
         for name in names:
             argv += [f"--{name}", str(getattr(shape, name))]

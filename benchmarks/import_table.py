@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import paxos
-from benchmarks.children import ClusterFailed
-from benchmarks.cluster import Cluster, temporary_cluster
 from benchmarks.large_state import explain_elections
-from benchmarks.machine import rss_mib
-from benchmarks.progress import log_progress
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.cluster import Cluster, temporary_cluster
+from benchmarks.support.machine import rss_mib
+from benchmarks.support.progress import log_progress
 from examples import import_table as recipe
 from paxos import typed
 

@@ -25,9 +25,6 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.children import HOST, Children, ClusterFailed, children, free_ports
-from benchmarks.cluster import Cluster, wait_until
-from benchmarks.machine import rss_mib
 from benchmarks.overload.ours import EXPLAINING_EVENTS
 from benchmarks.peers import page, rows
 from benchmarks.peers.etcd import SERVER, Etcd
@@ -35,7 +32,10 @@ from benchmarks.peers.figures import OURS
 from benchmarks.peers.ours import PAXOS
 from benchmarks.peers.rounds import Results, run_rounds
 from benchmarks.peers.servers import Servers
-from benchmarks.progress import log_progress
+from benchmarks.support.children import HOST, Children, ClusterFailed, children, free_ports
+from benchmarks.support.cluster import Cluster, wait_until
+from benchmarks.support.machine import rss_mib
+from benchmarks.support.progress import log_progress
 from paxos import service, typed
 from paxos.errors import NoReplicaReachable
 from paxos.operations.live import LiveCluster

@@ -18,8 +18,8 @@ from pathlib import Path
 import trio
 
 import paxos
-from benchmarks.cluster import load_average, temporary_cluster
-from benchmarks.read_rounds import (
+from benchmarks.support.cluster import load_average, temporary_cluster
+from benchmarks.support.read_rounds import (
     KEY,
     MAX_AGES,
     RunTasks,

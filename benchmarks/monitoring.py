@@ -17,9 +17,9 @@ from statistics import mean, stdev
 
 import trio
 
-from benchmarks.children import ClusterFailed, free_ports
-from benchmarks.cluster import load_average, temporary_cluster
-from benchmarks.writers import writing
+from benchmarks.support.children import ClusterFailed, free_ports
+from benchmarks.support.cluster import load_average, temporary_cluster
+from benchmarks.support.writers import writing
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.logging.flight_recorder import read_events

@@ -19,8 +19,8 @@ import trio
 import trio.testing
 
 import paxos
-from benchmarks.cluster import load_average, temporary_cluster
-from benchmarks.read_rounds import (
+from benchmarks.support.cluster import load_average, temporary_cluster
+from benchmarks.support.read_rounds import (
     KEY,
     argument_parser,
     count_reads,

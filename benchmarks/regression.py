@@ -21,10 +21,11 @@ from statistics import median
 
 import trio
 
-from benchmarks.children import ClusterFailed
 from benchmarks.embedded import NODES, ask, find_leader
 from benchmarks.peers.figures import Samples
-from benchmarks.progress import log_progress
+from benchmarks.peers.page import ROOT
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.progress import log_progress
 from paxos.testing.processes import free_base_port, replica_processes
 
 RELEASE, TREE = "release", "this tree"
@@ -32,7 +33,7 @@ LEVELS = (1, 16, 64, 256, 1024)
 """Numbers of writes in flight."""
 
 RATIO_MIN = 0.97
-WORKER = Path(__file__).resolve().with_name("regression_worker.py")
+WORKER = ROOT / "benchmarks" / "workers" / "regression.py"
 TURN_S = 0.15
 
 Turn = Callable[[str, int], Awaitable[float]]
@@ -120,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     with tempfile.TemporaryDirectory() as unpacked:
         with zipfile.ZipFile(options.wheel) as wheel:
             wheel.extractall(unpacked)
-        code = {RELEASE: Path(unpacked), TREE: WORKER.parents[1]}
+        code = {RELEASE: Path(unpacked), TREE: ROOT}
         samples = trio.run(
             measure, code, options.directory, options.rounds, options.pairs, options.in_flight
         )

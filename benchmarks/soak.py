@@ -27,12 +27,12 @@ from pathlib import Path
 import trio
 
 import paxos
-from benchmarks import soak_load
-from benchmarks.children import HOST, Children, ClusterFailed, children, free_ports
-from benchmarks.cluster import write_results
-from benchmarks.machine import cpu_s, description, own_s, rss_mib, written_bytes
 from benchmarks.peers.ours import PAXOS, run_paxos
-from benchmarks.progress import log_progress
+from benchmarks.support.children import HOST, Children, ClusterFailed, children, free_ports
+from benchmarks.support.cluster import write_results
+from benchmarks.support.machine import cpu_s, description, own_s, rss_mib, written_bytes
+from benchmarks.support.progress import log_progress
+from benchmarks.workers import soak as soak_load
 from paxos.cli.output import print_table
 from paxos.tasks import Schedule
 from statemachines.task_log.client import TaskLogClient
@@ -116,7 +116,7 @@ class Deployment:
             command = self._command(
                 "ca/tls/node-any.pem",
                 *("serve", "--data", name, "--url", url, "--http", f"{HOST}:{port}"),
-                *("--machine", "shelf=benchmarks.soak_load:shelf_machine"),
+                *("--machine", "shelf=benchmarks.workers.soak:shelf_machine"),
             )
             self.pids[name] = self.owned.serve(name, command).pid
         for grant in (("admin", "administer"), ("gateway", "impersonate", "everyone")):
@@ -126,7 +126,7 @@ class Deployment:
         """Start the worker, the edge and the gateway, and wait until they are ready."""
         edge = ("--upstream", self.peers, "--scope", "site/", "--data", "edge")
         commands = {
-            "worker": self._command(self.shop, "worker", "benchmarks.soak_load"),
+            "worker": self._command(self.shop, "worker", "benchmarks.workers.soak"),
             "edge": self._command(self.shop, "edge", *edge, "--listen", self.edge_url),
             "gateway": self._command(
                 "ca/tls/gateway-gateway.pem", "gateway", "--listen", f"{HOST}:{self.gateway_port}"
@@ -152,7 +152,7 @@ class Deployment:
             soak_load.scrape(self.http_ports[number % len(NODES)])
         if number % ROUNDS_PER_PROCESS == 0:
             self.run(self._command(self.shop, "config", "put", "site/cli", str(number)))
-            crash = (sys.executable, "-m", "benchmarks.soak_load", self.peers, self.shop)
+            crash = (sys.executable, "-m", "benchmarks.workers.soak", self.peers, self.shop)
             self.run([*IN_THIS_TREE, *crash])
 
     def sample(self, node: str) -> dict[str, float]:

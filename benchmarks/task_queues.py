@@ -21,10 +21,10 @@ from statistics import median
 from tempfile import NamedTemporaryFile
 from typing import Any
 
-from benchmarks.children import HOST, children, free_ports
-from benchmarks.cluster import load_average, temporary_cluster
-from benchmarks.machine import cpu_s
 from benchmarks.peers import task_app
+from benchmarks.support.children import HOST, children, free_ports
+from benchmarks.support.cluster import load_average, temporary_cluster
+from benchmarks.support.machine import cpu_s
 from paxos import blocking
 from paxos.cli.watchdog import process_table
 

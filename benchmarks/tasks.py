@@ -20,8 +20,8 @@ from statistics import median
 
 import trio
 
-from benchmarks.cluster import Cluster, load_average, temporary_cluster
-from benchmarks.machine import description
+from benchmarks.support.cluster import Cluster, load_average, temporary_cluster
+from benchmarks.support.machine import description
 from paxos import service
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import Stamp
@@ -121,7 +121,7 @@ async def _submit_and_wait(
         log = TaskLogClient(client)
         await log.retain(tasks)
         for number in range(workers):
-            command = [sys.executable, "-m", "benchmarks.task_worker", f"w{number}", *urls]
+            command = [sys.executable, "-m", "benchmarks.workers.tasks", f"w{number}", *urls]
             cluster.owned.serve(f"w{number}", command)
         await _wait(lambda: _live(log), workers)
         began = time.monotonic()

@@ -22,8 +22,8 @@ from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import paxos
-from benchmarks.children import HOST, ClusterFailed, children, free_ports
-from benchmarks.progress import log_progress
+from benchmarks.support.children import HOST, ClusterFailed, children, free_ports
+from benchmarks.support.progress import log_progress
 
 CONNECTIONS = 48
 SETUPS = {"one worker, not shared": 0, "one worker": 1, "two workers": 2}

@@ -20,7 +20,7 @@ from benchmarks.overload.ours import TRANSPORTS, open_services
 from benchmarks.overload.report import Row
 from benchmarks.overload.scenarios import SCENARIOS, Scenario
 from benchmarks.peers import etcd, network
-from benchmarks.progress import log_progress
+from benchmarks.support.progress import log_progress
 
 GROUPS = list(dict.fromkeys(scenario.group for scenario in SCENARIOS))
 

@@ -15,13 +15,13 @@ from typing import Any
 
 import trio
 
-from benchmarks.children import ClusterFailed, children
 from benchmarks.embedded import NODES
 from benchmarks.overload.cluster import POLL_S, RECOVERY_TIMEOUT_S, Incidents
 from benchmarks.overload.links import Hosts
 from benchmarks.overload.load import PATIENT_TIMEOUT_S, ClosedLoop, Outcome
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.servers import Servers
+from benchmarks.support.children import ClusterFailed, children
 from jepsen_like.live.json_connection import ConnectionLost, JsonConnection
 from statemachines.recipes import DEFAULT_TTL_S
 

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
-from benchmarks.children import ClusterFailed
 from benchmarks.embedded import NODES
 from benchmarks.peers.network import CLONE_NEWNS, enter_namespaces
+from benchmarks.support.children import ClusterFailed
 from jepsen_like.live.namespaces import NamespaceNetwork
 from jepsen_like.live.network import NetworkUnsupported
 

@@ -13,12 +13,12 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.children import ClusterFailed
 from benchmarks.embedded import NODES
 from benchmarks.overload import ledger
 from benchmarks.overload.cluster import POLL_S, RECOVERY_TIMEOUT_S, Incidents
 from benchmarks.overload.links import Hosts
 from benchmarks.overload.service import LOCK_LOST, MACHINE
+from benchmarks.support.children import ClusterFailed
 from paxos import typed
 from paxos.cluster import bootstrap_cluster
 from paxos.cluster.machines import DEFAULT_MACHINES

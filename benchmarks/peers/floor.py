@@ -13,9 +13,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.children import HOST, free_ports
 from benchmarks.peers.figures import FLOOR
 from benchmarks.peers.servers import NODES
+from benchmarks.support.children import HOST, free_ports
 
 
 class Floor:

@@ -17,7 +17,7 @@ from typing import Any
 
 from msgpack import Packer, Unpacker
 
-from benchmarks.children import HOST
+from benchmarks.support.children import HOST
 from paxos.core.state_machine import Stamp
 from paxos.service import GC_THRESHOLDS
 from statemachines.edge_config.machine import EdgeConfig

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from benchmarks.children import ClusterFailed
+from benchmarks.support.children import ClusterFailed
 
 SOURCES = Path(__file__).with_name("load")
 BUILD = Path(__file__).with_name("build")

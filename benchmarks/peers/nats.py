@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.children import HOST, free_ports
 from benchmarks.peers import go_load
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
+from benchmarks.support.children import HOST, free_ports
 
 SERVER = os.environ.get("NATS_SERVER", "nats-server")
 SYNC = "sync_interval: always"

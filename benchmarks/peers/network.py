@@ -23,8 +23,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.children import HOST, ClusterFailed
 from benchmarks.peers.figures import DELAY_MS
+from benchmarks.support.children import HOST, ClusterFailed
 
 DEVICE = "delay0"
 PACKET_BYTES = 65_535

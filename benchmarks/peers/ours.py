@@ -13,8 +13,8 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.children import HOST, ClusterFailed, free_ports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
+from benchmarks.support.children import HOST, ClusterFailed, free_ports
 
 PAXOS = (sys.executable, "-m", "paxos.cli")
 

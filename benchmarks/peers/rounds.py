@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import gettempdir
 
-from benchmarks.children import ClusterFailed
-from benchmarks.machine import busy_s, description, own_s
 from benchmarks.peers.figures import Record
-from benchmarks.progress import log_progress
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.machine import busy_s, description, own_s
+from benchmarks.support.progress import log_progress
 
 Results = Mapping[str, float]
 """Measured values, by row."""

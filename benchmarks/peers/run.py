@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from benchmarks.children import ClusterFailed, children
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.figures import (
     CONCURRENT_P99,
@@ -30,6 +29,7 @@ from benchmarks.peers.ours import Ours
 from benchmarks.peers.rounds import Results, run_rounds
 from benchmarks.peers.servers import NODES, Report, Servers
 from benchmarks.peers.zookeeper import ZooKeeper
+from benchmarks.support.children import ClusterFailed, children
 
 SYSTEMS = {each.name: each for each in (Ours, Etcd, ZooKeeper, Nats, Floor)}
 

@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Protocol, TypedDict
 
-from benchmarks.children import START_TIMEOUT_S, Children, ClusterFailed
-from benchmarks.machine import cpu_s, rss_mib
 from benchmarks.peers.figures import CONNECTIONS
+from benchmarks.support.children import START_TIMEOUT_S, Children, ClusterFailed
+from benchmarks.support.machine import cpu_s, rss_mib
 
 NODES = 3
 CALL_TIMEOUT_S = 1.0

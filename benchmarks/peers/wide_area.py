@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.children import ClusterFailed, children
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.figures import WIDE_AREA_DELAYS_MS, WIDE_AREA_LOADS, Load, Record, SiteLoad
 from benchmarks.peers.nats import Nats
@@ -19,6 +18,7 @@ from benchmarks.peers.rounds import Results, run_rounds
 from benchmarks.peers.run import WARM_UPS_S, put_load
 from benchmarks.peers.servers import NODES, Servers
 from benchmarks.peers.zookeeper import ZooKeeper
+from benchmarks.support.children import ClusterFailed, children
 
 SETTLING_S = 1.0
 """How long a load runs before its measurement starts: 20 round trips at the longest delay."""

@@ -8,9 +8,9 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.children import HOST, free_ports
 from benchmarks.peers import go_load
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
+from benchmarks.support.children import HOST, free_ports
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 HEAP = "-Xmx1000m"  # the default of its own start script

@@ -19,14 +19,14 @@ from importlib import metadata
 from itertools import count, pairwise
 from pathlib import Path
 
-from benchmarks import conduit_data as data
-from benchmarks.children import ClusterFailed, children
-from benchmarks.cluster import wait_until
 from benchmarks.peers import page
 from benchmarks.peers.figures import OURS
 from benchmarks.peers.rounds import Results, run_rounds
 from benchmarks.restarts.blog import TIMEOUT_S, Blog
 from benchmarks.restarts.machines import Audit, Seed, Tag
+from benchmarks.support import conduit_data as data
+from benchmarks.support.children import ClusterFailed, children
+from benchmarks.support.cluster import wait_until
 from examples.conduit.conduit import SetFavorite
 from paxos import typed
 

@@ -14,11 +14,11 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.children import HOST, Children, ClusterFailed, free_ports
-from benchmarks.cluster import wait_until
-from benchmarks.machine import rss_mib
 from benchmarks.peers.page import ROOT
 from benchmarks.restarts import machines
+from benchmarks.support.children import HOST, Children, ClusterFailed, free_ports
+from benchmarks.support.cluster import wait_until
+from benchmarks.support.machine import rss_mib
 from paxos import service
 from paxos.errors import NoReplicaReachable
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 import paxos
-from benchmarks import conduit_data as data
+from benchmarks.support import conduit_data as data
 from examples.conduit import conduit
 from examples.conduit.conduit import Article, Conduit
 from paxos import typed

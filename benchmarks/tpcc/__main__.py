@@ -12,11 +12,11 @@ from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 
-from benchmarks.children import ClusterFailed
 from benchmarks.peers import page
 from benchmarks.peers.figures import OURS, POSTGRESQL, Record
 from benchmarks.peers.rounds import Results, run_rounds, watch_other_processes
-from benchmarks.progress import log_progress
+from benchmarks.support.children import ClusterFailed
+from benchmarks.support.progress import log_progress
 from benchmarks.tpcc.deployment import deploy_postgres, deploy_replicas
 from benchmarks.tpcc.postgres import find_programs
 from benchmarks.tpcc.workload import Workload

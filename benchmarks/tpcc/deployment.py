@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import paxos
-from benchmarks.children import Children, ClusterFailed, children, free_ports
-from benchmarks.machine import cpu_s
 from benchmarks.peers.rounds import Results
+from benchmarks.support.children import Children, ClusterFailed, children, free_ports
+from benchmarks.support.machine import cpu_s
 from benchmarks.tpcc import company, postgres
 from benchmarks.tpcc.schema import Tables, find_violations, open_sqlite, tables_of, tables_of_state
 from benchmarks.tpcc.statements import REJECTED, Statements

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.children import HOST, Children, ClusterFailed, free_ports
+from benchmarks.support.children import HOST, Children, ClusterFailed, free_ports
 from benchmarks.tpcc.schema import SCHEMA, Tables
 
 DEBIAN_DIRECTORY = Path("/usr/lib/postgresql")

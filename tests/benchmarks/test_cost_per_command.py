@@ -1,8 +1,8 @@
 """The function calls per write. Unlike times, these counts are the same on every machine.
 
 If a count grows, find the cause with `python -m benchmarks.growth` or a profile of
-`benchmarks.hot_path`. Raise a figure only for a change that is worth its cost, and lower it when a
-write becomes cheaper.
+`benchmarks.support.hot_path`. Raise a figure only for a change that is worth its cost, and lower it
+when a write becomes cheaper.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from random import Random
 
 import pytest
 
-from benchmarks import hot_path
-from benchmarks.call_counter import CallCounter
-from benchmarks.hot_path import CONFIG, MINIMAL, LeaderDriver, Load
+from benchmarks.support import hot_path
+from benchmarks.support.call_counter import CallCounter
+from benchmarks.support.hot_path import CONFIG, MINIMAL, LeaderDriver, Load
 from paxos import codec
 from paxos.core.client.events import Answered, Connected, Ended, Transmit
 from paxos.core.client.protocol import Client

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.growth import Shape, growth_factors, in_one_process, main
-from benchmarks.growth_costs import Cost
-from benchmarks.hot_path import CONFIG, MINIMAL
+from benchmarks.support.growth_costs import Cost
+from benchmarks.support.hot_path import CONFIG, MINIMAL
 
 SMALL = Cost("keys", 1_000, MINIMAL, 6.0, 4.0, 0.1, (2.0, 9.0, 2.5), 2.0, 2.0, 0)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.minimal_store import CHUNK_BYTES, MinimalStore, put
-from benchmarks.writers import Write, Writers
+from benchmarks.support.minimal_store import CHUNK_BYTES, MinimalStore, put
+from benchmarks.support.writers import Write, Writers
 from paxos.core.state_machine import Stamp
 
 

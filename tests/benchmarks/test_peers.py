@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.children import ClusterFailed, children
 from benchmarks.peers import network, run
 from benchmarks.peers.figures import PAUSE, RESTART, Load
 from benchmarks.peers.floor import Floor
 from benchmarks.peers.our_load import Tally
 from benchmarks.peers.ours import Ours
 from benchmarks.peers.servers import Servers, cores
+from benchmarks.support.children import ClusterFailed, children
 
 
 @pytest.mark.parametrize(

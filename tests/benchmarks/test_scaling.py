@@ -12,7 +12,13 @@ from typing import Any
 import pytest
 
 from benchmarks.growth import main
-from benchmarks.growth_scaling import GROWTH_MAX, WORKLOADS, Scaling, lock_waiters, peak_bytes
+from benchmarks.support.growth_scaling import (
+    GROWTH_MAX,
+    WORKLOADS,
+    Scaling,
+    lock_waiters,
+    peak_bytes,
+)
 from paxos.core.acl import AccessControlList, Grant, change
 from paxos.core.state_machine import Stamp
 from statemachines.edge_config import client

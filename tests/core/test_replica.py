@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos.codec import unpack_batch, wrap_submission
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos import Stamp, typed
 from statemachines.common.snapshot_records import read_records
 from statemachines.edge_config.format import EdgeConfigLimits, find_non_path_keys, is_path

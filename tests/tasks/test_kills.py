@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 import paxos
-from benchmarks.cluster import temporary_cluster
+from benchmarks.support.cluster import temporary_cluster
 from paxos import typed
 from paxos.cli.watchdog import process_table
 from tests.tasks import shop

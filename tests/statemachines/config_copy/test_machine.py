@@ -6,7 +6,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, StateMachine, Watchable
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE, ConfigCopy

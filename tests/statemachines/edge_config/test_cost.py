@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos.core.state_machine import Stamp
 from statemachines.config_copy.requests import changes_since_query, decode_changes
 from statemachines.edge_config import client

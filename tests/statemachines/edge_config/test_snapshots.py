@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common import key_index, snapshot_records
 from statemachines.edge_config import client, mvcc

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, TaskLogLimits
 from tests.statemachines.task_log.driver import Driver, node_spec

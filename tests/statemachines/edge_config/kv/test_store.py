@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import quota_command

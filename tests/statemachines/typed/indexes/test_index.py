@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from pydantic import SecretStr, TypeAdapter
 
-from benchmarks.call_counter import CallCounter
+from benchmarks.support.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater

@@ -16,9 +16,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from benchmarks import hot_path
-from benchmarks.call_counter import CallCounter
-from benchmarks.hot_path import LEADER, MACHINES, LeaderDriver, Load, identity
+from benchmarks.support import hot_path
+from benchmarks.support.call_counter import CallCounter
+from benchmarks.support.hot_path import LEADER, MACHINES, LeaderDriver, Load, identity
 from paxos.service import GC_THRESHOLDS
 from paxos.storage import segments
 

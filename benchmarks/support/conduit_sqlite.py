@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Any
 
-from benchmarks import conduit_data as data
+from benchmarks.support import conduit_data as data
 
 TABLES = """
 create table users(id integer primary key, name, email, hash, bio, image);

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import paxos
-from benchmarks.inventory import Confirm, Inventory, Reserve, Restock
 from benchmarks.peers.figures import OURS, PYSYNCOBJ
+from benchmarks.support.inventory import Confirm, Inventory, Reserve, Restock
 from paxos import typed
 from paxos.service import GC_THRESHOLDS
 

@@ -1,6 +1,6 @@
 """The processes of ``benchmarks.conduit``. Each prints its results as lines of JSON.
 
-``python -m benchmarks.conduit_worker ROLE ARTICLES SNAPSHOT``, where the role is one of:
+``python -m benchmarks.workers.conduit ROLE ARTICLES SNAPSHOT``, where the role is one of:
 
 - ``seed`` writes the snapshot.
 - ``restore`` restores it without indexes.
@@ -26,11 +26,11 @@ from typing import Any
 import msgpack
 
 import paxos
-from benchmarks import conduit_data as data
-from benchmarks.conduit_sqlite import Sqlite
-from benchmarks.machine import rss_mib
 from benchmarks.peers.figures import OURS, SQLITE
 from benchmarks.restarts.machines import Seed, unindexed
+from benchmarks.support import conduit_data as data
+from benchmarks.support.conduit_sqlite import Sqlite
+from benchmarks.support.machine import rss_mib
 from examples.conduit import conduit
 from paxos import typed
 from paxos.service import GC_THRESHOLDS

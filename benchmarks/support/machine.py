@@ -8,7 +8,7 @@ import resource
 import sys
 from pathlib import Path
 
-from benchmarks.children import ClusterFailed
+from benchmarks.support.children import ClusterFailed
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPSConnection
 
 import paxos
-from benchmarks.children import HOST, ClusterFailed
+from benchmarks.support.children import HOST, ClusterFailed
 from paxos import typed
 from paxos.tasks import task
 from statemachines.task_log.requests import cancel_command, submit_command, task_spec

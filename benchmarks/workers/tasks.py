@@ -1,4 +1,4 @@
-"""One worker process of the task benchmark: ``python -m benchmarks.task_worker NODE URL...``.
+"""One worker process of the task benchmark: ``python -m benchmarks.workers.tasks NODE URL...``.
 
 It runs empty tasks until it is killed, to measure claims, leases and fenced completions alone.
 """

@@ -13,8 +13,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from benchmarks.children import Children, ClusterFailed, children, free_ports
 from benchmarks.peers.ours import PAXOS, run_paxos
+from benchmarks.support.children import Children, ClusterFailed, children, free_ports
 
 
 class Cluster:

@@ -13,8 +13,8 @@ from itertools import count
 from random import Random
 from typing import Any, NamedTuple, NoReturn, cast
 
-from benchmarks import minimal_store
-from benchmarks.minimal_store import MinimalStore, put
+from benchmarks.support import minimal_store
+from benchmarks.support.minimal_store import MinimalStore, put
 from paxos import codec
 from paxos.client.admin.discovery import node_status
 from paxos.cluster import ALPHA

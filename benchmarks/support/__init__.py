@@ -1,0 +1,1 @@
+"""Clusters, loads, state machines and measurements that the benchmarks import."""
