@@ -129,7 +129,7 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.restarts --page \
 			--release $(lastword $(sort $(wildcard tests/golden/multipaxos-*.whl))) || status=$$?; \
-		$(BENCHED)/bin/python -m benchmarks.overload && exit $$status
+		$(BENCHED)/bin/python -m benchmarks.overload --page && exit $$status
 
 .PHONY: docs
 docs: $(VENV)/.docs  ## Build the manual and the API reference into build/docs; fails on a broken link.

@@ -19,7 +19,8 @@ from benchmarks.overload.etcd import open_etcd
 from benchmarks.overload.ours import TRANSPORTS, open_services
 from benchmarks.overload.report import Row
 from benchmarks.overload.scenarios import SCENARIOS, Scenario
-from benchmarks.peers import etcd, network
+from benchmarks.peers import etcd, network, page
+from benchmarks.peers.rounds import watch_other_processes
 from benchmarks.support.progress import log_progress
 
 GROUPS = list(dict.fromkeys(scenario.group for scenario in SCENARIOS))
@@ -72,6 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--scenarios", nargs="+", choices=GROUPS, default=GROUPS)
     parser.add_argument("--no-etcd", action="store_true", help="omit etcd on the slow links")
     parser.add_argument("--directory", type=Path, help="where to put the data; not a tmpfs")
+    parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
     options = parser.parse_args(arguments)
     if reason := network.unavailable(links.__name__):
         parser.error(f"this benchmark needs user namespaces, iproute2 and iptables: {reason}")
@@ -81,12 +83,15 @@ def main(arguments: Sequence[str] | None = None) -> None:
     links.isolate()
     directory = Path(mkdtemp(prefix="overload-", dir=options.directory))
     log_progress(f"logs and data, which are kept if the run fails: {directory}")
+    other_cores = watch_other_processes()
     rows = trio.run(measure, scenarios, options.transports, wants_etcd and has_etcd, directory)
     print(report.table(rows))
     if wants_etcd and not has_etcd:
         print("\netcd: not measured, because etcd-server is not installed")
     missed = [text for row in rows for text in row.missed_targets()]
     print(f"\nMissed targets: {'; '.join(missed) or 'none'}")
+    if options.page:
+        page.write("overload", report.record(rows, directory, other_cores()))
     if losses := [text for row in rows for text in row.losses()]:
         sys.exit("\n".join(losses))
     shutil.rmtree(directory)

@@ -1,14 +1,18 @@
-"""The table of the overload benchmark, and its comparison with the targets."""
+"""The table and the record of the overload benchmark, and its comparison with the targets."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from importlib import metadata
+from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.overload import scenarios
+from benchmarks.overload import scenarios, tables
 from benchmarks.overload.measurement import Measurement
 from benchmarks.peers import page
 from benchmarks.peers.etcd import Etcd
+from benchmarks.peers.figures import OURS, Record, Samples
+from benchmarks.support.machine import description
 
 HEADS = (
     *("scenario", "cluster", "elections", "lost locks", "longest wait, s"),
@@ -35,6 +39,24 @@ class Row(NamedTuple):
             *(f"{outcomes[each]:,}" if outcomes else "" for each in ("done", "refused", "unknown")),
             *map(page.times, (figures.failover_s, figures.pause_ratio, figures.link_ratio)),
         ]
+
+    def samples(self) -> dict[str, list[float]]:
+        """Return the figures that are saved, by name."""
+        figures = self.measurement
+        values = {
+            tables.WAIT: figures.longest_wait_s,
+            tables.ELECTIONS: figures.incidents.elections,
+            tables.LOST_LOCKS: figures.incidents.lost_locks,
+            tables.FAILOVER: figures.failover_s,
+            tables.PAUSE: figures.pause_ratio,
+            tables.LINK: figures.link_ratio,
+            **figures.outcomes,
+        }
+        return {
+            tables.sample_name(self.scenario.group, self.scenario.label, figure): [round(value, 4)]
+            for figure, value in values.items()
+            if value is not None
+        }
 
     def losses(self) -> Iterator[str]:
         """Yield what fails the run: a lost lock, or an election although the leader was healthy."""
@@ -68,3 +90,23 @@ class Row(NamedTuple):
 def table(rows: Sequence[Row]) -> str:
     """Return the rows as a Markdown table."""
     return page.table(HEADS, (row.cells() for row in rows))
+
+
+def record(rows: Sequence[Row], directory: Path, other_cores: float) -> Record:
+    """Return the results and conditions of a run whose data was in ``directory``."""
+    samples: Samples = {}
+    for row in rows:
+        samples.setdefault(row.cluster, {}).update(row.samples())
+    versions = {OURS: metadata.version(OURS)}
+    if Etcd.name in samples:
+        versions[Etcd.name] = Etcd.version()
+    losses = [text for row in rows for text in row.losses()]
+    return {
+        "rounds": 1,
+        "window_s": 0,
+        "machine": description(directory),
+        "versions": versions,
+        "other_cores": other_cores,
+        "failures": {OURS: losses} if losses else {},
+        "samples": samples,
+    }

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from benchmarks.overload.tables import tables as overload_tables
 from benchmarks.peers.figures import (
     EMBEDDED_LEVELS,
     FLOOR,
@@ -126,6 +127,12 @@ def large_state_section(record: Record) -> str:
     heads = dict.fromkeys(head for figures in samples.values() for head in figures)
     cells = [[case, *(number(figure(samples, case, head)) for head in heads)] for case in samples]
     return f"{measured_on(record)}\n\n{table(['system, entries', *heads], cells)}"
+
+
+def overload_section(record: Record) -> str:
+    """Return the tables of loads, bad links and large values, with their conditions."""
+    tables = (table(heads, rows) for heads, rows in overload_tables(record["samples"]).items())
+    return "\n\n".join([measured_on(record), *tables])
 
 
 def wide_area_section(record: Record) -> str:
@@ -285,6 +292,7 @@ SECTIONS = {
     "conduit": conduit_section,
     "embedded": embedded_section,
     "large_state": large_state_section,
+    "overload": overload_section,
     "peers": section,
     "restarts": conduit_section,
     "tpcc": tpcc_section,

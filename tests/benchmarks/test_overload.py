@@ -13,7 +13,7 @@ from benchmarks.overload import links, report
 from benchmarks.overload.cluster import Incidents
 from benchmarks.overload.measurement import Measurement
 from benchmarks.overload.scenarios import SCENARIOS
-from benchmarks.peers import etcd, network
+from benchmarks.peers import etcd, network, page
 
 SHORT_RUN = """
 import sys
@@ -62,6 +62,27 @@ def test_figure_beyond_its_target_is_reported_as_missed() -> None:
     ]
     assert not [text for each in met for text in each.missed_targets()]
     assert all(any(each.missed_targets()) for each in missed)
+
+
+def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(etcd.Etcd, "version", lambda: "3.4")
+    rows = [
+        row("migration", "TCP", 3.2, pause_ratio=1.001),
+        row("migration", "TLS", 3.1, pause_ratio=1.002, incidents=Incidents(1, 0)),
+        row("degraded", "TCP", 2),
+        row("bulk-2", "TCP", 4, link_ratio=0.8),
+        row("bulk-2", "etcd", 30, link_ratio=0.0, incidents=Incidents(15, 3)),
+    ]
+    (tmp_path / "docs").mkdir()
+    for name in (page.PAGE_NAME, page.README_NAME):
+        shutil.copy(page.ROOT / name, tmp_path / name)
+    page.write("overload", report.record(rows, tmp_path, 0.0), tmp_path)
+    text = page.overload_section(page.read_records(tmp_path)["overload"])
+    assert text in (tmp_path / page.PAGE_NAME).read_text(encoding="utf-8")
+    assert "| a migration of 3 s | 3.10 to 3.20 | 0 to 1 | 0 |  | 1.00 |" in text
+    assert "64 kbit/s | 2.00 | not measured |" in text
+    assert "2 Mbit/s | 0.80 | 0.00 | 4.00 | 30.00 | 0 | 15 | 0 | 3 |" in text
+    assert "(TLS): the leader was lost" in text
 
 
 @pytest.mark.slow
