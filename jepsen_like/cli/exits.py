@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from jepsen_like.verdict import Verdict
+
 
 class ExitCode(IntEnum):
     """The exit status of a command."""
@@ -16,3 +18,10 @@ class ExitCode(IntEnum):
     """No violation was found, but the result is inconclusive."""
     BAD_INPUT = 3
     """The input is invalid or the harness itself failed, so there is no verdict."""
+
+
+EXIT_CODE_BY_VERDICT: dict[Verdict, ExitCode] = {
+    "yes": ExitCode.PASSED,
+    "no": ExitCode.VIOLATION,
+    "unknown": ExitCode.INCONCLUSIVE,
+}

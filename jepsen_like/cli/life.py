@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import secrets
 import shlex
 import zipfile
 from collections.abc import Sequence
@@ -20,8 +19,15 @@ from typing import TYPE_CHECKING
 import click
 
 from jepsen_like import report
+from jepsen_like.cli.exits import EXIT_CODE_BY_VERDICT
 from jepsen_like.cli.finite import Duration
-from jepsen_like.cli.run import EXIT_CODE_BY_VERDICT, validate_output
+from jepsen_like.cli.live_options import (
+    no_report_option,
+    out_option,
+    seed_option,
+    timeout_option,
+    validate_output,
+)
 from jepsen_like.life.schedule import UPGRADE, find_problem, select_pairs
 
 if TYPE_CHECKING:
@@ -77,24 +83,10 @@ def _list_events(context: click.Context, _option: object, is_given: bool) -> Non
     metavar="WHEEL",
     help="The previous release, for the event `upgrade`.",
 )
-@click.option(
-    "--timeout",
-    "timeout_s",
-    type=Duration(min=0, min_open=True),
-    default=90,
-    show_default=True,
-    metavar="DURATION",
-    help="How long work may take before it counts as stuck.",
-)
-@click.option("--seed", type=int, help="Determines the choices, not the timing. Default: random.")
-@click.option(
-    "--out",
-    type=click.Path(file_okay=False, path_type=Path),
-    required=True,
-    metavar="DIR",
-    help="A new directory for the results and the logs.",
-)
-@click.option("--no-report", is_flag=True, help="Do not write report.html.")
+@timeout_option(default=90, help="How long work may take before it counts as stuck.")
+@seed_option
+@out_option(help="A new directory for the results and the logs.")
+@no_report_option
 @click.option(
     "--list",
     is_flag=True,
@@ -110,7 +102,7 @@ def life_command(
     seconds: float | None,
     release: Path | None,
     timeout_s: float,
-    seed: int | None,
+    seed: int,
     out: Path,
     no_report: bool,
 ) -> int:
@@ -133,7 +125,6 @@ def life_command(
     _validate_environment(events, release)
     validate_output(out, no_report)
     out.mkdir(parents=True, exist_ok=True)
-    seed = secrets.randbelow(2**32) if seed is None else seed
     defaults = [event for event in (PAIRED if part else EVENTS) if release or event != UPGRADE]
     chosen = list(dict.fromkeys(events)) or defaults
     pairs, is_interrupted = select_pairs(chosen, *part) if part else [], False

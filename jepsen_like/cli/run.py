@@ -7,7 +7,6 @@ This module validates the options before the run starts, shows progress, writes 
 from __future__ import annotations
 
 import json
-import secrets
 import shlex
 import shutil
 from collections.abc import Callable, Iterator
@@ -21,10 +20,16 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from jepsen_like.cli.exits import ExitCode
+from jepsen_like.cli.exits import EXIT_CODE_BY_VERDICT
 from jepsen_like.cli.finite import Duration, FiniteRange
+from jepsen_like.cli.live_options import (
+    no_report_option,
+    out_option,
+    seed_option,
+    timeout_option,
+    validate_output,
+)
 from jepsen_like.cli.typed import ParamType
-from jepsen_like.verdict import Verdict
 from jepsen_like.workload.base import Workload
 from jepsen_like.workload.catalog import WORKLOADS, UnknownWorkload, find
 
@@ -32,12 +37,6 @@ if TYPE_CHECKING:
     from jepsen_like.live.analysis import Analysis
     from jepsen_like.live.plan import Plan
     from jepsen_like.live.run import Run
-
-EXIT_CODE_BY_VERDICT: dict[Verdict, ExitCode] = {
-    "yes": ExitCode.PASSED,
-    "no": ExitCode.VIOLATION,
-    "unknown": ExitCode.INCONCLUSIVE,
-}
 
 NO_FAULTS = "none"
 
@@ -139,21 +138,11 @@ class FaultKindsParam(ParamType[tuple[str, ...]]):
     help="Duration of the workload. The first and last 10% run without faults. Startup, healing,"
     " final reads and checking take additional time.",
 )
-@click.option(
-    "--out",
-    type=click.Path(file_okay=False, path_type=Path),
-    required=True,
-    metavar="DIR",
+@out_option(
     help="Output directory for history.jsonl, result.json, report.html and logs/. The nodes' data"
-    " is kept in cluster/ unless the verdict is yes. Must be empty or not exist.",
+    " is kept in cluster/ unless the verdict is yes. Must be empty or not exist."
 )
-@click.option(
-    "--seed",
-    type=click.IntRange(min=0),
-    metavar="N",
-    help="Seed for generating operations and faults; random by default. The timing of real"
-    " processes varies, so the same seed may give different results.",
-)
+@seed_option
 @click.option(
     "--nodes",
     type=click.IntRange(1, 9),
@@ -194,13 +183,8 @@ class FaultKindsParam(ParamType[tuple[str, ...]]):
     metavar="R",
     help="Target rate, in operations per second.",
 )
-@click.option(
-    "--timeout",
-    "timeout_s",
-    type=Duration(min=0, min_open=True),
+@timeout_option(
     default=4.0,
-    show_default=True,
-    metavar="DURATION",
     help="Timeout per operation. During faults, a third of the clients divide this timeout by"
     " 7. A shorter timeout produces more unknown outcomes.",
 )
@@ -232,13 +216,13 @@ class FaultKindsParam(ParamType[tuple[str, ...]]):
     metavar="MODULE:CLASS",
     help="Replace the workload's state machine with this one. Both must give the same responses.",
 )
-@click.option("--no-report", is_flag=True, help="Do not write report.html.")
+@no_report_option
 @click.option("--json", "as_json", is_flag=True, help="Print result.json on one line.")
 def run_command(
     *,
     workload: Workload,
     out: Path,
-    seed: int | None,
+    seed: int,
     machine: str | None,
     nodes: int,
     no_report: bool,
@@ -271,7 +255,7 @@ def run_command(
     plan = Plan(
         workload=workload,
         machine=machine or workload.machine,
-        seed=secrets.randbelow(2**32) if seed is None else seed,
+        seed=seed,
         replicas=nodes,
         **options,
     )
@@ -301,20 +285,6 @@ def _run_preflight_checks(
 
     validate_output(out, no_report)
     service.load_machines({workload.name: machine or workload.machine})
-
-
-def validate_output(out: Path, no_report: bool) -> None:
-    """Fail if the directory has earlier results, or if the report could not be rendered."""
-    from jepsen_like import report
-
-    if out.exists() and any(out.iterdir()):
-        raise click.BadParameter(
-            f"{out} is not empty; choose a new directory, because results are never overwritten",
-            param_hint="--out",
-        )
-    problem = None if no_report else report.available()
-    if problem is not None:
-        raise click.UsageError(f"{problem}, or skip the report with --no-report")
 
 
 def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
