@@ -10,10 +10,11 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
+from benchmarks.support.processes import kill, spawn
 from paxos.testing.processes import free_base_port
 
 HOST = "127.0.0.1"
@@ -41,37 +42,35 @@ class Children:
         self, name: str, command: Sequence[str], user: str | None = None
     ) -> subprocess.Popen[str]:
         """Start a server, with its output in ``NAME.log``. Only root can pass ``user``."""
-        with (self.directory / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(
-                command,
-                cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                text=True,
-                user=user,
-            )
+        process = spawn(
+            command,
+            self.directory / f"{name}.log",
+            append=True,
+            cwd=self.directory,
+            text=True,
+            user=user,
+        )
         self._running.append(process)
         return process
 
     def talk(self, command: Sequence[str]) -> subprocess.Popen[str]:
         """Start a process with piped input and output, and its errors in ``talk.log``."""
         pipe = subprocess.PIPE
-        with (self.directory / "talk.log").open("ab") as log:
-            process = subprocess.Popen(
-                command, cwd=self.directory, stdin=pipe, stdout=pipe, stderr=log, text=True
-            )
+        process = spawn(
+            command,
+            self.directory / "talk.log",
+            append=True,
+            cwd=self.directory,
+            stdin=pipe,
+            stdout=pipe,
+            text=True,
+        )
         self._running.append(process)
         return process
 
     def end(self, process: subprocess.Popen[str]) -> None:
         """Kill a process with SIGKILL, and keep its files."""
-        process.kill()
-        process.wait()
-        for stream in (process.stdin, process.stdout):
-            if stream is not None:
-                with suppress(BrokenPipeError):  # what it was told last, it will not hear
-                    stream.close()
+        kill(process)
         self._running.remove(process)
 
     def end_all(self) -> None:

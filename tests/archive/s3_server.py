@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.support.processes import kill, spawn
 from paxos.testing.processes import free_base_port
 from tests.waiting import wait_until
 
@@ -51,14 +52,12 @@ def s3_server(directory: Path) -> Iterator[int]:
     command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
     for index, name in enumerate(("s3", "filer", "master", "volume")):
         command += [f"-{name}.port={base + 2 * index}", f"-{name}.port.grpc={base + 2 * index + 1}"]
-    with (directory / "weed.log").open("wb") as log:
-        process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
+    process = spawn(command, directory / "weed.log", cwd=directory)
     try:
         _wait_for_bucket(base, process, directory)
         yield base
     finally:
-        process.kill()
-        process.wait()
+        kill(process)
 
 
 def _wait_for_bucket(port: int, process: subprocess.Popen[bytes], directory: Path) -> None:

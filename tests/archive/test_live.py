@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from benchmarks.support.processes import kill, spawn
 from paxos import typed
 from paxos.archive.replay import Replay
 from paxos.archive.sources import open_archive
@@ -62,20 +63,16 @@ class LiveRun(Deployment):
             }
             digests = self.root / f"{name}-{secrets.token_hex(4)}.digests"
             command = [sys.executable, "-m", "tests.archive.node_program", digests]
-            with (self.root / f"{name}.log").open("ab") as log:
-                self.children[name] = subprocess.Popen(
-                    [*command, json.dumps(proxies)],
-                    env=self.environment(name),
-                    cwd=ROOT,
-                    stdout=log,
-                    stderr=log,
-                )
+            self.children[name] = spawn(
+                [*command, json.dumps(proxies)],
+                self.root / f"{name}.log",
+                append=True,
+                env=self.environment(name),
+                cwd=ROOT,
+            )
 
     def kill(self, names):
-        for name in names:
-            self.children[name].kill()
-        for name in names:
-            self.children.pop(name).wait()
+        kill(*map(self.children.pop, names))
 
     def leader(self) -> str:
         def leads(name):

@@ -16,6 +16,7 @@ from pathlib import Path
 from click.testing import CliRunner, Result
 
 import paxos
+from benchmarks.support.processes import wait_or_kill
 from paxos.cli import main
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
@@ -53,10 +54,7 @@ class Background:
 
     def stop(self) -> None:
         self.process.terminate()  # unlike SIGKILL, this lets a worker stop its own children
-        try:
-            self.process.wait(HANG_GUARD_S)
-        finally:
-            self.process.kill()
+        wait_or_kill(self.process, HANG_GUARD_S)
 
 
 class Sandbox:

@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from benchmarks.support.processes import kill, spawn, wait_or_kill
 from paxos import cluster as cluster_file
 from paxos.cli import main
 from paxos.cli.options import CONFIG_ENV_VAR
@@ -93,14 +94,12 @@ class Replicas:
     def spawn(self, node: int, *options: str) -> subprocess.Popen[bytes]:
         """Start a node without waiting for it."""
         command = [sys.executable, "-m", "paxos.cli", "serve", "--config", str(self.config)]
-        with (self.config.parent / f"{node}.log").open("wb") as log:
-            process = subprocess.Popen(
-                [*command, "--node", str(node), *options],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                process_group=0,
-            )
+        process = spawn(
+            [*command, "--node", str(node), *options],
+            self.config.parent / f"{node}.log",
+            stdout=subprocess.PIPE,
+            process_group=0,
+        )
         self.running[node] = process
         return process
 
@@ -128,22 +127,11 @@ class Replicas:
 
     def wait_end(self, node: int) -> int:
         """Wait for a node to end and return its exit status."""
-        process = self.running.pop(node)
-        try:
-            return process.wait(END_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            raise
-        finally:
-            if process.stdout is not None:
-                process.stdout.close()
+        return wait_or_kill(self.running.pop(node), END_TIMEOUT_S)
 
     def kill(self, *nodes: int) -> None:
         """Kill nodes with SIGKILL, all before the first is waited for."""
-        for node in nodes:
-            self.running[node].send_signal(signal.SIGKILL)
-        for node in nodes:
-            self.wait_end(node)
+        kill(*map(self.running.pop, nodes))
 
     def status(self) -> dict[int, dict[str, Any]]:
         """Ask every node; return its row of the status document by node id."""
@@ -190,14 +178,11 @@ class Replicas:
             )
             yield
         finally:
-            bench.kill()
-            bench.wait()
+            kill(bench)
 
     def close(self) -> None:
         """Kill all remaining processes."""
-        for node in tuple(self.running):
-            self.running[node].kill()
-            self.wait_end(node)
+        self.kill(*self.running)
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
+from benchmarks.support.processes import kill, spawn
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
@@ -35,8 +36,7 @@ def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[str
     try:
         yield process
     finally:
-        process.kill()
-        process.communicate()
+        kill(process)
 
 
 def read_event(process: subprocess.Popen[str], event: str) -> dict[str, Any]:
@@ -51,14 +51,12 @@ def read_event(process: subprocess.Popen[str], event: str) -> dict[str, Any]:
 
 def start_joined_node(cluster: Replicas, node: int, config: str) -> None:
     """Start a node that has a directory of its own, as one of the cluster's processes."""
-    with (cluster.config.parent / f"{node}.log").open("wb") as log:
-        cluster.running[node] = subprocess.Popen(
-            [sys.executable, "-m", "paxos.cli", "serve", "--config", config, "--node", str(node)],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            process_group=0,
-        )
+    cluster.running[node] = spawn(
+        [sys.executable, "-m", "paxos.cli", "serve", "--config", config, "--node", str(node)],
+        cluster.config.parent / f"{node}.log",
+        stdout=subprocess.PIPE,
+        process_group=0,
+    )
     cluster.wait_ready(node)
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from benchmarks.support.processes import spawn, wait_or_kill
 from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import END_TIMEOUT_S, Replicas
 from tests.waiting import wait_until
@@ -25,22 +25,19 @@ class Worker:
         self.node = node
         self._said = said
         command = [sys.executable, "-m", "paxos.cli", "worker", "--node", node, "--json"]
-        with said.open("wb") as file:
-            self.process = subprocess.Popen(
-                [*command, *options],
-                stdin=subprocess.DEVNULL,
-                stdout=file,
-                stderr=subprocess.STDOUT,
-                env={
-                    CONFIG_ENV_VAR: str(cluster.config),
-                    "LANG": "C.UTF-8",
-                    "PATH": "/usr/bin:/bin",
-                    "PYTHONPATH": str(Path(__file__).parents[2]),
-                    # What a worker that is killed leaves behind goes with the test's directory.
-                    "TMPDIR": str(said.parent),
-                },
-                process_group=0,
-            )
+        self.process = spawn(
+            [*command, *options],
+            said,
+            env={
+                CONFIG_ENV_VAR: str(cluster.config),
+                "LANG": "C.UTF-8",
+                "PATH": "/usr/bin:/bin",
+                "PYTHONPATH": str(Path(__file__).parents[2]),
+                # What a worker that is killed leaves behind goes with the test's directory.
+                "TMPDIR": str(said.parent),
+            },
+            process_group=0,
+        )
 
     @property
     def said(self) -> str:
@@ -83,8 +80,4 @@ def worker(cluster: Replicas, directory: Path, node: str, *options: str) -> Iter
             # A second signal also stops its programs, which SIGKILL would not.
             running.tell(signal.SIGTERM)
             running.tell(signal.SIGINT)
-        try:
-            running.wait_end()
-        except subprocess.TimeoutExpired:
-            running.process.kill()
-            raise
+        wait_or_kill(running.process, END_TIMEOUT_S)

@@ -12,6 +12,7 @@ import time
 import pytest
 import yaml
 
+from benchmarks.support.processes import kill, spawn
 from jepsen_like.live import namespaces
 from paxos.cli.exits import Exit
 from paxos.formation.member_rules import UNLISTED_PROBATION_S
@@ -61,10 +62,9 @@ class Containers:
             name: re.sub("^/tls/", f"{self._directory}/ca/tls/", value)
             for name, value in (variables | {"PAXOS_DATA": str(self._directory / host)}).items()
         }
-        with (self._directory / f"{host}.log").open("a") as log:
-            self._running[host] = subprocess.Popen(
-                **self._in(host, command), stdout=log, stderr=log
-            )
+        self._running[host] = spawn(
+            log=self._directory / f"{host}.log", append=True, **self._in(host, command)
+        )
 
     def stop(self, host, *, wipe=False):
         process = self._running.pop(host)
@@ -101,9 +101,7 @@ class Containers:
         return sorted(line.split()[2] for line in lines if line.split()[1] == "voter")
 
     def close(self):
-        for process in self._running.values():
-            process.kill()
-            process.wait()
+        kill(*self._running.values())
 
 
 @pytest.fixture

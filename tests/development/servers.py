@@ -3,8 +3,9 @@
 import json
 import os
 import signal
-import subprocess
 from http.client import HTTPConnection, HTTPException
+
+from benchmarks.support.processes import spawn
 
 _OPEN = """
 import paxos
@@ -123,16 +124,13 @@ class Server:
             "PAXOS_PEERS": f"tcp://127.0.0.1:{ports[1]}",
             "PAXOS_URL": f"tcp://127.0.0.1:{ports[1]}",
         }
-        with self.log.open("w") as log:
-            self._process = subprocess.Popen(
-                [python, "-m", *command.format(port=self._port).split()],
-                cwd=directory,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
+        self._process = spawn(
+            [python, "-m", *command.format(port=self._port).split()],
+            self.log,
+            cwd=directory,
+            env=environment,
+            start_new_session=True,
+        )
 
     def request(self, method="GET", path="/"):
         """Return the response, or None while the server is down or fails."""

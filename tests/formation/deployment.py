@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 import trio
 
 import paxos
+from benchmarks.support.processes import kill, spawn
 from jepsen_like.checkers.linearizability import check
 from jepsen_like.history import Entry
 from paxos.testing.processes import free_base_port
@@ -95,25 +96,15 @@ class Deployment:
         else:
             program = ["tests.formation.node", str(crash_after), json.dumps(self.timers)]
         log = self.root / f"{name}.log"
-        log.write_bytes(b"")
-        with log.open("ab") as output:
-            self.processes[name] = subprocess.Popen(
-                [sys.executable, "-m", *program, *words],
-                env=environment,
-                cwd=ROOT,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-            )
+        self.processes[name] = spawn(
+            [sys.executable, "-m", *program, *words], log, env=environment, cwd=ROOT
+        )
 
     def exit_status(self, name: str) -> int:
         return self.processes[name].wait(TIMEOUT_S)
 
     def kill(self, names: Sequence[str]) -> None:
-        for name in names:
-            process = self.processes.pop(name)
-            process.kill()
-            process.wait()
+        kill(*map(self.processes.pop, names))
 
     def wipe(self, names: str) -> None:
         self.kill([name for name in names if name in self.processes])

@@ -14,6 +14,7 @@ import pytest
 import trio
 
 import paxos
+from benchmarks.support.processes import kill
 from jepsen_like.checkers.linearizability import check
 from jepsen_like.history import Entry
 from jepsen_like.live.network import Link, LinkConditions
@@ -74,9 +75,7 @@ class Sites:
         )
 
     def kill(self, node):
-        process = self._processes.pop(node)
-        process.kill()
-        process.wait()
+        kill(self._processes.pop(node))
 
     def close(self):
         for node in list(self._processes):
