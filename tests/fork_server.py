@@ -80,7 +80,11 @@ if __name__ == "__main__":
         # The tree that is being tested, which may not be the one that is installed.
         sys.path[0] = os.path.dirname(sys.path[0])
     preload()
-    if request := serve(socket.socket(fileno=int(sys.argv[1]))):
+    try:
+        request = serve(socket.socket(fileno=int(sys.argv[1])))
+    except ConnectionError:  # the client was killed during a request
+        request = None
+    if request:
         module, *arguments = request["args"]
         sys.argv[1:] = arguments
         runpy.run_module(module, run_name="__main__", alter_sys=True)

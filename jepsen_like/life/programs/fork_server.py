@@ -43,7 +43,7 @@ def _run_module(arguments: list[str], variables: Mapping[str, str], outputs: lis
 
 
 def main() -> None:
-    """Serve requests until standard input closes."""
+    """Serve requests until the client is gone, and then kill the remaining processes."""
     scaling.shorten_constants()
     for package in "paxos", "statemachines", "transports":
         _import_package(package)
@@ -69,8 +69,10 @@ def main() -> None:
             if (response := child.exitcode) is not None:
                 statuses[child.pid] = response
                 children.pop(child.pid).close()
-        sys.stdout.write(json.dumps([request["number"], response]) + "\n")
-        sys.stdout.flush()
+        try:  # unbuffered, or the interpreter would repeat a failed write when it exits
+            os.write(sys.stdout.fileno(), f"{json.dumps([request['number'], response])}\n".encode())
+        except BrokenPipeError:  # the client was killed during its request
+            break
     for child in children.values():
         child.kill()
 
