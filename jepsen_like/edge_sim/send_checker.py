@@ -316,6 +316,10 @@ class DirectoryChecker:
             if command.id not in known:
                 self._fail("no silent loss", number, "is not applied, and nobody was told")
 
+    def has_new_id(self) -> bool:
+        """Return whether the queue was found to be a copy, and now has a mark of its own."""
+        return bool(self._commands and self._head().former_id)
+
     def has_drained(self) -> bool:
         """Return whether the queue is empty, and has been compared with the current cluster."""
         status = self.edge.queue_status()

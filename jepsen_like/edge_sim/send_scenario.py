@@ -46,6 +46,9 @@ FAULTS: Final = (
 DRAIN_TIMEOUT_S: Final = 1200.0
 """How long queues may take after the last fault. Each hold can cost a retry delay."""
 
+SPLIT_TIMEOUT_S: Final = 60
+"""How long a restore waits for an operator to make a copied directory independent."""
+
 LATE_COMMANDS_S: Final = 35.0
 """The time after which no request is still in flight."""
 
@@ -192,16 +195,20 @@ class _Scenario:
             case "directory copied":
                 await self._copy_directory(duration_s)
             case "cluster restored":
-                self._check_applied()
-                cloud.restore(entries_lost=rng.randrange(rng.choice([4, 15, 60])))
-                if cloud.shop.is_new and rng.random() < 0.5:
-                    cloud.shop_error = rng.choice(SHOP_ERRORS)  # to before its first deployment
+                self._restore(entries_lost=rng.randrange(rng.choice([4, 15, 60])))
             case "days passed":
                 cloud.skipped_us += int(rng.choice([0.6, 1.1, 20]) * DAY_US)
             case _:
                 edge.faults.add(kind)
                 await trio.sleep(duration_s)
                 edge.faults.discard(kind)
+
+    def _restore(self, entries_lost: int) -> None:
+        rng, cloud = self._rng, self._cloud
+        self._check_applied()
+        cloud.restore(entries_lost)
+        if cloud.shop.is_new and rng.random() < 0.5:
+            cloud.shop_error = rng.choice(SHOP_ERRORS)  # to before its first deployment
 
     async def _copy_directory(self, delay_s: float) -> None:
         """Copy a site's directory, and later start the copy beside the original or in its place."""
@@ -215,11 +222,25 @@ class _Scenario:
             original.edge.site, f"{'stopped' if is_stopped else 'running'} edge copied"
         )
         copy = original.checker.copy()
+        copied_at = self._cloud.shop.slot
         await trio.sleep(rng.choice([0, delay_s]))
         if rng.random() < 0.4:
             self._run.record(original.edge.site, "original directory lost")
             original.destroy()
         self._start(copy)
+        if "cluster restored" in self._faults and rng.random() < 0.5:
+            await self._restore_after_split(original.checker, copy, copied_at)
+
+    async def _restore_after_split(
+        self, original: DirectoryChecker, copy: DirectoryChecker, copied_at: int
+    ) -> None:
+        """Lose commands that two copies share, once one has a new ID. Random restores rarely do."""
+        for _ in range(SPLIT_TIMEOUT_S):
+            await trio.sleep(1)
+            if original.has_new_id() or copy.has_new_id():
+                self._run.record("cluster", "cluster restored")
+                self._restore(max(0, self._cloud.shop.slot - self._rng.randint(0, copied_at)))
+                return
 
 
 async def _wait_until_drained(checkers: list[DirectoryChecker]) -> None:
