@@ -13,7 +13,7 @@ PYTHON ?= $(shell for each in $(CANDIDATES); do \
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 # Python compiles what it imports, which is a small part of what is installed.
 INSTALL := $(PIP) install --no-compile
-CODE := paxos transports statemachines jepsen_like tests hatch_build.py docs/conf.py $(wildcard benchmarks examples)
+CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard docs/*.py benchmarks examples)
 # The shipped packages are type-checked strictly; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
 # The examples are checked like a user's program: with default settings, importing their neighbors.

@@ -19,7 +19,7 @@ from paxos.core.errors import PaxosError
 if TYPE_CHECKING:
     import trio
 
-    from paxos.net.peer_identity import Identity
+    from paxos.net import peer_identity
     from paxos.net.poller import Poller
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
@@ -135,7 +135,7 @@ class Authenticated(Protocol):
     """An optional interface for channels that authenticate both sides before the first frame."""
 
     @property
-    def who(self) -> Identity:
+    def who(self) -> peer_identity.Identity:
         """The peer's current identity. It changes if the peer's certificate is revoked."""
 
 

@@ -13,10 +13,12 @@ import pytest
 import trio
 
 import paxos
+from docs.public_names import PUBLIC, entries, is_ours, status_of, visible_names
 from jepsen_like import history
 from paxos import service
 from statemachines.edge_config.machine import EdgeConfig
 from tests.golden import release
+from tests.golden.names import released_names
 from tests.mutation.command import mutants_command
 from tests.upgrade import public_api, surface
 
@@ -41,28 +43,30 @@ def each_release(releases):
     return pytest.mark.parametrize("recorded", cases)
 
 
-def report_of(module, environment):
+def report_of(module, environment, names=()):
     """Run a module as a program and return the JSON that it prints."""
-    return json.loads(subprocess.check_output([sys.executable, module.__file__], env=environment))
+    command, given = [sys.executable, module.__file__], json.dumps(names).encode()
+    return json.loads(subprocess.check_output(command, input=given, env=environment))
 
 
 @pytest.fixture(scope="module")
-def released(release_before):
-    return report_of(surface, release.environment(release_before))
+def names():
+    """Return every public name, also under its old paths, with its members and constructor."""
+    listed = {each.path for each in entries() if each.status != "private" and not each.cls}
+    found = listed | set(released_names())
+    for path in sorted(found):
+        if "." not in path.partition(":")[2] and is_ours(cls := resolve_name(path)):
+            members = [each for each in visible_names(cls) if status_of(cls, each) in PUBLIC]
+            if status_of(cls, "__init__") != "private":
+                members += ["__init__", "__new__"]
+            found.update(f"{path}.{each}" for each in members)
+    return sorted(found)
 
 
 @pytest.fixture(scope="module")
-def api():
+def api(names):
     """Return the public API of this tree."""
-    return report_of(public_api, None)
-
-
-def is_compatible(name, before):
-    try:
-        now = surface.arguments(resolve_name(name))
-    except AttributeError:
-        return False
-    return accepts(now, before)
+    return report_of(public_api, None, names)
 
 
 def accepts(now, before):
@@ -75,44 +79,37 @@ def accepts(now, before):
 
 
 @pytest.mark.slow
-def test_released_function_signatures_remain_compatible(released):
-    assert "paxos:Client.submit" in released["functions"]
-    # Programs get clients and nodes from functions, so their constructors are private.
-    private = (
-        "paxos:Client.__init__",
-        "paxos:Node.__init__",
-        "paxos.runtime.client:Client.__init__",
+@each_release(release.RELEASES)
+def test_released_public_api_keeps_its_names_and_signatures(unpacked, recorded, names, api):
+    before = report_of(public_api, release.environment(unpacked(recorded)), names)
+    assert before["paxos:Client.submit"]
+    assert (
+        recorded is release.V0_2
+        or {
+            "paxos.edge.site:open_edge",
+            "statemachines.typed:BlockingClient.submit",
+            "blocking client.config.put",
+            "trio client.config.get().changed",
+            "asyncio client.queue().take",
+            "paxos:RequestForbidden is a paxos:PaxosError",
+        }
+        <= before.keys()
     )
-    public = {name: had for name, had in released["functions"].items() if name not in private}
-    assert [name for name, had in public.items() if not is_compatible(name, had)] == []
-
-
-@pytest.mark.slow
-@each_release(release.SINCE_0_3)
-def test_released_public_api_keeps_its_names_and_signatures(unpacked, recorded, api):
-    before = report_of(public_api, release.environment(unpacked(recorded)))
-    assert {
-        "paxos.edge.site:open_edge",
-        "paxos:typed.BlockingClient.submit",
-        "blocking client.config.put",
-        "trio client.config.get().changed",
-        "asyncio client.queue().take",
-        "paxos:RequestForbidden is a paxos:PaxosError",
-    } <= before.keys()
-    assert sorted(before.keys() - api.keys()) == []
+    # ``test_public_names.py`` checks that ``names`` exist, and also sees attributes of instances.
+    assert sorted(before.keys() - api.keys() - set(names)) == []
     signatures = {name: had for name, had in before.items() if had is not None}
-    assert [n for n, had in signatures.items() if not (api[n] and accepts(api[n], had))] == []
+    assert [n for n, had in signatures.items() if not (api.get(n) and accepts(api[n], had))] == []
 
 
 @pytest.mark.slow
 @each_release(release.RELEASES)
 def test_released_commands_keep_their_flags(unpacked, recorded):
     released = report_of(surface, release.environment(unpacked(recorded)))
-    assert "paxos config put --if-value" in released["commands"]
+    assert "paxos config put --if-value" in released
     handed_on = surface.words("jepsen_like mutants", mutants_command)
     by_hand = (f"PAXOS_CONFIG= paxos {each}" for each in READ_THE_VARIABLE)
     present = {*surface.commands(), *handed_on, *by_hand}
-    assert sorted(set(released["commands"]) - present) == []
+    assert sorted(set(released) - present) == []
 
 
 @pytest.mark.slow
