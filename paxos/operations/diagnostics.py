@@ -33,6 +33,9 @@ ENQUEUED_WARNING_S = 30.0
 ARCHIVE_LAG_URGENT_S = 60.0
 """A longer lag of the archive is an outage, not a slow request."""
 
+DELAYED_FRACTION = 0.5
+"""A node counts as delayed if a peer has seen it busy in this fraction of its recent samples."""
+
 FOREIGN_PEER_REMEDY = (
     "If the clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
     " the cluster to keep, and restart the other nodes on empty directories; their data is not"
@@ -162,7 +165,8 @@ def _check_cluster(
         unreachable.setdefault(node, NodeResponse(members[node].get("url", ""), node, None, ""))
     for node, response in unreachable.items():
         role = members.get(node, {}).get("part", "")
-        yield _diagnose_unreachable(response, role)
+        is_busy = node in peers_in_user_code([r.document for r in responses if r.document])
+        yield _diagnose_unreachable(response, role, is_busy)
 
 
 def _check_fault_tolerance(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
@@ -305,7 +309,17 @@ def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             )
 
 
-def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
+def peers_in_user_code(documents: Sequence[Mapping[str, Any]]) -> set[int]:
+    """Return the running nodes that, as their peers report, are mostly inside user code."""
+    return {
+        int(node)
+        for each in documents
+        for node, delays in (each.get("speed") or {}).get("peer_delays", {}).items()
+        if delays["user_code"] >= DELAYED_FRACTION
+    }
+
+
+def _diagnose_unreachable(response: NodeResponse, role: str, is_busy: bool) -> Diagnostic:
     node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
@@ -315,6 +329,12 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     if reason.startswith(WAITING_PREFIX):
         cause, remedy, _ = split_remedy(reason.removeprefix(WAITING_PREFIX))
         return Diagnostic(f"{label} is waiting: {cause}", remedy, role in ("voter", "witness"))
+    if is_busy:
+        return Diagnostic(
+            f"{label} is running, but too busy to respond" + (f": {reason}" if reason else ""),
+            "its log names any slow command or query; see also `speed` in `paxos doctor`",
+            is_urgent=role in ("voter", "witness"),
+        )
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,

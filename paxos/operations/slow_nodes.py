@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import Configuration
 from paxos.core.ids import Slot
-from paxos.operations.diagnostics import Diagnostic
+from paxos.operations.diagnostics import DELAYED_FRACTION, Diagnostic, peers_in_user_code
 from paxos.operations.preflight import PreflightResult
 from paxos.runtime.speed import BUSY_FRACTION
 
@@ -28,6 +28,9 @@ APPLY_EXCESS_MIN_S = 3.0
 ROUND_TRIP_RATIO_MIN, ROUND_TRIP_EXCESS_MIN_S = 3.0, 0.1
 """By how much a distant leader's round trip to a quorum exceeds that of another voter."""
 
+FAST_LINK_FRACTION_MAX = 0.2
+"""A link is slow only beside one whose peer is delayed at most this often."""
+
 Document = Mapping[str, Any]
 
 
@@ -39,20 +42,50 @@ class _Totals(NamedTuple):
 
 
 def check_slow_nodes(documents: Sequence[Document]) -> Iterator[PreflightResult]:
-    """Compare the speed of the nodes that report it, if there are several."""
+    """Compare the speed of the nodes by their own reports, and by those of their peers."""
     measured = [each for each in documents if each.get("speed") and not each["is_edge"]]
-    if len(measured) < 2:
-        return
-    problems = tuple(
+    too_busy = peers_in_user_code(measured) - {each["node"] for each in documents}
+    problems = tuple(map(_describe_too_busy, sorted(too_busy))) + tuple(
         problem
         for document in measured
-        for check in (_check_apply_time, _check_round_trip)
+        for check in (_check_apply_time, _check_round_trip, _check_links)
         if (problem := check(document, [each for each in measured if each is not document]))
     )
+    if len(measured) < 2 and not problems:
+        return
     summary = f"{'a' if problems else 'no'} node is much slower than its peers"
     if older := [f"node {each['node']}" for each in documents if "speed" not in each]:
         summary += f"; not compared, because of an earlier release: {', '.join(older)}"
     yield PreflightResult("speed", summary, problems)
+
+
+def _describe_too_busy(node: int) -> Diagnostic:
+    return Diagnostic(
+        f"node {node} is too slow to respond: it has told its peers that it was busy in user code"
+        " for most of the last 15 s",
+        f"read from another node. Unless its log names a call that hangs, give node {node} as much"
+        " CPU as the others, or replace it",
+    )
+
+
+def _check_links(document: Document, peers: Sequence[Document]) -> Diagnostic | None:
+    """Compare the leader's links, all of which carry the same values."""
+    delays = document["speed"]["peer_delays"]
+    has_fast_link = any(sum(each.values()) <= FAST_LINK_FRACTION_MAX for each in delays.values())
+    downloading = {str(each["node"]) for each in peers if each.get("fetching")}
+    slow = [
+        f"node {node}"
+        for node, each in delays.items()
+        if each["transfer"] >= DELAYED_FRACTION and node not in downloading
+    ]
+    if document["role"] != "leader" or not (slow and has_fast_link):
+        return None
+    return Diagnostic(
+        f"the leader's link to {' and '.join(slow)} is slow: data was over 1 s late for most of the"
+        " last 15 s, but not on its fastest link",
+        "reads there wait for the backlog, and so will writes if the quorum needs that link. Unless"
+        " it is only catching up after an outage, give it more bandwidth, or write less",
+    )
 
 
 def _check_apply_time(document: Document, peers: Sequence[Document]) -> Diagnostic | None:

@@ -59,6 +59,10 @@ class MachineStats:
         """Return the usage and quota of each typed machine's idempotency keys."""
         return {name: machine._key_usage() for name, machine in self._typed_machines.items()}
 
+    def dictionaries(self) -> dict[str, dict[str, int]]:
+        """Return the sizes of each typed machine's top-level dictionaries."""
+        return {name: machine._dictionary_sizes() for name, machine in self._typed_machines.items()}
+
     def enqueued_tasks(self, wall_us: int) -> dict[str, Any]:
         """Return the tasks in each typed machine's outbox at a wall-clock time, by kind."""
         time, calendar = self._replica.executor.moment

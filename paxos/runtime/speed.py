@@ -30,7 +30,7 @@ Otherwise a leader that fills its links would seem more distant than its idle fo
 
 
 class SpeedSampler:
-    """The recent apply times and round trips of one replica.
+    """The recent apply times and round trips of one replica, and what has delayed its peers.
 
     Attributes:
         due_at: The monotonic time at which to call ``sample``.
@@ -41,7 +41,9 @@ class SpeedSampler:
         self._replica = replica
         self._applied: deque[tuple[float, Slot, int, float]] = deque(maxlen=APPLY_SAMPLES)
         self._round_trips: deque[dict[NodeId, float]] = deque(maxlen=ROUND_TRIP_SAMPLES)
+        self._delays: deque[dict[NodeId, str]] = deque(maxlen=ROUND_TRIP_SAMPLES)
         self._user_code_s = 0.0
+        self._sampled_slot: Slot = 0
 
     def sample(self, now: Instant) -> None:
         """Take a sample. Round trips count only if this node's own load does not prolong them."""
@@ -60,6 +62,24 @@ class SpeedSampler:
                 if not is_busy and queue_s <= max(seconds / 2, NEGLIGIBLE_QUEUE_S)
             }
         )
+        self._delays.append(self._find_delays(now.monotonic))
+        self._sampled_slot = replica.learner.decided_through
+
+    def _find_delays(self, now: float) -> dict[NodeId, str]:
+        """Return the cause for each delayed peer.
+
+        Fast links carry large frames too, so a transfer counts only if the peer lags by a sample.
+        User code overrides it, because data also queues up for a peer that does not read.
+        """
+        detector = self._replica.elector.detector
+        lagging = {
+            v for v, m in detector.alive(now).items() if m.decided_through < self._sampled_slot
+        }
+        transfers = {peer.node: "transfer" for peer in lagging & detector.transferring(now)}
+        return transfers | {peer.node: "user_code" for peer in detector.in_user_code(now)}
+
+    def _delayed_fraction(self, peer: NodeId, cause: str) -> float:
+        return round(sum(each.get(peer) == cause for each in self._delays) / ROUND_TRIP_SAMPLES, 2)
 
     def _read_totals(self, now: float) -> tuple[float, Slot, int, float]:
         executor = self._replica.executor
@@ -80,5 +100,12 @@ class SpeedSampler:
                 str(peer): round(min(samples), 4)
                 for peer, samples in sorted(round_trips.items())
                 if len(samples) >= ROUND_TRIP_SAMPLES_MIN
+            },
+            "peer_delays": {
+                str(peer.node): {
+                    cause: self._delayed_fraction(peer.node, cause)
+                    for cause in ("user_code", "transfer")
+                }
+                for peer in sorted(self._replica.elector.detector.alive(now))
             },
         }

@@ -73,6 +73,7 @@ class RuntimeStatus:
         purge: The progress of the latest purge; see ``Purger.status``.
         policy: The policy in force, and the node's own settings; see ``PolicyKeeper.status``.
         speed: Recent apply times and round trips; see ``SpeedSampler.status``.
+        dictionaries: The number of items in each typed machine's top-level dictionaries.
     """
 
     cluster: str
@@ -111,6 +112,7 @@ class RuntimeStatus:
     purge: Mapping[str, Any] = field(default_factory=dict)
     policy: Mapping[str, Any] | None = None
     speed: Mapping[str, Any] | None = None
+    dictionaries: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     without_worker: Mapping[str, Any] = field(default_factory=dict)
 
 
@@ -154,6 +156,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "writes": runtime.writes,
         "stalls": dict(runtime.stalls),
         "speed": runtime.speed,
+        "dictionaries": dict(runtime.dictionaries),
         "inline_calls": list(runtime.inline_calls),
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,

@@ -32,7 +32,7 @@ def status(node, intervals=(), round_trips_s=None, *, first_slot=0, members=None
         "role": "leader" if node == 1 else "follower",
         "is_edge": False,
         "configuration": configuration_fields(Governing(1, configuration)),
-        "speed": {"applied": applied, "round_trips_s": round_trips_s or {}},
+        "speed": {"applied": applied, "round_trips_s": round_trips_s or {}, "peer_delays": {}},
     }
 
 
@@ -105,3 +105,36 @@ def test_round_trips_suggest_a_successor_only_if_it_is_much_nearer(
         status(3, (), {"1": one_three, "2": two_three}),
     )
     assert [f"--to {successor}`" in text for text in texts] == [True] * bool(successor)
+
+
+def leader_that_saw(*fractions):
+    """Return the leader's status, given the user code and transfer fractions of nodes 2 and 3."""
+    leader = status(1)
+    for node, (user_code, transfer) in enumerate(fractions, 2):
+        leader["speed"]["peer_delays"][str(node)] = {"user_code": user_code, "transfer": transfer}
+    return leader
+
+
+def test_busy_follower_is_judged_by_its_peers_only_if_it_does_not_respond():
+    leader = leader_that_saw((0, 0), (0.9, 0.1))
+    (text,) = problems(leader, status(2))
+    assert "node 3 is too slow to respond" in text
+    assert "CPU" in text
+    assert problems(leader) == [text]
+    assert not problems(leader, status(2), status(3))
+
+
+@pytest.mark.parametrize(
+    ("other", "fetching", "is_named"),
+    [
+        pytest.param((0, 0.1), None, True, id="other link is fast"),
+        pytest.param((0, 0.4), None, False, id="all links are full"),
+        pytest.param((0.9, 0), None, False, id="user code hides the other link"),
+        pytest.param((0, 0), {"from": 1}, False, id="snapshot download"),
+    ],
+)
+def test_link_is_named_only_if_another_keeps_up_with_the_same_data(other, fetching, is_named):
+    texts = problems(
+        leader_that_saw(other, (0, 0.6)), status(2), status(3) | {"fetching": fetching}
+    )
+    assert ["link to node 3 is slow" in text for text in texts] == [True] * is_named

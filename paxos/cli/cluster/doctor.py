@@ -34,6 +34,7 @@ from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
+from paxos.operations.dictionaries import check_dictionaries
 from paxos.operations.preflight import PreflightResult
 from paxos.operations.settings import (
     NodeValues,
@@ -259,6 +260,7 @@ async def _check_cluster(
         *await _check_sites(target, document),
         *check_stalls(documents),
         *check_slow_nodes(documents),
+        *check_dictionaries(documents),
         *check_inline_calls(documents),
         preflight.check_python_versions(documents),
         preflight.check_clocks(await _clock_offsets(target, responses)),

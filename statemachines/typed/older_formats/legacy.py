@@ -489,6 +489,11 @@ class LegacyStore:
             object.__setattr__(self.state, field.attribute, value)
         self._committed_values: tuple[Any, ...] = self._get_field_values(self.state)
 
+    def dictionary_sizes(self) -> dict[str, int]:
+        """Return the number of items in each top-level dictionary."""
+        values = self._committed_values
+        return {each.field.attribute: len(each) for each in values if isinstance(each, StateDict)}
+
     def copy(self) -> LegacyStore:
         """Return a copy that shares only immutable values with this store."""
         return LegacyStore(self.layout, self.state)

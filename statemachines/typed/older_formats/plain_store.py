@@ -53,6 +53,12 @@ class PlainStore:
         """Call a function that may change the state, and discard its changes."""
         return function(self.copy().state)
 
+    def dictionary_sizes(self) -> dict[str, int]:
+        """Return the number of items in each top-level dictionary."""
+        # A command may have deleted a field, which must not fail a status request.
+        values = {name: getattr(self.state, name, None) for name in self.layout.attributes}
+        return {name: len(each) for name, each in values.items() if isinstance(each, dict)}
+
     def copy(self) -> PlainStore:
         """Return a copy that shares only immutable values with this store."""
         state = copy.copy(self.state)

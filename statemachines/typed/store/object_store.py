@@ -168,6 +168,10 @@ class ObjectStore:
         """The committed state, for reading outside a call. Its fields are copies."""
         return self._view
 
+    def dictionary_sizes(self) -> dict[str, int]:
+        """Return the number of items in each top-level dictionary."""
+        return {name: len(cell.stored) for name, cell in self._dict_cells.items()}
+
     def copy(self) -> ObjectStore:
         """Return a copy that shares only immutable values with this store."""
         return self.capture()()
