@@ -16,7 +16,6 @@ from paxos.storage.disk import LOCK_NAME, LOST_AND_FOUND, TEMPORARY_SUFFIX, Disk
 
 IDENTITY_FILE_NAME = "identity"
 IDENTITY_FORMAT = 1
-"""Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
 CANDIDATE_FILE = "candidate"
 """The file of a node that starts from a peer list, and has no log yet."""

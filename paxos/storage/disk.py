@@ -26,6 +26,8 @@ from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
 
 LOST_AND_FOUND = "lost+found"
 TEMPORARY_SUFFIX = ".tmp"
+"""Suffix of unfinished files. They hold no durable data, and a log deletes its own at startup."""
+
 PRIVATE_MODE = 0o600
 
 __all__ = [
