@@ -126,7 +126,9 @@ class UpstreamView:
         """Ask every known URL for its cluster, and choose the one to follow."""
         answers = await self._survey(self.urls)
         if self.cluster_id and not any(map(self._is_ours, answers.values())):
-            answers |= await self._survey(await self._ask_relay_for_members())
+            # An edge without a certificate takes any publicly trusted host for a proxy, so the
+            # relay could name its own, and then confirm uploads and digests in the cluster's place.
+            answers |= await self._survey(await self._ask_relay_for_members(), allows_proxies=False)
         if (chosen := self._choose(answers)) is not None:
             urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
             self._confirm(chosen, tuple(urls))
@@ -145,7 +147,9 @@ class UpstreamView:
         urls = data.decode(errors="replace").split()[:NODES_MAX]
         return [url for url in urls if url.startswith(schemes) and url not in self.urls]
 
-    async def _survey(self, urls: Sequence[str]) -> dict[str, Succession]:
+    async def _survey(
+        self, urls: Sequence[str], *, allows_proxies: bool = True
+    ) -> dict[str, Succession]:
         answers: dict[str, Succession] = {}
 
         async def ask(url: str) -> None:
@@ -154,6 +158,8 @@ class UpstreamView:
                 async with connect_to_node(
                     url, self._routes.transport_for, cluster=self._routes.pinned_cluster
                 ) as connection:
+                    if connection.is_via_tls_proxy and not allows_proxies:
+                        return
                     answers[url] = read_succession(connection.welcome)
                 if self._is_ours(answers[url]):
                     scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_TIMEOUT_S)
