@@ -176,6 +176,10 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address)
         request = h11.Request(method="CONNECT", target=str(target), headers=headers)
     except (h11.LocalProtocolError, UnicodeEncodeError):
         raise _TunnelError("invalid host name; write non-ASCII names as xn--...") from None
+    try:
+        target.host.encode("idna")  # no resolver has validated it, and TLS would raise this error
+    except UnicodeError:
+        raise _TunnelError("invalid host name: a label is empty or too long") from None
     await stream.send_all(connection.send(request) or b"")
     while True:
         try:

@@ -10,13 +10,16 @@ import pytest
 import trio
 from trio.testing import trio_test
 
+from paxos.edge.upstream import find_routes
 from paxos.edge.upstream_view import UpstreamView
+from paxos.logging.setup import logger
 from paxos.net.peer_identity import WILDCARD_ID, Role
 from paxos.security.authority import Authority
 from paxos.testing.processes import free_base_port
 from tests.deploy.test_nginx import web_certificate
 from tests.edge.shop import Cloud
 from tests.edge.test_upstream_changes import load_view, store_view
+from transports import transport_for
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
@@ -74,3 +77,18 @@ async def test_host_with_a_node_certificate_is_followed(tmp_path, monkeypatch):
     cloud.url = cloud.url.replace("tcp://", "wss://")
     async with cloud.up() as node:
         assert await is_followed(tmp_path, monkeypatch, node, cloud.url)
+
+
+@trio_test
+@pytest.mark.parametrize("host", [".invalid", "a..invalid", "a" * 64 + ".invalid", "\ufffd"])
+async def test_malformed_host_name_counts_as_unreachable(tmp_path, host):
+    async def accept_any_tunnel(stream):
+        if await stream.receive_some():
+            await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+
+    port = free_base_port(1)
+    routes = find_routes(["wss://localhost:1"], f"tcp://127.0.0.1:{port}", transport_for)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), accept_any_tunnel, port)
+        assert await UpstreamView(routes, tmp_path, logger())._survey([f"wss://{host}"]) == {}
+        nursery.cancel_scope.cancel()
