@@ -49,6 +49,8 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
             f" node {serving[0]}, or run `paxos snapshot` to let it rejoin with its own code."
         )
     facts.append("no majority can confirm new results, so your state machines are held")
+    if any(each.former_voters for each in statuses.values()):
+        facts.append("a node that became a voter after the disputed command cannot break the tie")
     steps = []
     if absent := [each["node"] for each in nodes if each["node"] and not each["reachable"]]:
         steps.append(f"start {_name(absent)}, with its previous code if it refuses the new one")
@@ -116,6 +118,14 @@ def plan_choice(
             f"{_name(absent)} does not respond, and may have confirmed and returned other results"
             f" after slot {chosen.through}"
         )
+    elif chosen.former_members and (
+        gone := sorted({*absent, *chosen.former_members} - statuses.keys())
+    ):
+        # Each slot is confirmed by its own voters, so a replacement's vote proves nothing.
+        losses.append(
+            f"{_name(gone)} was removed or does not respond, and may have confirmed and returned"
+            f" other results after slot {chosen.through}"
+        )
     elif contenders := _find_contenders(configuration, responding, chosen):
         losses.append(
             f"{_name(contenders)} lacks the votes of some nodes, which may confirm other results"
@@ -130,13 +140,13 @@ def _find_contenders(
     chosen: ConfirmationStatus,
 ) -> list[NodeId]:
     """Return the nodes whose other results could get a majority, as when a partition ends."""
-    voters = configuration.voters
+    voter_sets = [{each.node for each in configuration.voters}, *map(set, chosen.former_voters)]
     return [
         node
         for node, each in statuses.items()
         if each.standing != "outvoted"
         and each.position != chosen.position
-        and is_majority(configuration, {v for v in voters if v.node not in each.opponents})
+        and any(2 * len(voters.difference(each.opponents)) > len(voters) for voters in voter_sets)
     ]
 
 

@@ -248,4 +248,6 @@ def _confirmation_fields(status: ConfirmationStatus) -> dict[str, Any]:
         **{name: {"slot": slot, "digest": d.hex()} for name, (slot, d) in digests.items()},
         "supporters": list(status.supporters),
         "opponents": list(status.opponents),
+        "former_voters": [list(each) for each in status.former_voters],
+        "former_members": list(status.former_members),
     }

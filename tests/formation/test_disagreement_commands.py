@@ -77,6 +77,19 @@ def test_keep_needs_accept_loss_if_the_third_node_is_gone(shops, hosts):
         shops.deploy("ab", REJECTING)
 
 
+def test_keep_needs_accept_loss_after_the_third_node_has_replaced_itself(shops, hosts):
+    shops.form(ORIGINAL, REJECTING, ORIGINAL)
+    kept, gone = shops.node_id("b"), shops.node_id("c")
+    hosts.wipe("c")
+    hosts.until(lambda: all(shops.confirmation(name, "reason") for name in "ab"))
+    shops.place_disputed(EMPTY_ORDER)
+    shops.wait_until_held("ab")
+    shops.start("c", REJECTING)
+    hosts.healthy("abc")
+    assert f"node {gone} was removed" in shops.run("snapshot", "--keep", kept, status=Exit.REFUSED)
+    assert "the same code" in shops.run("snapshot", "--keep", kept, "--accept-loss")
+
+
 def test_archive_waits_for_the_choice_and_restores_the_kept_state(shops, hosts):
     hosts.variables["PAXOS_ARCHIVE"] = archive = str(hosts.root / "archive")
     shops.form(ORIGINAL, REJECTING, SKIPPING)

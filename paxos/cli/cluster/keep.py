@@ -53,6 +53,7 @@ def keep_results(target: Target, node: int, *, accept_loss: bool) -> None:
         print_json({"node": node, "kept_through": slot, "losses": choice.losses})
     else:
         print_line(f"kept the results of node {node} through slot {slot}; the replicas agree")
+        print_line("Give all nodes the same code now, or the next such command splits them again.")
 
 
 async def _survey(cluster: LiveCluster) -> tuple[Configuration, dict[int, ConfirmationStatus]]:

@@ -477,6 +477,42 @@ def test_new_member_breaks_no_tie():
     assert cluster.ask()[0] == Status.REFUSED
 
 
+def make_tie_and_replace_third(its_part, part_of_fourth="v"):
+    """As in ``make_tie``. The fourth node runs "b", so most nodes agree with the second."""
+    cluster = make_active("vvvl")
+    for node in (cluster.second, 4):
+        cluster.deploy(node, b"b")
+    cluster.wait(2)
+    cluster.kill(cluster.third)
+    assert cluster.ask(RARE) is None
+    parts = "".join(its_part if n == cluster.third else "v" for n in (1, 2, 3)) + part_of_fourth
+    cluster.send_admin(cluster.first, Reconfigure(1, make_configuration(parts, version=2)))
+    cluster.wait(15)
+    assert cluster.configuration(cluster.second).version == 2
+    return cluster
+
+
+@pytest.mark.parametrize("parts", ["-v", "-l", "lv"], ids=["replaced", "removed", "demoted"])
+def test_choice_announces_a_loss_if_a_former_voter_may_have_answered(parts):
+    cluster = make_tie_and_replace_third(*parts)
+    (loss,) = cluster.plan(cluster.second).losses
+    assert f"node {cluster.third} " in loss
+    assert "may have confirmed and returned other results" in loss
+
+
+def test_choice_announces_a_loss_if_former_voters_could_still_confirm():
+    cluster = make_tie_and_replace_third("l")
+    cluster.broken_links = {tuple(sorted((cluster.first, cluster.third)))}
+    cluster.deploy(cluster.third, b"c")
+    cluster.wait(25)
+    (loss,) = cluster.plan(cluster.second).losses
+    assert "lacks the votes of some nodes" in loss
+    cluster.broken_links = set()
+    cluster.reconnect()
+    cluster.wait(25)
+    assert cluster.keep(cluster.second) == []
+
+
 # --- availability ---
 
 

@@ -72,6 +72,8 @@ class ConfirmationStatus(NamedTuple):
         position: Its own digest at the last applied slot.
         supporters: The reachable nodes whose votes are of its history, perhaps including itself.
         opponents: Those whose votes contradict its history, so that they cannot confirm it.
+        former_voters: The voters of each superseded configuration that has unconfirmed slots.
+        former_members: All members of those configurations.
     """
 
     reason: str
@@ -84,6 +86,8 @@ class ConfirmationStatus(NamedTuple):
     position: StateDigest
     supporters: tuple[NodeId, ...]
     opponents: tuple[NodeId, ...]
+    former_voters: tuple[tuple[NodeId, ...], ...] = ()
+    former_members: tuple[NodeId, ...] = ()
 
 
 class Confirmation:
@@ -189,6 +193,10 @@ class Confirmation:
         all_votes = {v: m.vote for v, m in self._reports.items() if v in self._present}
         all_votes[self._me] = votes.vote
         verdicts = {voter.node: votes.matches(all_votes[voter]) for voter in sorted(all_votes)}
+        oldest = self._configurations.at(votes.through + 1)
+        former = [
+            each.configuration for each in self._configurations.after(oldest.version - 1)[:-1]
+        ]
         return ConfirmationStatus(
             self.reason,
             self._gate.refusal,
@@ -200,6 +208,8 @@ class Confirmation:
             votes.own_digest(self._executor.applied_through),
             tuple(node for node, matches in verdicts.items() if matches),
             tuple(node for node, matches in verdicts.items() if matches is False),
+            tuple(tuple(voter.node for voter in each.voters) for each in former),
+            tuple(sorted({node for each in former for node in each.nodes})),
         )
 
     # --- events ---
