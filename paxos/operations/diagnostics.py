@@ -11,13 +11,14 @@ from typing import Any, NamedTuple
 
 from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
+from paxos.core.errors import ConfigurationInvalid
 from paxos.net.handshake import (
     FOREIGN_CLUSTER_TEXT,
     MISMATCH_SUFFIX,
     ROLLBACK_PREFIX,
     WAITING_PREFIX,
 )
-from paxos.operations.disagreement import describe_disagreement
+from paxos.operations.disagreement import describe_disagreement, read_statuses
 from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.policy import check_policy
@@ -45,6 +46,17 @@ FOREIGN_PEER_REMEDY = (
 STUCK_NODE_HINT = (
     "If a node runs but does not respond, or keeps exiting, a command may hang or run out of"
     " memory: its log names the command, and so does `paxos doctor` on its machine, with PAXOS_DATA"
+)
+
+_NO_QUORUM_REMEDY = (
+    "start the missing voters on their own data directories, or repair the network. No node can be"
+    " replaced or removed without a quorum, so if their data is lost for good, use `paxos recover`;"
+    " see docs/recovery.md"
+)
+
+_HELD_REMEDY = (
+    "this cannot resume while the replicas disagree and your state machines are held: resolve that"
+    " first; see docs/deployments.md"
 )
 
 _EDGE_LEADER_REMEDY = "See the edge's log, and check that it and any relay can reach the leader."
@@ -76,17 +88,24 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
         document: The result of ``status.cluster_document``.
         responses: The node responses from which the document was built.
     """
+    is_held = _are_machines_held(document)
     diagnostics = [
         *_check_cluster(document, responses),
         *_check_fault_tolerance(document),
         *_check_feature_level(document, responses),
         *_check_limits(document),
         *_check_versions(document),
-        *_check_archive(document),
-        *_check_nodes(responses),
+        *_check_archive(document, is_held),
+        *_check_nodes(responses, is_held),
         *starmap(Diagnostic, check_hidden_values([r.document for r in responses if r.document])),
     ]
     return sorted(diagnostics, key=lambda each: not each.is_urgent)
+
+
+def _are_machines_held(document: Mapping[str, Any]) -> bool:
+    """Whether every replica refuses requests. An outvoted one does so while the majority serves."""
+    statuses = read_statuses(node for node in document["nodes"] if node["part"] != "witness")
+    return bool(statuses) and all(each.refusal for each in statuses.values())
 
 
 def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
@@ -153,20 +172,35 @@ def _check_cluster(
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
     unreachable = {response.node: response for response in responses if response.document is None}
     # An edge lacks a leader only while its disk is full, which is reported separately.
-    if not any(node["role"] == "leader" or node["is_edge"] for node in nodes):
+    has_leader = any(node["role"] == "leader" or node["is_edge"] for node in nodes)
+    reachable = {node["node"] for node in nodes}
+    busy = peers_in_user_code([r.document for r in responses if r.document])
+    lacks_quorum = not has_leader and _lacks_quorum(document, reachable | busy)
+    if lacks_quorum:
+        text = "no quorum of voters responds: there is no leader, so writes are blocked"
+        yield Diagnostic(text, _NO_QUORUM_REMEDY, is_urgent=True)
+    elif not has_leader:
         remedy = (
             "a quorum of voters is required: start the unreachable nodes"
             if unreachable
             else "an election may be in progress; if this persists, check the nodes' logs"
         )
         yield Diagnostic("there is no leader, so writes are blocked", remedy, is_urgent=True)
-    reachable = {node["node"] for node in nodes}
     for node in sorted(members.keys() - reachable):
         unreachable.setdefault(node, NodeResponse(members[node].get("url", ""), node, None, ""))
     for node, response in unreachable.items():
         role = members.get(node, {}).get("part", "")
-        is_busy = node in peers_in_user_code([r.document for r in responses if r.document])
-        yield _diagnose_unreachable(response, role, is_busy)
+        yield _diagnose_unreachable(response, role, node in busy, lacks_quorum)
+
+
+def _lacks_quorum(document: Mapping[str, Any], running: set[int]) -> bool:
+    """Whether the ``running`` nodes are known to be too few to elect a leader and decide writes."""
+    try:
+        quorums = configuration_from_fields(document["configuration"] or {}).configuration.quorums
+    except ConfigurationInvalid:  # another release may report none, or one that we cannot decode
+        return False
+    voters = {each for each in quorums.voters if each.node in running}
+    return not (quorums.is_phase1(voters) and quorums.is_phase2(voters))
 
 
 def _check_fault_tolerance(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
@@ -276,7 +310,7 @@ def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             )
 
 
-def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def _check_archive(document: Mapping[str, Any], is_held: bool) -> Iterator[Diagnostic]:
     """Report an archive that lags or has gaps, and nodes whose settings for it differ."""
     archive = document.get("archive")
     if not archive:
@@ -284,7 +318,9 @@ def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     if archive["lag_s"] > ARCHIVE_LAG_URGENT_S:
         yield Diagnostic(
             f"the archive lacks the writes of the last {archive['lag_s']:.0f} s",
-            "fix the cause that the nodes report; until then, use `paxos backup`",
+            _HELD_REMEDY
+            if is_held
+            else "fix the cause that the nodes report; until then, use `paxos backup`",
             is_urgent=True,
         )
     for since, until in archive.get("gaps", ()):
@@ -319,7 +355,9 @@ def peers_in_user_code(documents: Sequence[Mapping[str, Any]]) -> set[int]:
     }
 
 
-def _diagnose_unreachable(response: NodeResponse, role: str, is_busy: bool) -> Diagnostic:
+def _diagnose_unreachable(
+    response: NodeResponse, role: str, is_busy: bool, lacks_quorum: bool
+) -> Diagnostic:
     node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
@@ -336,25 +374,27 @@ def _diagnose_unreachable(response: NodeResponse, role: str, is_busy: bool) -> D
             is_urgent=role in ("voter", "witness"),
         )
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
-    return Diagnostic(
-        f"{text}: {reason}" if reason else text,
-        ""
-        if node is None
-        else (
+    if node is None:
+        remedy = ""
+    elif lacks_quorum:
+        remedy = f"if its data is intact, start it as before. {STUCK_NODE_HINT}"
+    else:
+        remedy = (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
             f" URL DIR`); if it will not return: `paxos member remove {node}`. {STUCK_NODE_HINT}"
-        ),
-        is_urgent=role in ("voter", "witness"),
+        )
+    return Diagnostic(
+        f"{text}: {reason}" if reason else text, remedy, is_urgent=role in ("voter", "witness")
     )
 
 
-def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
+def _check_nodes(responses: Sequence[NodeResponse], is_held: bool) -> Iterator[Diagnostic]:
     for response in responses:
         if response.document is not None:
             edge = response.document.get("edge")
             name = f"edge {edge['site']}".rstrip() if edge else f"node {response.document['node']}"
-            for diagnostic in check_node(response.document):
+            for diagnostic in check_node(response.document, is_held=is_held):
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
@@ -366,7 +406,7 @@ def _describe_overdue(kinds: Mapping[str, Any]) -> str:
     )
 
 
-def _check_waiting_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def _check_waiting_tasks(document: Mapping[str, Any], is_held: bool) -> Iterator[Diagnostic]:
     """Report tasks without a worker. That is not urgent: scripts check before they start any."""
     for machine, kinds in (document.get("without_worker") or {}).items():
         if overdue := _describe_overdue(kinds):
@@ -379,8 +419,10 @@ def _check_waiting_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         if overdue := _describe_overdue(kinds):
             yield Diagnostic(
                 f"tasks that {machine} has enqueued are waiting: {overdue}",
-                "run `paxos worker MODULE` for the module that defines them, and read its log if it"
-                ' is running. The cluster also needs a task log, such as "tasks": TaskLog()',
+                _HELD_REMEDY
+                if is_held
+                else "run `paxos worker MODULE` for the module that defines them, and read its log"
+                ' if it is running. The cluster also needs a task log, such as "tasks": TaskLog()',
             )
 
 
@@ -468,7 +510,7 @@ def describe_send_hold(machine: str, hold: Mapping[str, str]) -> Diagnostic:
     )
 
 
-def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def check_node(document: Mapping[str, Any], *, is_held: bool = False) -> Iterator[Diagnostic]:
     """Yield the diagnostics of one node from its status document."""
     node = document["node"]
     if edge := document.get("edge"):
@@ -485,7 +527,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         is_failing = archive.get("is_failing", True)
         yield Diagnostic(
             f"{'archiving' if is_failing else 'cleaning up the archive'} fails: {archive['error']}",
-            "writes continue; see docs/backup.md",
+            _HELD_REMEDY if is_held else "writes continue; see docs/backup.md",
             is_urgent=is_failing,
         )
     yield from starmap(Diagnostic, check_policy(document))
@@ -522,7 +564,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 "correct due() or pass_time() in a new version; the node's log has the details",
                 is_urgent=True,
             )
-        yield from _check_waiting_tasks(document)
+        yield from _check_waiting_tasks(document, is_held)
     for peer, reason in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)

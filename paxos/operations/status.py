@@ -151,11 +151,12 @@ def describe_divergence(nodes: Sequence[dict[str, Any]]) -> str:
         for other, slot in (node["differs"] or {}).items()
     }
     if slots:
-        pairs = ", ".join(f"{one} and {other}" for one, other in sorted(slots))
+        pairs = [f"nodes {one} and {other}" for one, other in sorted(slots)]
+        others = f" (as did {'; '.join(pairs[1:])})" if pairs[1:] else ""
         first = min(slots.values())
         text = (
-            f"nodes {pairs} returned different results for the same commands, starting at slot"
-            f" {first}"
+            f"{pairs[0]} returned different results for the same commands{others}, starting at"
+            f" slot {first}"
         )
         return f"{text}{_first_difference(nodes, first)}"
     states: dict[int, dict[str, int]] = {}

@@ -40,7 +40,9 @@ def test_keep_chooses_among_three_results_and_no_losing_task_runs(shops, hosts):
         hosts.until(lambda: receipts)
         shops.place_disputed(order, key="empty")
         shops.wait_until_held("abc")
-        assert "no node took a snapshot" in shops.run("snapshot", status=Exit.REFUSED)
+        refusal = shops.run("snapshot", status=Exit.REFUSED)
+        assert "no node took a snapshot" in refusal
+        assert "machines are held" in refusal and "paxos recover" not in refusal
         assert receipts == {("before", 1)}
 
         assert f"kept the results of node {kept}" in shops.run("snapshot", "--keep", kept)

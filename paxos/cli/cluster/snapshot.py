@@ -17,6 +17,8 @@ from paxos.client.admin.purge import PurgeIncomplete, PurgeReport
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Member, Part
 from paxos.core.messages import SnapshotName
+from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
+from paxos.core.serving.snapshots.coordinator import UNCONFIRMED_TEXT
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups
 from paxos.operations import membership_plans as plans
@@ -92,14 +94,13 @@ def snapshot(
         if node is not None:
             members = [plans.require_member(configuration, node)]
         statuses = read_statuses(filter(None, map(discovery.of, members)))
-        outvoted = {each for each, status in statuses.items() if status.standing == "outvoted"}
         results: list[tuple[Member, SnapshotName | str]] = []
         # One node at a time, so that the other nodes' disks stay free for writes.
         for member in members:
             try:
                 results.append((member, await cluster.take_snapshot(discovery.url_of(member))))
             except AdminRefused as error:
-                results.append((member, OUTVOTED if member.node in outvoted else error.reason))
+                results.append((member, _explain_refusal(error.reason, statuses.get(member.node))))
             except NoReplicaReachable as error:
                 if node is not None:
                     raise
@@ -113,6 +114,15 @@ def snapshot(
         raise CommandError(
             Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
         )
+
+
+def _explain_refusal(reason: str, status: ConfirmationStatus | None) -> str:
+    """Name a disagreement as the cause. The node's own text assumes that its peers may be lost."""
+    if status is None:
+        return reason
+    if status.standing == "outvoted":
+        return OUTVOTED
+    return status.refusal if status.refusal and reason == UNCONFIRMED_TEXT else reason
 
 
 def _purge(target: Target) -> None:

@@ -175,7 +175,10 @@ def test_status_flags_a_replica_with_a_full_disk(
         ({"digest": "ffff"}, "nodes 1, 2 have different states at slot 7"),
         ({"digest": "ffff", "applied_through": 6}, ""),  # digests may differ across slots
         ({"digest": "", "part": "witness"}, ""),
-        ({"differs": {"1": 5, "3": 4}}, "nodes 1 and 2, 2 and 3 returned different results"),
+        (
+            {"differs": {"1": 5, "3": 4}},
+            "nodes 1 and 2 returned different results for the same commands (as did nodes 2 and 3)",
+        ),
         (
             {"differs": {"1": 5}, "differences": {"1": DIFFERENCE}},
             "request 17.42 gave '4' on node 2 and '6' on node 1; the command was 'draw'",
