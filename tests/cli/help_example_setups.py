@@ -11,6 +11,7 @@ from pathlib import Path
 import paxos
 from examples.bank import Deposit
 from paxos import tasks
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster import load
 from tests.cli.help_example_sandbox import Sandbox
 from tests.edge.shop import Sell
@@ -153,6 +154,17 @@ def copy_of_a_node(sandbox: Sandbox) -> None:
     shutil.copy("cluster/cluster.toml", ".")
 
 
+def embedded_survivor(sandbox: Sandbox) -> None:
+    """Leave one of three directories, whose cluster file does not name the machine's code."""
+    factory = sandbox.replacements["shop:make_machine"] = "examples.bank:machine"
+    sandbox.start_cluster(3, f"--machine shop={factory}")
+    paxos.typed.BlockingClient(sandbox.nodes[1].client, "shop").submit(Deposit("ann", 1))
+    sandbox.stop_cluster()
+    shutil.copytree("cluster/node-1", "survivor/node-1")
+    settings = Path(sandbox.variables.pop(CONFIG_ENV_VAR)).read_text()
+    Path("survivor/cluster.toml").write_text(settings.replace(factory, ""))
+
+
 def confirm_recovery(sandbox: Sandbox) -> None:
     """Without a terminal, an option replaces the prompt."""
     sandbox.extra_arguments = f" --yes-lose-data {load('cluster/cluster.toml').cluster}"
@@ -230,6 +242,7 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"paxos archive": (archiving_node,),
     r"paxos bench": (ONE, append("--duration 0.1 --warmup 0")),
     r"paxos restore|backup --verify": (ONE, write(FPS), "paxos backup monday.backup"),
+    r"recover .*--machine": (embedded_survivor, confirm_recovery),
     r"paxos recover": (THREE, write(FPS), Sandbox.stop_cluster, confirm_recovery),
     r"inspect .*--replay": (copy_of_a_node,),
     r"paxos inspect [^-]": (ONE, write(FPS), Sandbox.stop_cluster),

@@ -42,9 +42,14 @@ from paxos.storage.snapshots import SnapshotCorrupt
 
 EXAMPLES = [
     (
+        "recover an embedded node with a peer list; then start its peers on empty directories",
+        "paxos recover ./data --from ./survivor --url tcp://127.0.0.1:7001"
+        " --machine shop=shop:make_machine",
+    ),
+    (
         "recover from node 1 after nodes 2 and 3 are permanently lost",
         "paxos recover ./recovered --from ./cluster/node-1 --replicas 3 --base-port 7004",
-    )
+    ),
 ]
 
 
@@ -86,7 +91,8 @@ def recover(
 
     Creates the cluster in DIR from the surviving data directories. --config is the old cluster's
     cluster.toml, unless a --from directory has one. If a quorum still exists, use `paxos member
-    replace` instead.
+    replace` instead. Embedded nodes need --machine for each of your state machines. For the whole
+    procedure, see docs/recovery.md.
 
     Acknowledged writes may be lost. The command first prints what the directories contain and what
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
