@@ -62,4 +62,11 @@ def __getattr__(name: str) -> Any:
     module = _MODULE_BY_EXPORT.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{module}"), name)
+    try:
+        return getattr(importlib.import_module(f"{__name__}.{module}"), name)
+    except ModuleNotFoundError as error:
+        if error.name != "hypothesis":
+            raise
+        raise ModuleNotFoundError(
+            f"{__name__} needs hypothesis: pip install 'multipaxos[test]'", name=error.name
+        ) from None
