@@ -28,5 +28,9 @@ SILENCE_S_MAX = 180.0
 STOP_TIMEOUT_S = 1.0
 """How long a node that stops waits for its last upload."""
 
-OWNER_SILENCE_S = 90.0
-"""How long a take-over watches the key. A running owner rotates it every ``CHECK_INTERVAL_S``."""
+OWNER_SILENCE_S = 150.0
+"""How long a take-over watches the key.
+
+A running owner rotates it every ``CHECK_INTERVAL_S``. After a failover it can stay unchanged for
+two intervals, because the first rotation of a first-time leader only proposes a key.
+"""

@@ -43,7 +43,7 @@ def take_over(target: Target) -> None:
     A cluster that has moved as a whole looks like a copy, and stops archiving until you run this.
     So does one whose archive has disappeared; this starts the archive again.
 
-    If the archive has an owner, the command first watches it for 90 s, and refuses if that
+    If the archive has an owner, the command first watches it for 150 s, and refuses if that
     deployment is still running. It cannot tell a move from a copy whose original is stopped.
     """
     files = _open(target)
