@@ -39,9 +39,16 @@ NEVER_SYNCED_US = -(2**62)
 
 @dataclass(slots=True)
 class TimedRead(FreshRead):
-    """A read with its arrival time, ``arrived_at``, in microseconds on this node's clock."""
+    """A read that this node has received.
+
+    Attributes:
+        arrived_at: Its arrival time, in microseconds on this node's clock.
+        has_own_barrier: Whether it waits for a barrier that was requested after its arrival. Its
+            age is then 0, even if the tracker has dropped that note at ``BARRIER_RESPONSES_MAX``.
+    """
 
     arrived_at: int
+    has_own_barrier: bool = False
 
 
 def with_arrival_time(read: FreshRead, now: Instant) -> TimedRead:
@@ -179,6 +186,8 @@ class StalenessTracker:
             (client, read) for first, client, read in self._pending_reads if first <= number
         ]
         self._pending_reads = [each for each in self._pending_reads if each[0] > number]
+        for _, read in ready_reads:
+            read.has_own_barrier = True
         return ready_reads
 
     def forget(self, client: ClientId) -> None:
