@@ -207,6 +207,21 @@ def test_bounded_staleness_read_waits_for_its_minimum_slot() -> None:
     }
 
 
+def test_lagging_follower_reports_no_age_for_reads_that_waited_for_a_barrier() -> None:
+    """It has more barrier responses than it keeps, so it forgets those of some reads."""
+    cluster, leader, follower, session = cluster_with_value()
+    count = BARRIER_RESPONSES_MAX + 3
+    for number in range(1, count + 1):
+        cluster.submit(leader, 7, put(session, number + 1, b"y"))
+        cluster.settle(lambda t: follower not in (t.source, t.target))
+        cluster.advance(0.001)
+        cluster.handle(follower, ReadsRequested([(5, fresh_read(number, 1))]))
+        cluster.settle(is_barrier_message)
+    assert not answers(cluster, FreshAnswer)
+    cluster.run(0.5)  # the delayed Accepts arrive, and it applies them one by one
+    assert [m.age for _, _, m in answers(cluster, FreshAnswer)] == [0] * count
+
+
 def test_partitioned_follower_serves_only_reads_within_their_staleness_bound() -> None:
     cluster, _, follower, _ = cluster_with_value()
     cluster.handle(follower, ReadsRequested([(5, fresh_read(1, 10**7))]))
