@@ -76,7 +76,7 @@ class Machine:
     def restore(self, chunks): pass
 
 with paxos.blocking.open_local({"m": Machine}, replicas=1) as client:
-    logger(node=1).warning("cannot connect to peer")
+    logger(node=1).warning("cannot connect to peer", code="peer_unreachable")
     for _ in range(3):
         with contextlib.suppress(paxos.RequestFailed):
             client.submit("m", b"")
