@@ -138,7 +138,7 @@ def install_wheel() -> str:
     "install",
     [
         'pip wheel --no-deps --wheel-dir ~/dist .\n$ pip install "$(echo ~/dist/*.whl)[test]"',
-        'pip install "multipaxos[test] @ git+file://$PWD"',
+        'pip install "multipaxos[test] @ git+file://localhost$PWD"',
     ],
     ids=["wheel", "git-url"],
 )
