@@ -23,9 +23,9 @@ def spawn(
         append: Whether to keep what earlier processes have written to it.
         options: Arguments of ``Popen``, which may replace a stream, as in ``stdout=PIPE``.
     """
+    if not append:
+        log.write_bytes(b"")
     with log.open("ab") as file:
-        if not append:
-            file.truncate(0)
         streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
         return subprocess.Popen(args, **(streams | options))
 
