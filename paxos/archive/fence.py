@@ -10,7 +10,8 @@ conditional puts. A copy has the cluster's ID and data, but no valid key:
 
 Members tell each other their keys. So a failover needs no handover, and a node that joins or moves
 gets the key from its peers. A new key is stored and announced before the record names it, so no
-crash locks the cluster out. Only a cluster that moves as a whole needs an operator.
+crash locks the cluster out. A leader that no peer hears steps down long before that rotation is
+due. Only a cluster that moves as a whole needs an operator.
 """
 
 from __future__ import annotations

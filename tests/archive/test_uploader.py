@@ -77,7 +77,10 @@ async def snapshot_archived(made, archive, slot):
 
 
 @pytest.mark.slow
-async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
+async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path, monkeypatch):
+    # The real interval, because it must exceed the election timeout. With the short one, a leader
+    # whose peer has just stopped rotates to a key that the next pair of nodes has never heard.
+    monkeypatch.setattr(intervals, "CHECK_INTERVAL_S", 60.0)
     made, archive = create(tmp_path / "c", 3, snapshot_entries=5, kept_entries=1), tmp_path / "a"
     slots = []
     for nodes in ((1, 2), (2, 3), (3, 1), (1, 2, 3)):
