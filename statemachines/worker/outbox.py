@@ -47,7 +47,7 @@ class OutboxFailed(PaxosError):
 
 
 class OutboxDamaged(PaxosError):
-    """The outbox file is corrupt or has a different owner. The message explains how to recover."""
+    """The outbox file is corrupt or holds another owner's reports. The message names the fix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,7 @@ class FileOutbox:
             are kept, because a restored cluster never reuses a token.
 
     Raises:
-        OutboxDamaged: The existing file is corrupt or has a different owner.
+        OutboxDamaged: The existing file is corrupt or holds another owner's reports.
         OutboxFailed: A disk operation failed.
         DirectoryInUse: Another process has locked the directory.
     """

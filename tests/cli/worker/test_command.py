@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ import pytest
 
 from paxos import blocking
 from paxos.tasks import Schedule
+from statemachines.worker.outbox import Done, FileOutbox
 from tests.cli.replicas import Replicas, find_processes, json_lines, paxos
 from tests.cli.workers import Worker, worker
 from tests.tasks.sample_tasks import second_try
@@ -279,7 +280,7 @@ def test_worker_reports_invalid_input_and_exits_2(arguments: list[str], culprit:
 
 
 @pytest.mark.slow
-def test_worker_rejects_an_outbox_in_use_or_owned_by_another_node(
+def test_worker_rejects_an_outbox_in_use_or_with_results_of_another_node(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     outbox = ("--outbox", str(tmp_path / "outbox"))
@@ -289,6 +290,9 @@ def test_worker_rejects_an_outbox_in_use_or_owned_by_another_node(
         assert str(tmp_path / "outbox") in used.said
         running.tell()
         assert running.wait_end() == 0
+    owner = f"{task_cluster.founded['cluster_id']}/{node}"
+    with closing(FileOutbox(tmp_path / "outbox", owner)) as stored:
+        stored.write([Done("task", 1, b"result")])
     other = run_until_exit(task_cluster, tmp_path / "other", f"{node}-other", *outbox)
     assert other.process.returncode == 5
     assert f"{node}, not to " in other.said
@@ -310,6 +314,7 @@ def run_until_exit(cluster: Replicas, said: Path, node: str, *options: str) -> W
         running.wait_end()
     finally:
         running.process.kill()
+        running.process.wait()  # or a later test fails with this process's ResourceWarning
     return running
 
 
