@@ -42,7 +42,7 @@ from paxos.storage.snapshots import SnapshotCorrupt
 
 EXAMPLES = [
     (
-        "recover an embedded node with a peer list; then start its peers on empty directories",
+        "recover from the only survivor of a peer list; then start its peers on new directories",
         "paxos recover ./data --from ./survivor --url tcp://127.0.0.1:7001"
         " --machine shop=shop:make_machine",
     ),
