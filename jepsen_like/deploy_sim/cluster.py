@@ -205,4 +205,6 @@ class DeployedCluster(SteppedCluster):
 
     def plan(self, node: NodeId) -> Choice | None:
         """Plan to keep a node's results, as ``paxos snapshot --keep`` does."""
-        return plan_choice(self.configuration(node), self.statuses(), node)
+        latest = max(map(self.configuration, self.replicas), key=lambda each: each.version)
+        statuses = {n: each for n, each in self.statuses().items() if n in latest.nodes}
+        return plan_choice(latest, statuses, node, self.configuration(node).version)

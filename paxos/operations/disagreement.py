@@ -86,9 +86,12 @@ class Choice(NamedTuple):
 
 
 def plan_choice(
-    configuration: Configuration, statuses: Mapping[NodeId, ConfirmationStatus], node: NodeId
+    configuration: Configuration,
+    statuses: Mapping[NodeId, ConfirmationStatus],
+    node: NodeId,
+    known_version: int,
 ) -> Choice | None:
-    """Plan to keep the results of ``node``. Return None while the votes may still change.
+    """Plan to keep the results of ``node``. Return None while it lags, or votes may still change.
 
     They may as long as some node serves, so only a cluster that is held needs and gets a plan.
 
@@ -96,7 +99,10 @@ def plan_choice(
         configuration: The current members.
         statuses: Those of the members that respond, including ``node``.
         node: The chosen full voter. It must be able to lead, so that the others can echo its votes.
+        known_version: The version of the latest configuration that ``node`` knows.
     """
+    if known_version != configuration.version:
+        return None  # its status would not name the voters that have been removed since
     chosen = statuses[node]
     stateful = [each.node for each in configuration.members if each.part is not Part.WITNESS]
     responding = {each: statuses[each] for each in stateful if each in statuses}

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import trio
 
 from paxos.cli.admin_common import run_admin_operation
@@ -37,8 +40,8 @@ def keep_results(target: Target, node: int, *, accept_loss: bool) -> None:
             await client.submit(POLICY_MACHINE, choice.command)
         with trio.move_on_after(target.timeout_s):
             while True:
-                _, statuses = await _survey(cluster)
-                if _have_rejoined(statuses, choice):
+                _, documents = await _survey(cluster)
+                if _have_rejoined(read_statuses(documents.values()), choice):
                     return choice
                 await trio.sleep(POLL_INTERVAL_S)
         raise CommandError(
@@ -56,16 +59,19 @@ def keep_results(target: Target, node: int, *, accept_loss: bool) -> None:
         print_line("Give all nodes the same code now, or the next such command splits them again.")
 
 
-async def _survey(cluster: LiveCluster) -> tuple[Configuration, dict[int, ConfirmationStatus]]:
+async def _survey(cluster: LiveCluster) -> tuple[Configuration, dict[int, Mapping[str, Any]]]:
+    """Return the latest configuration, and the status document of each member that responds."""
     discovery = await cluster.survey()
     configuration = discovery.governing.configuration
-    return configuration, read_statuses(filter(None, map(discovery.of, configuration.members)))
+    documents = filter(None, map(discovery.of, configuration.members))
+    return configuration, {each["node"]: each for each in documents}
 
 
 async def _plan(cluster: LiveCluster, node: int, timeout_s: float) -> Choice:
     with trio.move_on_after(timeout_s):
         while True:
-            configuration, statuses = await _survey(cluster)
+            configuration, documents = await _survey(cluster)
+            statuses = read_statuses(documents.values())
             if (level := configuration.feature) < FEATURE_CONFIRMATION:
                 raise CommandError(
                     Exit.REFUSED,
@@ -90,7 +96,8 @@ async def _plan(cluster: LiveCluster, node: int, timeout_s: float) -> Choice:
                     f"node {node} is serving, so there is nothing to choose",
                     "To let an outvoted node rejoin, run `paxos snapshot` without --keep.",
                 )
-            if (choice := plan_choice(configuration, statuses, node)) is not None:
+            known_version = documents[node]["configuration"]["version"]
+            if (choice := plan_choice(configuration, statuses, node, known_version)) is not None:
                 return choice
             await trio.sleep(POLL_INTERVAL_S)
     raise CommandError(

@@ -17,7 +17,7 @@ from jepsen_like.deploy_sim.cluster import (
 )
 from paxos.codec import encode_submission, read_submission
 from paxos.core.config import FEATURE_CONFIRMATION
-from paxos.core.events import ClientGone, Received, ResultsSubscribed, Submitted
+from paxos.core.events import ClientGone, DiskFull, Received, ResultsSubscribed, Submitted
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     NO_DIGEST,
@@ -498,6 +498,33 @@ def test_choice_announces_a_loss_if_a_former_voter_may_have_answered(parts):
     (loss,) = cluster.plan(cluster.second).losses
     assert f"node {cluster.third} " in loss
     assert "may have confirmed and returned other results" in loss
+
+
+def test_choice_waits_until_the_chosen_node_knows_that_a_voter_was_removed():
+    cluster = make_active("vvvvv")
+    gone = cluster.first
+    minority = [node for node in cluster.codes if node != gone][2:]
+    for node in minority:
+        cluster.deploy(node, b"b")
+    cluster.wait(3)
+    request = cluster.write(RARE)
+    while cluster.outcome(request) is None and cluster.messages:
+        cluster.deliver()
+    assert cluster.outcome(request) == (Status.DONE, b"a")
+    cluster.kill(gone)
+    cluster.wait(30)
+    chosen = next(node for node in minority if node != cluster.leader)
+    cluster.handle(chosen, DiskFull(True))
+    cluster.wait(2)
+    parts = "".join("-" if node == gone else "v" for node in cluster.codes)
+    cluster.send_admin(cluster.leader, Reconfigure(1, make_configuration(parts, version=2)))
+    cluster.wait(15)
+    assert cluster.configuration(chosen).version == 1
+    assert cluster.plan(chosen) is None
+    cluster.handle(chosen, DiskFull(False))
+    cluster.wait(40)
+    (loss,) = cluster.plan(chosen).losses
+    assert f"node {gone} was removed" in loss
 
 
 def test_choice_announces_a_loss_if_former_voters_could_still_confirm():
