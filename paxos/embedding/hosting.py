@@ -251,15 +251,19 @@ class _Worker:
         if current_code == self._code and self._files.try_to_host():
             return True
         if current_code != self._code and self._settings.dev and self._serving is not None:
-            self.leave()
-            if not current_code.endswith(_RELOADED):  # a reloader's parent serves no requests
-                why = "a process with newer code has taken over the development node"
-                self._log.error(
-                    "outdated code", code="outdated_code", why=why, hint="restart this process"
-                )
+            self._leave_for(current_code)
         elif (serving := self._files.find_serving()) is not None and serving.code == current_code:
             self._use(serving)
         return False
+
+    def _leave_for(self, newer_code: str) -> None:
+        """Apply rule 3."""
+        self.leave()
+        if not newer_code.endswith(_RELOADED):  # a reloader's parent serves no requests
+            why = "a process with newer code has taken over the development node"
+            self._log.error(
+                "outdated code", code="outdated_code", why=why, hint="restart this process"
+            )
 
     def _read_heartbeat(self) -> None:
         self._node.on_heartbeat(self._files.read_heartbeat())
@@ -305,7 +309,7 @@ class _Worker:
         node, is_takeover = self._node, self._serving is not None
         if is_takeover:
             await trio.sleep(TAKEOVER_DELAY_S)
-            if self._is_outdated():
+            if self._yield_if_outdated():
                 return
         started_at = trio.current_time()
         on_wait = (lambda _: None) if is_takeover else self._on_wait
@@ -329,17 +333,21 @@ class _Worker:
 
     async def _serve(self, replica: Node) -> None:
         lifecycle = self._node.lifecycle
-        while not self._is_outdated():
+        while not self._yield_if_outdated():
             if replica.is_leader is not lifecycle.is_leader:
                 lifecycle.set_leader(replica.is_leader)
             with trio.move_on_after(POLL_INTERVAL_S):
                 await replica.lifecycle.wait_for_leadership_change(lifecycle.is_leader)
 
-    def _is_outdated(self) -> bool:
+    def _yield_if_outdated(self) -> bool:
+        """Return whether this host must stop, because a process with newer code has started."""
         current_code = ""
         with self._polling():
             current_code = self._files.current_code()
-        return current_code not in ("", self._code)
+        is_outdated = current_code not in ("", self._code)
+        if is_outdated and self._settings.dev:
+            self._leave_for(current_code)  # now: the newer process may end before the next poll
+        return is_outdated
 
     def _warn_of_cost(self, handover_s: float) -> None:
         starts = self._files.count_start(FREQUENT_WINDOW_S)

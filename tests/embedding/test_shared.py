@@ -240,6 +240,21 @@ def test_outdated_code_never_hosts_again_in_development_mode(open_worker, option
     assert (parent.failure, parent.is_leader) == (None, False)
 
 
+def test_outdated_development_host_leaves_before_newer_code_can_start_and_end(
+    open_worker, options, monkeypatch
+):
+    member_counts, stop_hosting = [], workers.WorkerFiles.stop_hosting
+
+    def count_members(files):
+        member_counts.append(len(list(options["data"].glob("workers.member.*"))))
+        stop_hosting(files)
+
+    open_worker(dev=True)
+    monkeypatch.setattr(workers.WorkerFiles, "stop_hosting", count_members)
+    open_worker(dev=True, machines={"m": newer_machine})
+    assert member_counts == [1]
+
+
 @pytest.mark.parametrize(
     ("change", "name"),
     [
