@@ -11,6 +11,7 @@ download, if it can go into separate instances.
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -55,6 +56,9 @@ HEADER_BYTES_MAX = 1024 * 1024
 
 INLINE_RESTORE_BYTES_MAX = 1024 * 1024
 """A downloaded snapshot up to this size is restored in the event loop, in about 20 ms."""
+
+DOWNLOAD_CHECK_INTERVAL_S = 0.5
+"""How often a download that receives nothing checks whether the replica still wants it."""
 
 EmitEvent = Callable[[Event], None]
 """Queues an event for the replica."""
@@ -279,6 +283,8 @@ class SnapshotFetcher:
         emit: Notified of the outcome.
         on_drained: Called whenever the backlog shrinks.
         executor_factory: See ``Executor.empty_copy``.
+        is_wanted: Whether the replica is still downloading a snapshot. It stops without an effect
+            when the log has brought it that far.
     """
 
     def __init__(
@@ -289,7 +295,10 @@ class SnapshotFetcher:
         emit: EmitEvent,
         on_drained: Callable[[], None],
         executor_factory: Callable[[], Executor | None] = lambda: None,
+        *,
+        is_wanted: Callable[[SnapshotName], bool],
     ) -> None:
+        self._is_wanted = is_wanted
         self._executor_factory = executor_factory
         self._storage = storage
         self._retry_interval_s = options.disk_retry_s
@@ -329,7 +338,8 @@ class SnapshotFetcher:
         """
         try:
             while True:
-                await self._wakeup.wait()
+                with trio.move_on_after(DOWNLOAD_CHECK_INTERVAL_S if self._download else math.inf):
+                    await self._wakeup.wait()
                 self._wakeup = trio.Event()
                 self._is_idle = False
                 while self._pending_chunks:
@@ -339,6 +349,8 @@ class SnapshotFetcher:
                     except StorageFull as error:
                         await self._on_disk_full(chunk.name, str(error))
                     self._on_drained()
+                if self._download is not None and not self._is_wanted(self._download.name):
+                    self._abort_download()
                 self._is_idle = True
         finally:
             self._abort_download()

@@ -50,6 +50,7 @@ class SnapshotTasks:
         emit: Queues an event for the replica.
         wake: Wakes the node's main task.
         executor_factory: See ``Executor.empty_copy``.
+        is_wanted: Whether the replica is still downloading a snapshot.
     """
 
     def __init__(
@@ -63,11 +64,14 @@ class SnapshotTasks:
         wake: Callable[[], None],
         *,
         executor_factory: Callable[[], Executor | None],
+        is_wanted: Callable[[SnapshotName], bool],
     ) -> None:
         self._connections = connections
         self.deferred_chunks: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, emit)
-        self._fetcher = SnapshotFetcher(storage, options, node, emit, wake, executor_factory)
+        self._fetcher = SnapshotFetcher(
+            storage, options, node, emit, wake, executor_factory, is_wanted=is_wanted
+        )
         self._server = SnapshotServer(
             storage,
             options,

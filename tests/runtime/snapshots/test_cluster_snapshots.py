@@ -6,15 +6,18 @@ import hashlib
 from typing import Any
 
 import pytest
+import trio
 
 import paxos
 from paxos.client.admin.requests import AdminRefused
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.limits import Limits
-from paxos.core.messages import SnapshotName
+from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotOffer
 from paxos.operations.live import LiveCluster
+from paxos.runtime.snapshots.store import DOWNLOAD_CHECK_INTERVAL_S
 from paxos.storage.base import Damage, Loaded
 from paxos.storage.memory import MemoryStorage
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -92,6 +95,26 @@ async def test_lagging_node_catches_up_from_a_chunked_snapshot(
             await cluster.kill(other)
             last = await client.submit(ledger_name, b"last", timeout=30)
             assert last.data == b"%d" % (count + 1)
+
+
+async def test_download_ends_when_the_log_overtakes_it(
+    memory_cluster: Any, ledger_name: str
+) -> None:
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        async with cluster.client() as client:
+            leader = await cluster.leader()
+            follower = cluster.nodes[leader % 3 + 1]
+            name = SnapshotName(follower.applied_through + 5, 100, b"d" * 16)
+            cluster.nodes[leader].send_to_peers(SnapshotOffer(name, name.through))
+            cluster.nodes[leader].send_to_peers(SnapshotChunk(name, 0, b"first"))
+            await until(lambda: follower.status()["fetching"])
+            await trio.sleep(3 * DOWNLOAD_CHECK_INTERVAL_S)
+            assert follower.status()["fetching"]["offset"] == 5  # a stalled download can resume
+            await fill(client, ledger_name, 5)
+            await cluster.caught_up()
+            await trio.sleep(2 * DOWNLOAD_CHECK_INTERVAL_S)
+            assert follower.status()["fetching"] is None
 
 
 async def test_corrupt_snapshot_is_repaired_from_peers_automatically(

@@ -99,7 +99,7 @@ async def fetching(
     storage: Any, room_made: Callable[[], None] = lambda: None
 ) -> AsyncIterator[tuple[SnapshotFetcher, EventQueue]]:
     heard = EventQueue()
-    fetcher = SnapshotFetcher(storage, EAGER, 1, heard.tell, room_made)
+    fetcher = SnapshotFetcher(storage, EAGER, 1, heard.tell, room_made, is_wanted=lambda _: True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetcher.run)
         yield fetcher, heard
