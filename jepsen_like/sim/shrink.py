@@ -169,7 +169,8 @@ class _Shrinker:
             self._drop_faults()
             self._disable_background_faults()
             self._simplify_cluster()
-            self._drop_operations()
+            if self._size() == before:  # last, because it needs a run or more for each operation
+                self._drop_operations()
 
     def _size(self) -> int:
         return case_size(self.best, self._outcome)
