@@ -68,9 +68,7 @@ def upgrade(world: World) -> None:
     """Install the library under test on the hosts and then elsewhere, and raise the level."""
     chain = world.chain
     chain.library = chain.latest_library
-    for host in chain.hosts:
-        chain.stop(host)
-        chain.start_hosts(host)
+    chain.restart_hosts(*chain.hosts)
     restart_clients(world)
     raise_feature_level(world)
 
