@@ -124,6 +124,7 @@ class _Snapshots(SnapshotTasks):
             emit,
             wake,
             executor_factory=lambda: None,
+            is_wanted=lambda _: True,
         )
         self._storage = setup.storage
         self._emit = emit
