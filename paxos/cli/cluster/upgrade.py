@@ -19,6 +19,9 @@ from paxos.operations.live import LiveCluster
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE
 from paxos.operations.status import describe_divergence
 
+SURVEY_ATTEMPTS_MAX = 3
+"""All clients reconnect after a deployment, and their TLS handshakes can delay a node's status."""
+
 EXAMPLES = [
     ("show each member's release and supported feature level", "paxos upgrade --show"),
     ("raise the feature level to the highest that all members support", "paxos upgrade"),
@@ -58,10 +61,11 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
         raise click.UsageError("--show changes nothing: use it without --hold and --release.")
 
     async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, int]:
-        discovery = await cluster.survey()
+        needs_all = not show and to is None and hold is None
+        discovery = await (_survey_all(cluster) if needs_all else cluster.survey())
         latest = discovery.governing.configuration
         target_level = latest.feature if show else to or latest.feature
-        if not show and to is None and hold is None:
+        if needs_all:
             target_level = _common_feature_level(discovery)
         if latest.feature < FEATURE_CONFIRMATION <= target_level:
             _require_equal_results(discovery)
@@ -101,6 +105,14 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     ]
     if outdated_nodes:
         print_line(f"to raise it further, upgrade node {', '.join(outdated_nodes)} first")
+
+
+async def _survey_all(cluster: LiveCluster) -> DiscoveryResult:
+    for _ in range(SURVEY_ATTEMPTS_MAX):
+        discovery = await cluster.survey()
+        if all(map(discovery.of, discovery.governing.configuration.members)):
+            break
+    return discovery
 
 
 def _require_equal_results(discovery: DiscoveryResult) -> None:
