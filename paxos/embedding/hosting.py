@@ -320,7 +320,7 @@ class _Worker:
                 node.replica, replica.lifecycle.on_failure = replica, node.lifecycle.fail
                 stack.callback(setattr, node, "replica", None)
                 with wrap_storage_errors(self._settings.data):
-                    self._warn_of_cost(trio.current_time() - started_at if is_takeover else 0)
+                    self._record_start(trio.current_time() - started_at if is_takeover else 0)
                     stack.enter_context(self._beating(replica))
                     stack.enter_context(self._files.announce(serving))
                 self._use(serving)
@@ -344,13 +344,17 @@ class _Worker:
         current_code = ""
         with self._polling():
             current_code = self._files.current_code()
+            if self._settings.dev and current_code == self._code:
+                # Newer code may have come and gone while this process was suspended.
+                current_code = self._files.last_started_code()
         is_outdated = current_code not in ("", self._code)
         if is_outdated and self._settings.dev:
             self._leave_for(current_code)  # now: the newer process may end before the next poll
         return is_outdated
 
-    def _warn_of_cost(self, handover_s: float) -> None:
-        starts = self._files.count_start(FREQUENT_WINDOW_S)
+    def _record_start(self, handover_s: float) -> None:
+        """Record that this code has started, and warn if handovers are slow or frequent."""
+        starts = self._files.count_start(self._code, FREQUENT_WINDOW_S)
         if self._settings.dev:
             return
         if handover_s >= SLOW_HANDOVER_S:

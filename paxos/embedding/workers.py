@@ -10,7 +10,8 @@ The kernel releases the locks of a process that is killed, so a file without a l
 and nothing here is fsynced. Safety does not depend on these files: the replica still takes the
 directory's own lock. What decides is in the names, because a node must start on a full disk.
 
-The host also sets the modification time of ``workers.lock`` as its heartbeat.
+The host also sets the modification time of ``workers.lock`` as its heartbeat. The file's content is
+the times of the recent starts, and the code of the last one. It is empty if the disk was full.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from paxos.forks import close_descriptor, open_descriptor
 HOST_LOCK = "workers.lock"
 _MEMBER = "workers.member."
 _SERVING = "workers.serving."
+_LAST_CODE = " code="
 
 _FLAGS = os.O_RDWR | os.O_CLOEXEC
 _CONTENT_BYTES_MAX = 65_536
@@ -183,16 +185,22 @@ class WorkerFiles:
         """Return a value that changes with each heartbeat, or 0 if the replica hangs."""
         return os.fstat(self._heartbeat).st_mtime_ns
 
-    def count_start(self, window_s: float) -> int:
+    def count_start(self, code: str, window_s: float) -> int:
         """Record that the host starts the replica. Return how many starts are that recent."""
         now = time.time()
         starts = [now]
         for word in os.pread(self._host_lock, _CONTENT_BYTES_MAX, 0).split():
-            with suppress(ValueError):  # it is torn
+            with suppress(ValueError):  # it is the code, or torn
                 if 0 <= now - int(word) < window_s:
                     starts.append(int(word))
-        _write_unless_full(self._host_lock, " ".join(str(int(each)) for each in starts))
+        times = " ".join(str(int(each)) for each in starts)
+        _write_unless_full(self._host_lock, times + _LAST_CODE + code)
         return len(starts)
+
+    def last_started_code(self) -> str:
+        """Return the code that last started the replica, or "" if unknown. For the host only."""
+        content = os.pread(self._host_lock, _CONTENT_BYTES_MAX, 0)
+        return content.decode(errors="replace").partition(_LAST_CODE)[2]
 
     # --- files that count while they are locked ---------------------------------------------------
 

@@ -255,6 +255,27 @@ def test_outdated_development_host_leaves_before_newer_code_can_start_and_end(
     assert member_counts == [1]
 
 
+@pytest.mark.slow
+def test_development_process_that_was_suspended_while_newer_code_ran_never_hosts(
+    open_worker, options, monkeypatch
+):
+    host, shell = open_worker(dev=True), open_worker(dev=True)
+    poll, is_suspended = hosting._Worker._poll, threading.Event()
+
+    def poll_unless_suspended(worker):
+        return not (is_suspended.is_set() and worker._serving) and poll(worker)
+
+    submit(host, Add())
+    is_suspended.set()
+    monkeypatch.setattr(hosting._Worker, "_poll", poll_unless_suspended)
+    with open_worker(dev=True, machines={"m": newer_machine}) as server:
+        assert submit(server, Double()) == 2
+    is_suspended.clear()
+    wait_until(lambda: shell.is_leader or not list(options["data"].glob("workers.member.*")))
+    assert (shell.failure, shell.is_leader) == (None, False)
+    assert submit(open_worker(dev=True, machines={"m": newer_machine}), Double()) == 4
+
+
 @pytest.mark.parametrize(
     ("change", "name"),
     [
