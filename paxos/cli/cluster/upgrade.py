@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -14,6 +15,7 @@ from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.errors import NoReplicaReachable
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE
@@ -108,11 +110,12 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
 
 
 async def _survey_all(cluster: LiveCluster) -> DiscoveryResult:
-    for _ in range(SURVEY_ATTEMPTS_MAX):
-        discovery = await cluster.survey()
-        if all(map(discovery.of, discovery.governing.configuration.members)):
-            break
-    return discovery
+    for _ in range(SURVEY_ATTEMPTS_MAX - 1):
+        with suppress(NoReplicaReachable):  # the last attempt reports it
+            discovery = await cluster.survey()
+            if all(map(discovery.of, discovery.governing.configuration.members)):
+                return discovery
+    return await cluster.survey()
 
 
 def _require_equal_results(discovery: DiscoveryResult) -> None:

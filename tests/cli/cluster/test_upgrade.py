@@ -10,11 +10,12 @@ from tests.cli.replicas import replicas
 
 
 @pytest.mark.slow
-def test_upgrade_asks_a_slow_member_again_but_refuses_if_one_is_down(tmp_path, monkeypatch):
+@pytest.mark.parametrize("slow", [(3,), (1, 2, 3)], ids=["one", "all"])
+def test_upgrade_asks_a_slow_member_again_but_refuses_if_one_is_down(tmp_path, monkeypatch, slow):
     node_status, missed = connect.node_status, []
 
     async def miss_first_requests(url, **options):
-        if url == cluster.url(3) and len(missed) < SURVEY_ATTEMPTS_MAX - 1:
+        if url in map(cluster.url, slow) and missed.count(url) < SURVEY_ATTEMPTS_MAX - 1:
             missed.append(url)
             raise NoReplicaReachable(f"{url}: no answer within 2 s")
         return await node_status(url, **options)
