@@ -91,6 +91,7 @@ class SnapshotTasks:
 
     def save(self, effect: SaveSnapshot) -> None:
         """Start saving a snapshot."""
+        self._fetcher.last_error = ""  # a node that has caught up may never download again
         self._saver.save(effect.snapshot)
 
     def save_cache(self, name: SnapshotName, snapshot: Snapshot) -> None:
@@ -153,7 +154,7 @@ class SnapshotTasks:
 
     @property
     def last_error(self) -> str:
-        """Why the last save or download failed, or empty if both succeeded."""
+        """Why the last save failed, or a download since then. Empty if neither did."""
         return self._saver.last_error or self._fetcher.last_error
 
     @property

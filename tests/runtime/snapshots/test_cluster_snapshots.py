@@ -221,6 +221,22 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
             assert sum(map(len, got)) == name.size
 
 
+async def test_saved_snapshot_clears_the_error_of_a_failed_download(memory_cluster, ledger_name):
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        leader = cluster.nodes[await cluster.leader()]
+        follower = cluster.nodes[leader.id % 3 + 1]
+        name = SnapshotName(follower.applied_through + 5, 7, b"d" * 16)
+        leader.send_to_peers(SnapshotOffer(name, name.through))
+        leader.send_to_peers(SnapshotChunk(name, 0, b"corrupt"))
+        await until(lambda: follower.status()["snapshot_trouble"])
+        async with cluster.client() as client:
+            await fill(client, ledger_name, 8)
+            await cluster.caught_up()
+            await client.take_snapshot(cluster.file.urls[follower.id])
+        assert follower.status()["snapshot_trouble"] == ""
+
+
 async def test_fetching_a_missing_snapshot_raises_lookup_error(
     memory_cluster: Any, ledger_name: str
 ) -> None:
