@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from paxos import codec
 from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
-from paxos.core.messages import Malformed, OpenSession, Proved, Redirect, Submit
+from paxos.core.messages import LeaderEntry, Malformed, OpenSession, Proved, Redirect, Submit
 from tests.codec.examples import blobs, numbers, rows, start_numbers, texts
 from tests.codec.malformed_submissions import HEADER, MALFORMED_SUBMISSIONS
 
@@ -100,10 +100,12 @@ def test_trailing_garbage_ends_the_batch_with_one_malformed_item(tail: bytes) ->
 
 
 @given(st.binary(max_size=120) | st.lists(st.integers(0x80, 0xDF), max_size=5).map(bytes))
+@example(b"\x91\x01")  # a valid entry of the leader
 def test_batch_of_arbitrary_bytes_never_raises(commands: bytes) -> None:
     unpacked = codec.unpack_batch(commands)
     assert bool(unpacked) == bool(commands)
-    assert all(isinstance(each, Submit | OpenSession | Malformed | Proved) for each in unpacked)
+    kinds = Submit | OpenSession | Malformed | Proved | LeaderEntry
+    assert all(isinstance(each, kinds) for each in unpacked)
 
 
 @pytest.mark.slow
