@@ -133,6 +133,7 @@ EDITS = st.lists(
 @pytest.mark.parametrize("style", [new_state, in_place])
 @given(before=EDITS, between=EDITS, later=EDITS, after=EDITS)
 def test_result_is_that_of_a_comprehension(style, before, between, later, after):
+    CONVERTED.clear()  # every new machine scans it, so thousands of examples would take hours
     rehearsed, replaying, plain = (
         Replica(style(each)) for each in (typed.convert_each, typed.convert_each, comprehension)
     )
