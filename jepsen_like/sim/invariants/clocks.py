@@ -98,9 +98,19 @@ class ClockChecker:
             )
 
     def on_proposal(
-        self, ballot: Ballot, value: Value, configuration: Configuration, is_new_value: bool
+        self,
+        ballot: Ballot,
+        value: Value,
+        configuration: Configuration,
+        is_new_value: bool,
+        *,
+        is_slot_taken: bool,
     ) -> None:
-        """Check a proposed value. ``is_new_value`` is whether its proposer has just created it."""
+        """Check a proposed value. ``is_new_value`` is whether its proposer has just created it.
+
+        ``is_slot_taken`` is whether its slot is already chosen. A new value then comes from a
+        deposed leader and never enters the log. It may lag, because that leader has missed batches.
+        """
         if not is_new_value or value.is_noop:
             self.on_learn(ballot.node)
         if value.stamp is None or value.calendar is None:
@@ -117,9 +127,11 @@ class ClockChecker:
                 else max(self._clock_offset_max_us, offset)
             )
             self._check_rate(ballot, value.stamp, clock.last_reading.elapsed)
-            self._check_accuracy(
-                ballot, value.stamp, value.calendar, clock.last_read_at, configuration
+            is_accurate = self._check_calendar(
+                ballot, value.calendar, clock.last_read_at, configuration
             )
+            if is_accurate and not is_slot_taken:
+                self._check_drift(ballot, offset)
         else:
             self.on_recovered(ballot)
         self._highest_timestamp = max(self._highest_timestamp, value.stamp)
@@ -143,10 +155,14 @@ class ClockChecker:
         is_valid = stamp <= max(before[0], self._highest_timestamp) + local + ROUNDING_TOLERANCE_US
         require(is_valid, 17, text, ballot, advance, local)
 
-    def _check_accuracy(
-        self, ballot: Ballot, stamp: int, calendar: int, now: float, configuration: Configuration
-    ) -> None:
-        """Check the timestamp and calendar time once enough clocks are correct and stable.
+    @property
+    def _tolerance_us(self) -> int:
+        return int(CLOCK_SAMPLE_AGE_FACTOR * self._timeout_s * 1e6)
+
+    def _check_calendar(
+        self, ballot: Ballot, calendar: int, now: float, configuration: Configuration
+    ) -> bool:
+        """Check calendar time if enough clocks are correct and stable. Return whether they are.
 
         A leader uses the lower median of the clocks that it sampled, and may have sampled only a
         majority. The check therefore applies only if the lower median of every majority is a
@@ -170,12 +186,15 @@ class ClockChecker:
             or is_minority_quorum
             or len(voters) - len(accurate_voters) > skewed_clocks_max
         ):
-            return
-        tolerance_us = int(CLOCK_SAMPLE_AGE_FACTOR * self._timeout_s * 1e6)
+            return False
         error_us = calendar - EPOCH_US - int(now * 1e6)
         text = "ballot {}: the calendar is wrong by {} us although enough clocks are correct"
-        require(abs(error_us) <= CORRECTION_THRESHOLD_US + tolerance_us, 17, text, ballot, error_us)
-        offset = stamp - int(now * 1e6)
+        is_valid = abs(error_us) <= CORRECTION_THRESHOLD_US + self._tolerance_us
+        require(is_valid, 17, text, ballot, error_us)
+        return True
+
+    def _check_drift(self, ballot: Ballot, offset: int) -> None:
+        """Check that a timestamp's offset from real time stays the same across leaders."""
         if self._baseline_offset_us is None:
             assert self._clock_offset_max_us is not None
             self._baseline_offset_us, self._prior_offset_max_us = offset, self._clock_offset_max_us
@@ -191,7 +210,7 @@ class ClockChecker:
         # A leader misled by wrong clocks may have created timestamps ahead of real time. Its values
         # can be decided at any later time, and the replicated clock never goes back, so the clock
         # may jump ahead by the same amount.
-        drift_tolerance_us = tolerance_us * len(self._leader_ballots)
+        drift_tolerance_us = self._tolerance_us * len(self._leader_ballots)
         is_valid = (
             self._baseline_offset_us - drift_tolerance_us
             <= offset

@@ -58,7 +58,11 @@ class ConsensusLedger:
             # The leader skipped a slot that was already decided.
             self.clock_checker.on_recovered(ballot)
         self.clock_checker.on_proposal(
-            ballot, value, self._timeline.at(slot), value not in proposals.values()
+            ballot,
+            value,
+            self._timeline.at(slot),
+            value not in proposals.values(),
+            is_slot_taken=slot in self._chosen_ballots,
         )
         if proposals or value.is_noop:
             self._record_proposal_coverage(accept, proposals)

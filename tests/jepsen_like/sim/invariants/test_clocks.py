@@ -27,11 +27,23 @@ class ScriptedClocks:
         for node, clock in self.clocks.items():
             self.checker.add(node, clock, 1.0)
 
-    def stamp(self, at_s: float, time: int, calendar: int | None = None, node: int = 1) -> None:
+    def stamp(
+        self,
+        at_s: float,
+        time: int,
+        calendar: int | None = None,
+        node: int = 1,
+        *,
+        is_slot_taken: bool = False,
+    ) -> None:
         self.clocks[node].read(at_s)
         shown = EPOCH_US + int(at_s * S) if calendar is None else calendar
         self.checker.on_proposal(
-            Ballot(node, node), Value(time, b"x", None, shown), self.voting, True
+            Ballot(node, node),
+            Value(time, b"x", None, shown),
+            self.voting,
+            True,
+            is_slot_taken=is_slot_taken,
         )
 
 
@@ -82,6 +94,14 @@ def test_checker_detects_a_replicated_clock_that_lags_after_failover() -> None:
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*drifted by -8000000 us"):
         stage.stamp(20, 12 * S, node=2)
+
+
+def test_deposed_leader_may_lag_in_a_chosen_slot_but_excuses_no_other_leader() -> None:
+    stage = ScriptedClocks()
+    stage.stamp(10, 10 * S, node=2)
+    stage.stamp(20, 12 * S, is_slot_taken=True)
+    with pytest.raises(Violation, match=r"I17.*drifted by -8000000 us"):
+        stage.stamp(21, 13 * S, node=3)
 
 
 def test_checker_detects_a_replicated_clock_that_jumps_ahead_after_failover() -> None:
