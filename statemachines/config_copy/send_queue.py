@@ -34,6 +34,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, NoReturn
 
+from paxos.core.config import FEATURE_RESEND
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.send_format import (
     BATCH_COMMANDS_MAX,
@@ -238,9 +239,11 @@ class SendQueue:
         # It is sent again after a restore. The site was told of a rejection, and may have sent a
         # corrected command since, so the first one must not succeed now.
         verdict, data = self._known_outcome(number)
-        if verdict != Verdict.REJECTED:
-            return ""
-        return data.decode(errors="replace") or "rejected"
+        if verdict == Verdict.REJECTED:
+            return data.decode(errors="replace") or "rejected"
+        # A discard is final even if the site is told that the outcome is uncertain: another copy
+        # may have found the command missing, and resent it under a mark of its own.
+        return _LOST_IN_RESTORE.decode() if self._is_lost(number) else ""
 
     def settle(self, first: int, outcomes: Sequence[Outcome], at: Stamp) -> None:
         """Store the cluster's outcomes of consecutive commands, except those that are known."""
@@ -250,14 +253,22 @@ class SendQueue:
         if last <= self._settled:
             return
         for verdict, data in outcomes[self._settled + 1 - first :]:
-            self._mark_digest = self._settle_next(verdict, data).digest
+            # Refusing a lost command says nothing new, so an uncertain rejection stays uncertain.
+            is_final = at.feature >= FEATURE_RESEND and self._is_lost(self._settled + 1)
+            entry = self._advance() if is_final else self._settle_next(verdict, data)
+            self._mark_digest = entry.digest
         self._hold = None
         self._expire(at.time)
 
-    def _settle_next(self, verdict: int, data: bytes) -> _Entry:
-        number = self._settled = self._settled + 1
-        entry = self._entry(number)
+    def _advance(self) -> _Entry:
+        self._settled += 1
+        entry = self._entry(self._settled)
         self.pending_bytes -= entry_size(entry.command)
+        return entry
+
+    def _settle_next(self, verdict: int, data: bytes) -> _Entry:
+        entry = self._advance()
+        number = self._settled
         is_rejection = verdict in (Verdict.REJECTED, Verdict.UNKNOWN)
         if number > self._outcomes.last:
             self._outcomes.append(bytes([verdict]) + data)

@@ -11,6 +11,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.send_format import (
     Head,
     Kind,
+    Mark,
     Upload,
     Verdict,
     decode_response,
@@ -175,6 +176,46 @@ def test_discarded_commands_free_their_space():
     edge.apply(Kind.DECIDE, "skip")
     edge.apply(Kind.RESUME, mark, b"n" * 12)
     assert [edge.apply(Kind.SEND, LARGE)[0] for _ in range(4)] == [5, 6, 7, 8]
+
+
+def resolve(edge, mark, action):
+    edge.apply(Kind.HOLD, edge.query(Kind.COMPARE, mark))
+    edge.apply(Kind.DECIDE, action)
+    edge.apply(Kind.RESUME, mark, b"n" * 12)
+
+
+def copy_that_discarded_three_uncertain_commands(feature):
+    edge = Edge(feature=feature)
+    for _ in range(3):
+        edge.apply(Kind.SEND, b"shared")
+    resolve(edge, (4, b"other", ((RUN, 1),)), "resend")
+    edge.apply(Kind.REJOIN, Mark())
+    resolve(edge, Mark(), "skip")
+    edge.send_and_settle(b"own")
+    return edge
+
+
+@pytest.mark.parametrize("discarded_at", [FEATURE_SEND, FEATURE_RESEND])
+@pytest.mark.parametrize("dismissed", [[], [1], [2, 3]])
+def test_discarded_command_is_never_resent_even_if_listed_as_uncertain(dismissed, discarded_at):
+    edge = copy_that_discarded_three_uncertain_commands(discarded_at)
+    edge.apply(Kind.DISMISS, dismissed)
+    edge.feature, listed = FEATURE_RESEND, edge.query(Kind.REJECTIONS, 0)
+    for _ in range(2):
+        edge.restart()
+        resolve(edge, Mark(), "resend")
+        refusals = [Upload(*row).refusal for row in edge.watch(Kind.BATCH, 2**30)[1]]
+        assert list(map(bool, refusals)) == [True, True, True, False]
+        outcomes = [(Verdict.REJECTED, each.encode()) for each in refusals[:3]]
+        edge.apply(Kind.SETTLE, 1, [*outcomes, (Verdict.APPLIED, b"")])
+        assert edge.query(Kind.REJECTIONS, 0) == listed  # the other copy may have resent them
+
+
+def test_log_of_feature_level_10_replays_the_rejection_of_a_discarded_uncertain_command():
+    edge = copy_that_discarded_three_uncertain_commands(FEATURE_SEND)
+    resolve(edge, Mark(), "resend")
+    edge.apply(Kind.SETTLE, 1, [(Verdict.REJECTED, b"no")])
+    assert edge.query(Kind.REJECTIONS, 0)[0][-2:] == (Verdict.REJECTED, "no")
 
 
 def test_log_of_feature_level_10_replays_its_sends_and_evictions_during_a_hold():
