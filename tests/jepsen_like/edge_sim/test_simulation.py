@@ -40,7 +40,9 @@ def test_options_of_the_protocol_simulator_are_refused(tmp_path):
 @pytest.mark.nightly
 def test_production_code_passes_with_full_coverage(first_seed):
     done = command("--seeds", f"{first_seed}:{first_seed + 300 * STORE_SEED_STEP}", "--json")
-    (summary,) = map(json.loads, done.stdout.splitlines())
+    *violations, last_line = done.stdout.splitlines()
+    assert not violations, done.stdout
+    summary = json.loads(last_line)
     assert (done.return_value, summary["violations"], summary["shortfalls"]) == (0, 0, [])
 
 
