@@ -12,6 +12,8 @@ from jepsen_like.outcome import Violation
 from paxos.cluster import FILE_NAME, ClusterFile, parse
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
+from paxos.formation.directory import HOME_FILE
+from paxos.formation.messages import Home, decode_home
 from paxos.storage.base import Identity
 
 CLUSTER_FILE_PATH = Path("data", FILE_NAME)
@@ -31,6 +33,7 @@ class Log:
         configuration: A configuration that it has, once it was opened.
         is_corrupt: Whether opening it fails.
         is_copy: Whether an operator copied it.
+        copied_from: The URL at which it belonged when it was copied, if it is a copy.
         texts: The files next to it.
     """
 
@@ -39,7 +42,17 @@ class Log:
     configuration: Configuration | None = None
     is_corrupt: bool = False
     is_copy: bool = False
+    copied_from: str = ""
     texts: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def home(self) -> Home:
+        """What its home file says. The URL is empty if it has none."""
+        return decode_home(self.texts[HOME_FILE]) if HOME_FILE in self.texts else Home("")
+
+    def is_rollback_at(self, url: str) -> bool:
+        """Whether it is a copy that no file distinguishes from the original at this URL."""
+        return self.copied_from == url and not self.home.original
 
 
 @dataclass(slots=True, eq=False)
@@ -61,7 +74,7 @@ class Disk:
     def copy(self) -> Disk:
         """Return a copy, as ``cp -r`` makes it."""
         logs = {
-            name: replace(log, texts=dict(log.texts), is_copy=True)
+            name: replace(log, texts=dict(log.texts), is_copy=True, copied_from=log.home.url)
             for name, log in self.logs.items()
         }
         return Disk(dict(self.texts), logs, set(self.cluster_ids), bool(self.cluster_ids))

@@ -9,8 +9,7 @@ from functools import partial
 from jepsen_like.formation_sim.disk import Disk
 from jepsen_like.formation_sim.host import Host
 from jepsen_like.formation_sim.world import World
-from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
-from paxos.formation.messages import decode_home
+from paxos.formation.directory import MOVED_TO_FILE
 from paxos.formation.placement import Placement
 from paxos.operations import membership_plans as plans
 
@@ -104,8 +103,8 @@ class Operator:
 
     def _copy_over(self, source: Host, target: Host) -> None:
         target.restart(disk=source.disk.copy())
-        homes = [log.texts.get(HOME_FILE) for log in source.disk.logs.values()]
-        if any(home and target.placement.is_at(decode_home(home).url) for home in homes):
+        homes = [log.home.url for log in source.disk.logs.values()]
+        if any(home and target.placement.is_at(home) for home in homes):
             # This brings a misplaced log home. It was closed, so the two directories are equal,
             # and the one that must never join is the one that stays behind.
             self._swap(source, target)
