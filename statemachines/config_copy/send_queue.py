@@ -241,7 +241,7 @@ class SendQueue:
         verdict, data = self._known_outcome(number)
         if verdict == Verdict.REJECTED:
             return data.decode(errors="replace") or "rejected"
-        # A discard is final even if the site is told that the outcome is uncertain: another copy
+        # A discard is final even if the outcome is reported as uncertain: another copy
         # may have found the command missing, and resent it under a mark of its own.
         return _LOST_IN_RESTORE.decode() if self._is_lost(number) else ""
 
