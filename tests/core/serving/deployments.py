@@ -80,10 +80,13 @@ class Fleet(SteppedCluster):
     def status(self, node):
         return self.replicas[node].status(self.now).machines["m"]
 
-    def raise_feature_level(self):
+    def request_feature_level(self):
         latest = self.configuration(self.leader)
         raised = Configuration(latest.version + 1, latest.quorums, latest.members, FEATURE)
         self.send_admin(self.leader, Reconfigure(1, raised))
+
+    def raise_feature_level(self):
+        self.request_feature_level()
         self.run(2.0)
 
 

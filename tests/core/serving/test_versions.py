@@ -20,12 +20,14 @@ from paxos.core.limits import Limits
 from paxos.core.messages import (
     Accept,
     Activate,
+    AdminAnswer,
     CatchUp,
     Decided,
     OpenSession,
     Settled,
     SnapshotName,
     SnapshotOffer,
+    Status,
     Submit,
     Support,
     Supports,
@@ -156,6 +158,21 @@ def test_version_stays_at_1_until_the_feature_level_is_raised():
     fleet.raise_feature_level()
     assert fleet.write(b"b") == b"b v2"
     assert fleet.write(b"crash") == CRASH_PREFIX.encode() + b"KeyError"
+
+
+def test_command_right_after_an_upgrade_runs_under_the_schema_of_the_new_level():
+    class Leveled(Letters):
+        known = b"ab"
+
+        def common_schema(self, version, described, active, may_widen, feature):
+            return self.known if feature == FEATURE and may_widen else active or b"a"
+
+    fleet = running(Leveled, Leveled, Leveled, feature=FEATURE - 1)
+    assert fleet.write(b"b") == b"unknown"
+    fleet.request_feature_level()
+    fleet.settle()  # no time passes, so no heartbeat is due
+    assert [a.status for _, _, a in fleet.replies if isinstance(a, AdminAnswer)] == [Status.DONE]
+    assert fleet.write(b"b") == b"b v1"
 
 
 def test_version_report_is_not_sent_to_a_release_that_cannot_decode_it():
