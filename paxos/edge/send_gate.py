@@ -99,7 +99,8 @@ class SendGate:
         return has_kind(command, Kind.DECIDE_CHANGE) or has_kind(command, Kind.REJOIN)
 
     def _has_missing_commands(self) -> bool:
-        return any(each.missing for each in self._machine.send_queues.by_machine.values())
+        queues = self._machine.send_queues.by_machine.values()
+        return any(each.missing or each.is_resending for each in queues)
 
     async def run(self, open_local: ClientFactory) -> NoReturn:
         """Start the run once it is needed, and keep the queues within the disk's budget.

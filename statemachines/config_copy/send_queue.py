@@ -213,6 +213,11 @@ class SendQueue:
         former_id = self._former_ids[-1].queue_id if self._former_ids else b""
         return Head(*position, self._hold, self.is_decided, former_id, self._outcomes.last)
 
+    @property
+    def is_resending(self) -> bool:
+        """Whether some pending commands were settled before a restore."""
+        return self._settled < self._outcomes.last
+
     def batch(self, bytes_max: int) -> list[Upload]:
         """Return the first pending commands: at least one if there is any."""
         uploads: list[Upload] = []

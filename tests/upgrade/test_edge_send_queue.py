@@ -15,7 +15,7 @@ import paxos
 from paxos import typed
 from paxos.edge.send_gate import SendGate
 from paxos.testing.processes import free_base_port
-from statemachines.common.send_format import EDGE_MACHINE, Kind, encode_request
+from statemachines.common.send_format import EDGE_MACHINE, Kind, Mark, encode_request
 from tests.edge.shop import Sell, held, queue_status, shop_at
 from tests.golden import release
 from tests.golden.make_edges import SITES, open_site
@@ -95,15 +95,16 @@ def test_decision_about_a_changed_result_raises_a_directory_to_level_11(tmp_path
     trio.run(scenario)
 
 
+async def level_after(edge, kind, *fields):
+    await edge.client.submit(EDGE_MACHINE, encode_request(kind, "shop", *fields))
+    return (await edge.client.latest_configuration()).configuration.feature
+
+
 @pytest.mark.parametrize("is_held_at_level_10", [False, True])
 def test_directory_of_release_0_9_evicts_no_command_that_the_cluster_has_lost(
     tmp_path, monkeypatch, is_held_at_level_10
 ):
     directory, _ = unpack_edges(tmp_path, release.V0_9)
-
-    async def level_after(edge, kind, *fields):
-        await edge.client.submit(EDGE_MACHINE, encode_request(kind, "shop", *fields))
-        return (await edge.client.latest_configuration()).configuration.feature
 
     async def scenario():
         if is_held_at_level_10:
@@ -119,6 +120,26 @@ def test_directory_of_release_0_9_evicts_no_command_that_the_cluster_has_lost(
         async with open_site(directory, SITE) as edge:
             with pytest.raises(typed.QueueFull, match="has lost"):
                 await shop_at(edge).send(Sell("b"))
+
+    trio.run(scenario)
+
+
+def test_resend_that_began_at_level_10_continues_at_level_11(tmp_path, monkeypatch):
+    """Level 10 would report a discarded command as rejected, although a copy may have sent it."""
+    directory, _ = unpack_edges(tmp_path, release.V0_9)
+
+    async def scenario():
+        monkeypatch.setattr(SendGate, "_needs_resend_level", lambda *_: False)
+        async with open_site(directory, SITE) as edge:
+            await shop_at(edge).send(Sell("lamp"))
+            await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
+            await level_after(edge, Kind.HOLD, ("restored", "", "0 0"))
+            await level_after(edge, Kind.DECIDE, "resend")
+            assert await level_after(edge, Kind.RESUME, Mark(), b"n" * 12) == 10
+            assert (await queue_status(edge)).pending == 1
+        monkeypatch.undo()
+        async with open_site(directory, SITE) as edge:
+            assert await level_after(edge, Kind.SETTLE, 1, [(0, b"")]) == 11
 
     trio.run(scenario)
 
