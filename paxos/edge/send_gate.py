@@ -99,6 +99,7 @@ class SendGate:
         return has_kind(command, Kind.DECIDE_CHANGE) or has_kind(command, Kind.REJOIN)
 
     def _has_missing_commands(self) -> bool:
+        """A resend counts, because below level 11 it can make an uncertain rejection certain."""
         queues = self._machine.send_queues.by_machine.values()
         return any(each.missing or each.is_resending for each in queues)
 

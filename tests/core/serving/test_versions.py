@@ -165,7 +165,7 @@ def test_command_right_after_an_upgrade_runs_under_the_schema_of_the_new_level()
         known = b"ab"
 
         def common_schema(self, version, described, active, may_widen, feature):
-            return self.known if feature == FEATURE and may_widen else active or b"a"
+            return self.known if feature == FEATURE else b"a"
 
     fleet = running(Leveled, Leveled, Leveled, feature=FEATURE - 1)
     assert fleet.write(b"b") == b"unknown"
