@@ -42,6 +42,10 @@ RETRY_S: Final = 1.0
 
 DISK_CHECK_INTERVAL_S: Final = 2.0
 
+FULL_DISK_RECHECKS, FULL_DISK_RECHECK_S = 10, 0.1
+"""A disk counts as full only if it stays so. While a log segment is written or deleted, its space
+can be missing from both the directory and the free space."""
+
 LIMIT_TOLERANCE: Final = 1 / 16
 """How far the logged limit may be from the disk's. Each correction is a write."""
 
@@ -141,6 +145,11 @@ class SendGate:
         usage = await trio.to_thread.run_sync(measure_disk, self._directory)
         if usage.needs_snapshot(self._machine.copy_bytes + self._queue_sizes()[1]):
             await self._take_snapshot(local)
+            usage = await trio.to_thread.run_sync(measure_disk, self._directory)
+        for _ in range(FULL_DISK_RECHECKS):
+            if self._limit_for(usage) or self._logged_limit == 0:
+                break
+            await trio.sleep(FULL_DISK_RECHECK_S)
             usage = await trio.to_thread.run_sync(measure_disk, self._directory)
         # Dropping commands changes the compression ratio of the rest, and so the limit.
         while not self._is_logged(limit := self._limit_for(usage)):

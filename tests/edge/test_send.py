@@ -425,6 +425,14 @@ async def test_send_is_refused_while_the_disk_has_only_the_space_for_the_upload(
 
 
 @trio_test
+async def test_send_is_accepted_while_a_deleted_segment_is_not_yet_free_space(cloud, monkeypatch):
+    readings = iter([DiskUsage(5_738_496, 12_587_301, (2_513_766, 2_251_113))] * 3)  # 22 of 28 MiB
+    monkeypatch.setattr(send_gate, "measure_disk", lambda path: next(readings, measure_disk(path)))
+    async with cloud.up(), cloud.edge() as edge:
+        assert await result_of(*await sell(edge, "a")) == 1
+
+
+@trio_test
 async def test_shrinking_disk_drops_no_command_that_a_restored_cluster_has_lost(
     cloud, tmp_path, monkeypatch
 ):
