@@ -71,6 +71,7 @@ class SendGate:
         self._log = log
         self._run_id = secrets.token_bytes(ID_BYTES)
         self._logged_limit: int | None = None  # None if this run may not be in the log
+        self._is_disk_full = False
         self._needs_check = trio.Event()
         # What may pass before the next check. A fast program would outrun a timer.
         self._credit_bytes = 0
@@ -147,13 +148,15 @@ class SendGate:
             await self._take_snapshot(local)
             usage = await trio.to_thread.run_sync(measure_disk, self._directory)
         for _ in range(FULL_DISK_RECHECKS):
-            if self._limit_for(usage) or self._logged_limit == 0:
+            if self._is_disk_full or self._limit_for(usage):
                 break
+            self._credit_bytes = 0  # sends wait, or they could take the space for the upload
             await trio.sleep(FULL_DISK_RECHECK_S)
             usage = await trio.to_thread.run_sync(measure_disk, self._directory)
         # Dropping commands changes the compression ratio of the rest, and so the limit.
         while not self._is_logged(limit := self._limit_for(usage)):
             await self._log_limit(local, limit)
+        self._is_disk_full = limit == 0
         self._credit_bytes = usage.unchecked_bytes_max
 
     async def _take_snapshot(self, local: Client) -> None:

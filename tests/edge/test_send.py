@@ -433,6 +433,23 @@ async def test_send_is_accepted_while_a_deleted_segment_is_not_yet_free_space(cl
 
 
 @trio_test
+async def test_no_send_passes_while_a_full_disk_is_measured_again(cloud, monkeypatch):
+    readings = []
+
+    def measure_full_disk(path):
+        readings.append(path)
+        return DiskUsage(2**20, 0, ())
+
+    monkeypatch.setattr(send_gate, "DISK_CHECK_INTERVAL_S", 0.01)
+    async with cloud.up(), cloud.edge() as edge:
+        await sell(edge, "a")
+        monkeypatch.setattr(send_gate, "measure_disk", measure_full_disk)
+        await until(lambda: len(readings) > 1)
+        with pytest.raises(typed.QueueFull, match="disk"):
+            await sell(edge, "b")
+
+
+@trio_test
 async def test_shrinking_disk_drops_no_command_that_a_restored_cluster_has_lost(
     cloud, tmp_path, monkeypatch
 ):
