@@ -22,7 +22,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 
 from paxos.codec import ProtocolError, decode_configurations, encode_configurations
-from paxos.core.config import FEATURE_EFFECTS, FEATURE_HOST_ISOLATION
+from paxos.core.config import FEATURE_CONSTANT_ROLLBACK, FEATURE_EFFECTS, FEATURE_HOST_ISOLATION
 from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 
@@ -41,6 +41,9 @@ It is format 2, except that the calendar time is ``_NO_CALENDAR`` if there is no
 SNAPSHOT_VERSION_LEVEL_11 = 4
 """The same for feature level 11. Only its number differs from format 3."""
 
+SNAPSHOT_VERSION_LEVEL_12 = 5
+"""The same for feature level 12."""
+
 PIECE_BYTES_MAX = 128 * 1024
 """Maximum size of each byte string that ``encode`` yields.
 
@@ -48,7 +51,7 @@ All but the last are at least half this size.
 """
 
 _MAGIC = b"paxsnap"
-_SUPPORTED_VERSIONS = range(SNAPSHOT_VERSION, SNAPSHOT_VERSION_LEVEL_11 + 1)
+_SUPPORTED_VERSIONS = range(SNAPSHOT_VERSION, SNAPSHOT_VERSION_LEVEL_12 + 1)
 _NO_CALENDAR = 2**64 - 1
 _RECORD_HEADER_STRUCT = struct.Struct(">BII")  # kind, body length, running checksum
 _RECORD_PREFIX_STRUCT = struct.Struct(">BI")
@@ -150,6 +153,8 @@ def verify(pieces: Iterable[bytes]) -> SnapshotHead:
 
 
 def _format_version(head: SnapshotHead) -> int:
+    if any(each.configuration.feature >= FEATURE_CONSTANT_ROLLBACK for each in head.governing):
+        return SNAPSHOT_VERSION_LEVEL_12
     if any(each.configuration.feature >= FEATURE_HOST_ISOLATION for each in head.governing):
         return SNAPSHOT_VERSION_LEVEL_11
     if any(each.configuration.feature >= FEATURE_EFFECTS for each in head.governing):

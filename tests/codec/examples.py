@@ -238,6 +238,13 @@ RECORDS_11 = (
 )
 """Records of format 6, with a change to feature level 11."""
 
+LEVEL_12 = Configuration(7, Quorums.majority([Voter(1, 101)]), feature=12)
+RECORDS_12 = (
+    AcceptedRecord(_BALLOT, 42, Value(None, b"", Change(LEVEL_12))),
+    DecidedRecord(42, Value(None, b"", Change(LEVEL_12))),
+)
+"""Records of format 7, with a change to feature level 12."""
+
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
 

@@ -7,6 +7,7 @@ than clients have seen. The machine lowers the level for such a call.
 
 from __future__ import annotations
 
+from decimal import Context, getcontext, setcontext
 from threading import local
 from typing import Any
 
@@ -37,3 +38,20 @@ class LoweredLevel:
 
     def __exit__(self, *_: Any) -> None:
         _level.value = FEATURE
+
+
+class LoweredLevelWithContext:
+    """Like ``LoweredLevel`` together with ``decimal.localcontext``, but it nests."""
+
+    def __init__(self, level: int, context: Context) -> None:
+        self._level = level
+        self._context = context
+
+    def __enter__(self) -> None:
+        self._outer = _level.value, getcontext()
+        _level.value = self._level
+        setcontext(self._context.copy())
+
+    def __exit__(self, *_: Any) -> None:
+        _level.value, context = self._outer
+        setcontext(context)
