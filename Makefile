@@ -128,7 +128,7 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.tpcc --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.restarts --page \
-			--release $(lastword $(sort $(wildcard tests/golden/multipaxos-*.whl))) || status=$$?; \
+			--release "$$(ls tests/golden/multipaxos-*.whl | sort -V | tail -n 1)" || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload --page && exit $$status
 
 .PHONY: docs

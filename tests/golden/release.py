@@ -62,7 +62,8 @@ V0_6 = Release("0.6.0", "7825415", (7,))
 V0_7 = Release("0.7.0", "a449219", (8,))
 V0_8 = Release("0.8.0", "61ab504d", (9,))
 V0_9 = Release("0.9.0", "766a039b", (10,))
-RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9)
+V0_10 = Release("0.10.0", "5114aa34", (11,))
+RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10)
 LATEST = RELEASES[-1]
 """The release that users upgrade from. Its feature level may still be that of this tree."""
 SINCE_0_3 = RELEASES[1:]
@@ -73,6 +74,8 @@ SINCE_0_8 = RELEASES[6:]
 """The releases whose recordings include the application in ``hotel.py``."""
 SINCE_0_9 = RELEASES[7:]
 """The releases whose recordings include the application in ``library.py``."""
+SINCE_0_10 = RELEASES[8:]
+"""The releases whose recordings include the application in ``carts.py``."""
 
 STORAGES = ("segments", "sqlite")
 RUN_TIMEOUT_S = 60
