@@ -4,14 +4,13 @@ A command runs on every replica, and again in each restart, catch-up, replay che
 its run on the leader that has proposed it counts as the first. A command that is in flight during a
 change of leader may thus have no first run, but none has two.
 
-The answer differs between replicas, so it must never reach a state machine. It is read from the
-stack when something is logged, which keeps it out of the core and costs other commands nothing.
+The answer differs between replicas, so it must never reach a state machine.
 """
 
 from __future__ import annotations
 
-import inspect
 import logging
+import threading
 import traceback
 from collections.abc import MutableMapping
 from contextlib import suppress
@@ -20,13 +19,11 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from paxos.core.ids import Slot
-from paxos.core.serving.executor import Executor
-from statemachines.typed.interface import CURRENT_CALL, check_repeatable
+from paxos.core.serving.executor import applying_executors
+from statemachines.typed.interface import CURRENT_CALL, is_trial_run
 
 if TYPE_CHECKING:
     from paxos.core.replica import Replica
-
-_APPLY_CODE, _TRIAL_CODE = Executor.apply.__code__, check_repeatable.__code__
 
 _SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 
@@ -57,14 +54,12 @@ class ProposalTracker:
 
 def is_repeated_execution() -> bool:
     """Whether the caller is within a command or timer, and this is not its first run."""
-    for frame, _ in traceback.walk_stack(inspect.currentframe()):
-        if frame.f_code is _TRIAL_CODE:
-            return True
-        if frame.f_code is _APPLY_CODE:
-            executor = frame.f_locals["self"]
-            tracker = _trackers.get(id(executor))
-            return tracker is None or not tracker.is_own(executor.applied_through)
-    return False
+    if is_trial_run():
+        return True
+    if (executor := applying_executors.get(threading.get_ident())) is None:
+        return False
+    tracker = _trackers.get(id(executor))
+    return tracker is None or not tracker.is_own(executor.applied_through)
 
 
 class CommandLogger(logging.LoggerAdapter[logging.Logger]):

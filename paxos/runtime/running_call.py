@@ -1,7 +1,7 @@
 """The command, timer, migration or query that a stack belongs to.
 
-The slot and the command are read from the executor's frames, so a write pays nothing for them.
-The variables of the application's frames are never read, and none of its code is called.
+The executor stores its slot and command. The stack adds the application's function and line, and
+tells the other kinds of call apart. No variable of a frame is read, and no application code runs.
 """
 
 from __future__ import annotations
@@ -12,16 +12,15 @@ from types import FrameType
 
 from paxos.core.ids import Slot
 from paxos.core.serving import hooks
-from paxos.core.serving.executor import Executor
+from paxos.core.serving.executor import Executor, applying_executors
 from paxos.core.serving.rehearsal import RehearsalCoordinator
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
 from paxos.replay.descriptions import command_name, format_command
-from paxos.runtime.thread_inspection import is_user_frame, name_running_code, read_stack
+from paxos.runtime.thread_inspection import is_user_frame, name_running_code
 from statemachines.typed import Machine
 
 _KINDS = {
-    Executor._apply_submit.__code__: "command",
     Executor.query.__code__: "query",
     Executor.watch.__code__: "query",
     TimerScheduler.fire.__code__: "timer",
@@ -57,19 +56,22 @@ class RunningCall:
     command: str = field(default="", compare=False)
 
 
-def identify_call(stack: Iterable[tuple[FrameType, int]]) -> RunningCall:
-    """Identify the call in frames and their line numbers, outermost first."""
+def identify_call(stack: Iterable[tuple[FrameType, int]], executor: Executor | None) -> RunningCall:
+    """Identify the call in frames and their line numbers, outermost first.
+
+    ``executor`` is the one that is applying a batch in that stack, if any.
+    """
     call, command, is_in_core = RunningCall(), None, False
+    if executor is not None:
+        call.slot = executor.applied_through
+        if (current := executor.current_command) is not None:
+            call.kind = "command"
+            _, call.position, command = current
     for frame, line in stack:
         code = frame.f_code
         call.kind = _KINDS.get(code, call.kind)
         is_in_core |= str(frame.f_globals.get("__name__")).startswith("paxos.core.")
-        if code is Executor.apply.__code__:
-            call.slot = frame.f_locals["slot"]
-        elif code is Executor._apply_submit.__code__:
-            # ``apply_all`` gets several commands at once, so it has no current one.
-            call.position, command = frame.f_locals["position"], frame.f_locals.get("command")
-        elif is_in_core and is_user_frame(frame):
+        if is_in_core and is_user_frame(frame):
             call.function = call.function or code.co_qualname
             call.line = f"{code.co_filename}:{line}"
     call.name = call.function
@@ -82,11 +84,11 @@ def identify_call(stack: Iterable[tuple[FrameType, int]]) -> RunningCall:
 def name_slow_call(thread_id: int) -> tuple[str, bool]:
     """Like ``name_running_code``, but also name a typed command while its records are encoded."""
     name, is_user_name = name_running_code(thread_id)
-    if not (is_user_name and name.endswith(".apply")):
-        command = b""
-        for frame, _ in read_stack(thread_id):
-            if frame.f_code is Executor._apply_submit.__code__:
-                command = frame.f_locals.get("command", b"")
-            elif frame.f_code is Machine.apply.__code__ and (wire_name := command_name(command)):
-                return f"{wire_name}.apply", True
+    executor = applying_executors.get(thread_id)
+    if executor is None or (is_user_name and name.endswith(".apply")):
+        return name, is_user_name
+    machine, _, command = executor.current_command or ("", 0, None)
+    is_typed = isinstance(executor.versions.machines.get(machine), Machine)
+    if is_typed and command and (wire_name := command_name(command)):
+        return f"{wire_name}.apply", True
     return name, is_user_name

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Self
 
 from paxos.core.ids import Slot
+from paxos.core.serving.executor import FAILED_EXECUTOR, applying_executors
 from paxos.logging.setup import NodeLog
 from paxos.runtime.running_call import RunningCall, identify_call
 from paxos.runtime.thread_inspection import read_stack
@@ -122,7 +123,7 @@ class Watchdog:
         if previous is None or previous != self._activity:
             self._set_call(None)
             return
-        call = identify_call(read_stack(previous[0]))
+        call = identify_call(read_stack(previous[0]), applying_executors.get(previous[0]))
         if self._is_replay and not call.kind:  # ``StartupProgress`` reports the rest of a start
             self._set_call(None)
             return
@@ -150,7 +151,8 @@ class Watchdog:
         self._call, self._polls, self._hung_activity = call, 0, None
 
     def _report_memory_error(self, error: MemoryError) -> None:
-        call = identify_call(traceback.walk_tb(error.__traceback__))
+        executor = vars(error).pop(FAILED_EXECUTOR, None)
+        call = identify_call(traceback.walk_tb(error.__traceback__), executor)
         traceback.clear_frames(error.__traceback__)  # they may hold the memory that logging needs
         if call.kind:
             # A failed start reaches the program only as this exception, whatever its logging.

@@ -65,7 +65,7 @@ from statemachines.typed.sending import decode_rejections as decode_rejections
 from statemachines.typed.sending import describe_command as describe_command
 from statemachines.typed.sending import describe_outcome as describe_outcome
 from statemachines.typed.sending import queue_errors as queue_errors
-from statemachines.typed.store.repetition import check_repeatable as check_repeatable
+from statemachines.typed.store.repetition import is_trial_run as is_trial_run
 from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
 from statemachines.typed.values.access import fail_call as fail_call
 from statemachines.typed.values.annotations import resolve as resolve

@@ -55,6 +55,11 @@ def check_repeatable(store: ObjectStore, name: str, command: Callable[[Any], byt
             )
 
 
+def is_trial_run() -> bool:
+    """Whether the caller is within one of the two runs of ``check_repeatable``."""
+    return _network_events.get(None) is not None
+
+
 def _run_offline(command: Callable[[Any], bytes], events: list[str], state: Any) -> bytes:
     _network_events.set(events)  # the context ends with the call
     return command(state)
