@@ -17,14 +17,22 @@ REPLAY_S = 3.0
 SNAPSHOT_BYTES_PER_S = 25_000_000
 """A large state gets a second for so many bytes, because its snapshots cost more to write."""
 
+CAPTURE_FACTOR = 10
+"""The budget is at least so many times the latest capture, because writes pause for each one."""
+
 
 class ReplayBudget:
-    """One node's time in commands since its last snapshot."""
+    """One node's time in commands since its last snapshot.
+
+    Attributes:
+        capture_s: How long the latest capture of the state took.
+    """
 
     def __init__(self, limits: Limits, snapshot_slot: Slot) -> None:
         # An operator who has raised the interval prefers fewer snapshots to a short replay.
         factor = max(1.0, limits.snapshot_log_bytes / Limits().snapshot_log_bytes)
         self._minimum_s = factor * REPLAY_S
+        self.capture_s = 0.0
         self._snapshot_slot = snapshot_slot
         self._start_s = 0.0  # the node's total when that snapshot began, or at its last mark
 
@@ -42,7 +50,9 @@ class ReplayBudget:
         """
         if snapshot_slot != self._snapshot_slot:
             self._snapshot_slot, self._start_s = snapshot_slot, total_s
-        return total_s - self._start_s > max(self._minimum_s, snapshot_bytes / SNAPSHOT_BYTES_PER_S)
+        return total_s - self._start_s > max(
+            self._minimum_s, snapshot_bytes / SNAPSHOT_BYTES_PER_S, CAPTURE_FACTOR * self.capture_s
+        )
 
     def renew(self, total_s: float) -> None:
         """Start over after proposing a mark. If it leads to no snapshot, another will follow."""

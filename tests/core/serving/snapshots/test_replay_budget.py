@@ -16,7 +16,7 @@ from paxos.core.serving.snapshots.replay_budget import (
     SNAPSHOT_BYTES_PER_S,
     ReplayBudget,
 )
-from tests.core.slow_code import HostedCluster, request
+from tests.core.slow_code import Counter, HostedCluster, request
 
 
 class Cluster(HostedCluster):
@@ -50,6 +50,22 @@ def test_slow_commands_lead_to_one_snapshot_on_all_replicas():
     cluster.work(100)
     assert cluster.latest_snapshots() == {first}
     cluster.work(300)
+    (second,) = cluster.latest_snapshots()
+    assert second.through > first.through
+
+
+def test_slow_capture_raises_the_budget_to_ten_times_its_duration():
+    class SlowCapture(Counter):
+        def snapshot(self):
+            self.host.time += 1
+            return super().snapshot()
+
+    cluster = Cluster(machine=SlowCapture)
+    cluster.work(400)
+    (first,) = cluster.latest_snapshots()
+    cluster.work(800)
+    assert cluster.latest_snapshots() == {first}
+    cluster.work(400)
     (second,) = cluster.latest_snapshots()
     assert second.through > first.through
 
