@@ -184,6 +184,16 @@ def codes_of(function: FunctionType) -> list[CodeType]:
     return codes
 
 
+def names_in(functions: Iterable[FunctionType]) -> set[str]:
+    """Return the attributes, globals and keywords that functions name.
+
+    Special methods are left out, because a generated one, such as ``__eq__``, names every field.
+    """
+    codes = [c for each in functions if not each.__name__.endswith("__") for c in codes_of(each)]
+    groups = [each for c in codes for each in (c.co_names, *c.co_consts) if type(each) is tuple]
+    return {name for group in groups for name in group if type(name) is str}
+
+
 def instructions_of(code: CodeType) -> list[dis.Instruction]:
     """Return the instructions, without those that only prepare another. Do not change the list."""
     return _disassemble(code, code.co_filename)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import linecache
+import logging
 import re
 from enum import Enum
+from functools import cache
 from typing import Any, NamedTuple
 
 EXEMPTION_COMMENT = "# paxos: deterministic"
@@ -71,3 +73,9 @@ def is_exempt(filename: str, line: int | None, module_globals: dict[str, Any]) -
     # The globals lead to the module's loader. Python 3.15 warns if the module was not imported.
     known_globals = module_globals if module_globals.get("__spec__") else None
     return bool(_EXEMPTION_PATTERN.search(linecache.getline(filename, line or 0, known_globals)))
+
+
+@cache
+def log_once(text: str) -> None:
+    """Log a guess about the user's code. ``warnings.warn`` would stop a program under -W error."""
+    logging.getLogger("paxos").warning("%s", text)

@@ -52,10 +52,14 @@ def load(tmp_path):
     return load
 
 
-def warnings_of(program, request="Set", **options):
-    with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
-        typed.Machine(program["Total"], program[request], **options)
-    return [str(each.message) for each in caught]
+@pytest.fixture
+def warnings_of(caplog):
+    def warnings_of(program, request="Set", **options):
+        for _ in range(2):
+            typed.Machine(program["Total"], program[request], **options)
+        return caplog.messages
+
+    return warnings_of
 
 
 @pytest.mark.parametrize(
@@ -73,7 +77,7 @@ def warnings_of(program, request="Set", **options):
         ("with contextlib.suppress(BaseException): return int(text)", "suppress(BaseException)"),
     ],
 )
-def test_handler_that_swallows_an_interrupt_gets_one_warning(load, body, text):
+def test_handler_that_swallows_an_interrupt_gets_one_warning(warnings_of, load, body, text):
     (warning,) = warnings_of(load(body))
     assert text in warning
     assert "except ValueError" in warning
@@ -94,24 +98,22 @@ def test_handler_that_swallows_an_interrupt_gets_one_warning(load, body, text):
         "with contextlib.suppress(ValueError): return int(text)",
     ],
 )
-def test_other_handler_gets_no_warning(load, body):
+def test_other_handler_gets_no_warning(warnings_of, load, body):
     assert warnings_of(load(body)) == []
 
 
-def test_handler_behind_an_exempt_line_gets_no_warning(load):
+def test_handler_behind_an_exempt_line_gets_no_warning(warnings_of, load):
     assert warnings_of(load(BARE, "# paxos: deterministic")) == []
 
 
-def test_handler_of_a_query_or_an_unchecked_machine_gets_no_warning(load):
+def test_handler_of_a_query_or_an_unchecked_machine_gets_no_warning(warnings_of, load):
     program = load(BARE)
     assert warnings_of(program, "Parse") == warnings_of(program, check_determinism=False) == []
 
 
-def test_new_cluster_starts_despite_the_warning(load):
+@pytest.mark.filterwarnings("error")
+def test_new_cluster_starts_with_warnings_as_errors(load):
     program = load(BARE)
     machines = {"total": lambda: typed.Machine(program["Total"], program["Set"])}
-    with (
-        pytest.warns(RuntimeWarning, match="except:"),
-        paxos.blocking.open_local(machines, replicas=1) as client,
-    ):
+    with paxos.blocking.open_local(machines, replicas=1) as client:
         assert typed.BlockingClient(client, "total").submit(program["Set"]("7")) == 7
