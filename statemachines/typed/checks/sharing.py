@@ -18,7 +18,7 @@ from decimal import Decimal
 from dis import Instruction
 from enum import Enum
 from fractions import Fraction
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import pairwise
 from logging import Logger, LoggerAdapter, RootLogger
 from operator import attrgetter, itemgetter
@@ -44,6 +44,7 @@ from statemachines.typed.checks.code_walk import (
     package_of,
     unwrap,
 )
+from statemachines.typed.checks.nested_tables import find_read_values
 from statemachines.typed.values.identity import identity
 from statemachines.typed.values.names import is_frozen, is_record
 
@@ -95,6 +96,8 @@ _BOOKKEEPING_PATTERN = re.compile(
     r"__(annotate\w*|pydantic_\w+|init_subclass|signature)__|_abc_impl|_field_defaults"
     r"|model_(config|fields|computed_fields)"
 )
+_CACHE_TYPE = type(cache(abs))
+_CONTAINER_BUILDS = ("BUILD_LIST", "BUILD_SET", "BUILD_MAP", "BUILD_CONST_KEY_MAP")
 _IMMUTABLE_TYPE_FLAG = 1 << 8  # ``Py_TPFLAGS_IMMUTABLETYPE``, which only a compiled class has
 
 
@@ -181,8 +184,36 @@ class _SharingWalk(CodeWalk[str]):
             self.follow([get_origin(value), *get_args(value)], label)
         elif issubclass(kind, LoggerAdapter) and package_of(kind) == "paxos":  # ``CommandLogger``
             self.follow([value.logger], label)
+        elif kind is _CACHE_TYPE and not self._may_create_mutable(value.__wrapped__, []):
+            self.follow([value.__wrapped__], label)  # the cache itself is thread-safe
         elif not _is_machinery(value):
             raise _Shared(label)
+
+    def _may_create_mutable(self, code: Any, visited: list[Any]) -> bool:
+        """Whether a cached call may return an object, such as a buffer, that its callers share."""
+        if issubclass(type(code), type):
+            return not (
+                _is_immutable_class(code) or code in (zip, map, filter, enumerate, reversed)
+            )
+        if type(code) is not types.FunctionType or _is_safe_module(module_of(code)):
+            return not visited  # nothing is known about a cache around a library's function
+        result = code.__annotations__.get("return")
+        if code in visited or any(
+            result in (each, each.__name__) for each in _IMMUTABLE_TYPES - {object}
+        ):
+            return False
+        visited.append(code)
+        closure = closure_of(code)
+        return any(
+            each.opname in _CONTAINER_BUILDS
+            or any(
+                self._may_create_mutable(value, visited)
+                for _, values in self._read_instruction(code, closure, instructions, at)
+                for value in filter(callable, values or ())
+            )
+            for instructions in map(instructions_of, codes_of(code))
+            for at, each in enumerate(instructions)
+        )
 
     def _follow_items(self, items: list[Any], label: str) -> None:
         if not _SAFE_TYPES.issuperset(map(type, items)):  # a table of strings may be very large
@@ -262,10 +293,14 @@ class _SharingWalk(CodeWalk[str]):
         operation, name = instructions[at].opname, instructions[at].argval
         if operation in GLOBAL_LOADS:
             names = function.__globals__ if name in function.__globals__ else vars(builtins)
-            yield _resolve(names[name], instructions[at:]) if name in names else (name, None)
+            yield (
+                _resolve(function, names[name], instructions[at:])
+                if name in names
+                else (name, None)
+            )
         elif operation.endswith("DEREF") and name in function.__code__.co_freevars:
             is_read = operation.startswith("LOAD") and name in closure
-            yield _resolve(closure[name], instructions[at:]) if is_read else (name, None)
+            yield _resolve(function, closure[name], instructions[at:]) if is_read else (name, None)
         elif operation in ("STORE_GLOBAL", "DELETE_GLOBAL"):
             yield name, None
         elif operation == "IMPORT_NAME":
@@ -283,7 +318,9 @@ class _SharingWalk(CodeWalk[str]):
                 yield name, None
 
 
-def _resolve(value: Any, instructions: list[Instruction]) -> tuple[str, list[Any] | None]:
+def _resolve(
+    function: types.FunctionType, value: Any, instructions: list[Instruction]
+) -> tuple[str, list[Any] | None]:
     """Return the name of the value that the first instruction loads, and what the code gets."""
     load, *rest = instructions
     name = load.argval
@@ -301,6 +338,8 @@ def _resolve(value: Any, instructions: list[Instruction]) -> tuple[str, list[Any
         return name, None
     if is_task(value) and use.opname in ATTRIBUTE_LOADS and use.argval in ("enqueue", "options"):
         return name, []
+    if (values := find_read_values(value, function, instructions[name.count(".")])) is not None:
+        return name, values
     if type(value) in (dict, list, set) and _only_reads(load, rest):
         return name, [*value, *value.values()] if type(value) is dict else [*value]
     return name, [value]
@@ -345,6 +384,15 @@ def _is_safe_module(module: str) -> bool:
     package = module.partition(".")[0]
     is_listed = package.lstrip("_") in _SAFE_STANDARD_PACKAGES or module == "urllib.parse"
     return package in _SAFE_LIBRARIES or (is_listed and is_standard(package))
+
+
+def _is_immutable_class(cls: type) -> bool:
+    """An exception counts, because it is raised instead of being cached."""
+    if cls in _SAFE_TYPES or issubclass(cls, tuple | frozenset | Enum | BaseException):
+        return True
+    if not (is_dataclass(cls) and is_frozen(cls)) or _has_cached_property(cls):
+        return False
+    return all(each.default_factory is MISSING for each in fields(cls))
 
 
 def _is_ours(cls: type) -> bool:

@@ -45,7 +45,21 @@ IN_ANSWER = "X in Report.answer"
 MODEL = "class {}(pydantic.BaseModel, frozen=True):\n  n: {}\n"
 FROZEN = "@dataclass(frozen=True)\nclass F:\n  n: int = 0\n"
 
+CACHED = "@functools.lru_cache(8)\ndef X(n=0){}: return {}"
+NESTED = "X = {'de': {'rate': 7, 'tiers': [{'min': 1}]}}"
+
 SHARING = {
+    "cached buffer": (CACHED.format("", "io.StringIO()"), "X()", IN_ANSWER),
+    "cached table": (CACHED.format("", "{}"), "X()", IN_ANSWER),
+    "cached helper's list": ("def f(): return []\n" + CACHED.format("", "f()"), "X()", IN_ANSWER),
+    "cached use of a lock": (CACHED.format(" -> int", "locked()"), "X()", IN_HELPER),
+    "nested assignment": (NESTED, "X['de']['rate'] += 1", IN_ANSWER),
+    "nested alias": (NESTED, "a = X[self.key]\nb = a['tiers']\nb.sort()", IN_ANSWER),
+    "nested extension": (NESTED, "a = X['de']['tiers']\na += [1]", IN_ANSWER),
+    "nested loop": (NESTED, "for k, v in X.items(): v.clear()", IN_ANSWER),
+    "nested argument": (NESTED, "heapq.heapify(X['de']['tiers'])", IN_ANSWER),
+    "nested lock": ("X = {1: [LOCK]}", "X[1][0].acquire()", IN_ANSWER),
+    "cyclic table": ("X = [[]]\nX.append(X)", "X[0][0]", IN_ANSWER),
     "lock": ("", "with LOCK: pass", "LOCK in Report.answer"),
     "helper": ("", "locked()", IN_HELPER),
     "lambda": ("", "sorted(shop.orders, key=lambda n: locked(n))", IN_HELPER),
@@ -152,6 +166,13 @@ SHARING = {
 }
 
 SELF_CONTAINED = {
+    "cached number": (CACHED.format("", "X(n - 1) if n else decimal.Decimal(7)"), "X(1)"),
+    "cached pattern": (CACHED.format("", "re.compile(str(n))"), "X(1)"),
+    "cached settings": (FROZEN + CACHED.format("", "F()"), "X().n"),
+    "cached with an annotation": (CACHED.format(" -> int", "sum([n, 1])"), "X(1)"),
+    "nested lookup": (NESTED, "return X[self.key]['rate'] * X.get(1, {}).get('rate', 0)"),
+    "nested variable": (NESTED, "a = X[self.key]\nreturn a['rate'] + len(a['tiers'])"),
+    "nested loops": (NESTED, "return [(k, t['min']) for k, v in X.items() for t in v['tiers']]"),
     "scan": ("", "return sum(n for n in shop.orders.values() if n)"),
     "sort": ("", "return sorted(shop.orders.items(), key=operator.itemgetter(1))"),
     "constants": ("X = (1, 'a', decimal.Decimal(1), frozenset({2}), re.compile('a'))", "return X"),
@@ -203,12 +224,13 @@ SELF_CONTAINED = {
 
 
 @pytest.fixture
-def load(monkeypatch):
+def load(monkeypatch, tmp_path):
     def load(setup, body):
         module = ModuleType("reports")
         monkeypatch.setitem(sys.modules, "reports", module)
         source = TEMPLATE.format(setup=setup, body=indent(body, " " * 8))
-        exec(compile(source, "reports.py", "exec", dont_inherit=True), vars(module))
+        (path := tmp_path / "reports.py").write_text(source)
+        exec(compile(source, path, "exec", dont_inherit=True), vars(module))
         return module, typed.Machine(module.Shop, module.Report, check_determinism=False)
 
     return load
