@@ -248,13 +248,15 @@ async def _check_cluster(
         findings = tuple(Diagnostic(each.reason) for each in stuck)
         return [PreflightResult("replicas", "none serves this cluster", findings)]
     document = cluster_document(target.cluster, responses)
-    diagnostics = [each for each in diagnose(document, responses) if each.is_urgent or each.remedy]
+    found = [each for each in diagnose(document, responses) if each.is_urgent or each.remedy]
+    diagnostics = [each for each in found if not each.is_note]
     divergence = check_divergence(document)
     if divergence:
         diagnostics.insert(0, divergence)
     summary = f"{len(documents)} of {len(responses)} responded"
     return [
         PreflightResult("replicas", summary, tuple(diagnostics)),
+        *(PreflightResult("note", f"{each.text}; {each.remedy}") for each in found if each.is_note),
         *_check_cluster_id(documents),
         *_check_archive(document),
         *await _check_sites(target, document),

@@ -189,6 +189,6 @@ def test_doctor_names_tasks_without_a_worker_and_knows_what_prevents_a_new_clust
         assert submitted.exit_code == 0, submitted.output
         seen = paxos("doctor", "--json", "--endpoints", url)
         checked = paxos("status", "--check", "--endpoints", url)
-    assert (seen.exit_code, "1 of kind mail" in seen.stdout) == (1, True)
+    assert (seen.exit_code, "1 of kind mail" in seen.stdout) == (0, True)
     assert (checked.exit_code, "1 of kind mail" in checked.stderr) == (0, True)
     assert ("which form a new cluster" in seen.stdout) != has_archive
