@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterable
-from dis import Instruction
 from types import FunctionType
 from typing import Any
 
@@ -21,13 +20,16 @@ _MUTABLE_TYPES = frozenset({dict, list, set})
 _CONTAINER_TYPES = _MUTABLE_TYPES | {tuple}
 
 
-def find_read_values(table: Any, function: FunctionType, load: Instruction) -> list[Any] | None:
+def find_read_values(
+    table: Any, function: FunctionType, name: str, span: object
+) -> list[Any] | None:
     """Return the innermost values of a nested table, if one use of it only reads. Otherwise None.
 
     Args:
         table: Any value.
         function: The function that uses it.
-        load: The instruction that loads it.
+        name: The variable or attribute through which it does.
+        span: The first and last line, and the first and last column, of that expression.
     """
     if type(table) not in _CONTAINER_TYPES or len(table) > ITEMS_MAX:
         return None
@@ -41,7 +43,7 @@ def find_read_values(table: Any, function: FunctionType, load: Instruction) -> l
         return None
     uses = _Uses(tree)
     # If a deployment has replaced the source file, the position no longer matches.
-    if not (node := uses.find(load)) or not uses.only_read(node, [table]):
+    if not (node := uses.find(name, span)) or not uses.only_read(node, [table]):
         return None
     return [each for each in parts if type(each) not in _CONTAINER_TYPES]
 
@@ -53,12 +55,11 @@ class _Uses:
         self._parents = {c: node for node in ast.walk(tree) for c in ast.iter_child_nodes(node)}
         self._open_variables: list[str] = []
 
-    def find(self, load: Instruction) -> ast.expr | None:
+    def find(self, name: str, span: object) -> ast.expr | None:
         for node in self._parents:
             match node:
-                case ast.Name(name) | ast.Attribute(_, name) if name == load.argval:
-                    span = node.lineno, node.end_lineno, node.col_offset, node.end_col_offset
-                    if span == load.positions:
+                case ast.Name(found) | ast.Attribute(_, found) if found == name:
+                    if span == (node.lineno, node.end_lineno, node.col_offset, node.end_col_offset):
                         return node
         return None
 

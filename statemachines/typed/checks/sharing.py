@@ -338,7 +338,8 @@ def _resolve(
         return name, None
     if is_task(value) and use.opname in ATTRIBUTE_LOADS and use.argval in ("enqueue", "options"):
         return name, []
-    if (values := find_read_values(value, function, instructions[name.count(".")])) is not None:
+    last = instructions[name.count(".")]
+    if (values := find_read_values(value, function, last.argval, last.positions)) is not None:
         return name, values
     if type(value) in (dict, list, set) and _only_reads(load, rest):
         return name, [*value, *value.values()] if type(value) is dict else [*value]
