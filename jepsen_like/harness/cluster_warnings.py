@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class ClusterTestWarning(UserWarning):
-    """A cluster test left a command untested, or found a query that a deployment disturbs."""
+    """A cluster test left a command untested, or found a query or field that an upgrade harms."""
 
 
 _deferred: ContextVar[list[tuple[Warning, str, int]] | None] = ContextVar("deferred", default=None)

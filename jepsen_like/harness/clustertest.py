@@ -297,6 +297,7 @@ class ClusterTest:
         for text in (
             *cluster_warnings.describe_untested_commands(self.name, expected_commands, self.tally),
             *cluster_warnings.describe_disturbed_queries(self.name, self.tally),
+            *sorted(self.tally.migration_warnings),
         ):
             cluster_warnings.warn(text, *self.source_location)
 

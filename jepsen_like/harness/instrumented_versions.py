@@ -15,6 +15,8 @@ from jepsen_like.harness.reference import ReferenceMachine
 from paxos.core.config import FEATURE
 from paxos.core.serving.hooks import rehearse
 from paxos.core.state_machine import HasSchema, Stamp, StateMachine, Versioned, supported_versions
+from statemachines.typed import Machine
+from statemachines.typed.interface import rehearsal_warnings
 
 
 class InstrumentedVersionedMachine(InstrumentedMachine):
@@ -49,6 +51,8 @@ class InstrumentedVersionedMachine(InstrumentedMachine):
         text = "after {}, a copy on {} has the snapshot {}; a second copy has {}"
         args = (entry, self._node, *properties.diff_snapshots(first, second))
         properties.require(first == second, properties.SAME_STATE, text, *args)
+        if isinstance(self._machine, Machine):
+            self._oracle.migration_warnings.update(rehearsal_warnings(self._machine))
         return [first]
 
 

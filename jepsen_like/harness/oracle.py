@@ -34,6 +34,7 @@ class Oracle:
             with. The new code replays the log from there too.
         time: The jumps of the state machine's time.
         crashes: The first unexpected exception from each place in the code.
+        migration_warnings: What the rehearsals have warned about.
     """
 
     def __init__(self, subject: MachineUnderTest, *, upgrade: bool = False) -> None:
@@ -47,6 +48,7 @@ class Oracle:
         self.newest_version = supported_versions(self.new.machine)[1]
         self.time = TimeOffsetTracker()
         self.crashes: dict[str, Crash] = {}
+        self.migration_warnings: set[str] = set()
         self._reference_machines = list(dict.fromkeys((self.new, self.old)))
 
     @property

@@ -68,6 +68,7 @@ class Tally:
         rejection_examples: The first error message of each such name.
         unavailable_queries: The queries that were refused until a new version took effect.
         changed_queries: An example of each query whose answer changed without a new version.
+        migration_warnings: The texts about fields that a migration has left at their default.
     """
 
     runs: int = 0
@@ -89,6 +90,7 @@ class Tally:
     rejection_examples: dict[str, str] = field(default_factory=dict)
     unavailable_queries: set[str] = field(default_factory=set)
     changed_queries: dict[str, str] = field(default_factory=dict)
+    migration_warnings: set[str] = field(default_factory=set)
 
     def count_commands(self, log: Iterable[Logged]) -> None:
         """Count the outcomes of the commands in a log, by name."""
@@ -119,6 +121,7 @@ class Tally:
         self.successes.update(other.successes)
         self.rejections.update(other.rejections)
         self.rejection_examples = other.rejection_examples | self.rejection_examples
+        self.migration_warnings |= other.migration_warnings
         self.unavailable_queries |= other.unavailable_queries
         self.changed_queries = other.changed_queries | self.changed_queries
 

@@ -540,6 +540,7 @@ class _Runner:
         run.tally.timers = sum(isinstance(record.entry, Timers) for record in run.log)
         run.tally.count_commands(run.log)
         run.tally.crashes = self._oracle.crashes
+        run.tally.migration_warnings = self._oracle.migration_warnings
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(
             self._fault_injector.bands, key=lambda fault_interval: fault_interval.start_s

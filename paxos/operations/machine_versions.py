@@ -81,6 +81,9 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
         latest = {
             **statuses[-1],
             "disabled": sorted({each for status in statuses for each in status["disabled"]}),
+            "skipped_migrations": sorted(
+                {each for status in statuses for each in status.get("skipped_migrations", ())}
+            ),
         }
         error = next((each["migration_error"] for each in statuses if each["migration_error"]), "")
         newest = max(each["newest"] for each in statuses)

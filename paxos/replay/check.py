@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,7 +14,11 @@ from paxos.core.errors import ConfigurationInvalid, MachineIncompatible, PaxosEr
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, SnapshotName
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.versions import encode_batch_item
+from paxos.core.serving.versions import (
+    SKIPPED_MIGRATION_HINT,
+    describe_skipped_migration,
+    encode_batch_item,
+)
 from paxos.core.state_machine import StateMachine, supported_versions
 from paxos.replay.comparison import ReplayComparison, ResultDifference, StateDifference
 from paxos.replay.history import History, read_history, snapshot_slot
@@ -21,7 +26,8 @@ from paxos.replay.record import RESULTS_FILE_NAME, NodeRun
 from paxos.replay.scratch import scratch_machines
 from paxos.replay.startup import python_version_hint
 from paxos.storage.base import StorageError
-from statemachines.typed import NOT_KNOWN
+from statemachines.typed import NOT_KNOWN, Machine
+from statemachines.typed.interface import find_unfilled_fields
 
 FIX_HINT = (
     "Restore the previous code, or make the change in a new version of the state machine"
@@ -68,6 +74,7 @@ class ReplayReport:
         state_through: The last slot at which the state was compared, by state machine.
         migrated: The version before and after the pending migrations, by state machine.
         notes: What limited the check, one sentence each.
+        warnings: The fields that a pending migration may lose, and the migrations that never run.
     """
 
     first: Slot
@@ -77,6 +84,7 @@ class ReplayReport:
     state_through: Mapping[str, Slot]
     migrated: Mapping[str, tuple[int, int]]
     notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         count_text = _format_command_count(self.commands)
@@ -85,6 +93,7 @@ class ReplayReport:
         ]
         lines += [f"{n}: the state matches after slot {s}" for n, s in self.state_through.items()]
         lines += [f"{n}: migrated from version {a} to {b}" for n, (a, b) in self.migrated.items()]
+        lines += [f"warning: {each}" for each in self.warnings]
         return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
 
 
@@ -186,14 +195,23 @@ def _build_report(
         notes.append(
             f"no result is recorded for {_format_command_count(comparison.unrecorded_count)}"
         )
+    warnings = [
+        f"{describe_skipped_migration(name, version)}: {SKIPPED_MIGRATION_HINT}"
+        for name in machines
+        for version in comparison.executor.versions.skipped_migrations(name)
+    ]
+    typed_machines = [(copy(each), each) for each in machines.values() if isinstance(each, Machine)]
+    migrated = _migrate(comparison.executor, machines)
+    warnings += [text for each in typed_machines for text in find_unfilled_fields(*each)]
     return ReplayReport(
         first,
         last,
         comparison.compared_counts.total(),
         comparison.unrecorded_count,
         comparison.last_matching_slots,
-        _migrate(comparison.executor, machines),
+        migrated,
         tuple(notes),
+        tuple(warnings),
     )
 
 
@@ -224,15 +242,21 @@ def _migrate(
 ) -> dict[str, tuple[int, int]]:
     """Activate each state machine's newest version, and check that its state can be stored."""
     migrated = {}
+    feature = max(executor.acl.feature, FEATURE_VERSIONS)
     for name, machine in machines.items():
         before, (_, newest) = executor.versions.version_of(name), supported_versions(machine)
         if newest == before or name not in executor.versions.running:
             continue
-        entry = encode_batch_item(Activate(name, executor.versions.next_epoch(name), newest, b""))
+        schema = b""
+        if (typed := executor.versions.typed_machine(name)) is not None:
+            schema = typed.common_schema(newest, [typed.describe()], b"", True, feature) or b""
+        entry = encode_batch_item(
+            Activate(name, executor.versions.next_epoch(name), newest, schema)
+        )
         time, calendar = executor.moment
         try:
             value = Value(time, entry, calendar=calendar)
-            executor.apply(executor.applied_through + 1, value, FEATURE_VERSIONS)
+            executor.apply(executor.applied_through + 1, value, feature)
             machine.restore(list(machine.snapshot()))
         except MemoryError:
             raise

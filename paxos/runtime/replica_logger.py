@@ -5,6 +5,7 @@ from __future__ import annotations
 from paxos.core.ids import Instant, NodeId
 from paxos.core.replica import Replica
 from paxos.core.serving.roster import ROSTER_NAME
+from paxos.core.serving.versions import SKIPPED_MIGRATION_HINT, describe_skipped_migration
 from paxos.logging.format_bytes import difference_text
 from paxos.logging.setup import NodeLog
 from paxos.runtime.command_errors import CommandErrorLogger, difference_fields
@@ -29,6 +30,7 @@ class ReplicaLogger:
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
         self._logged_versions: dict[str, int] = {}  # as last logged
+        self._logged_migrations: set[tuple[str, int]] = set()
         self._hold = (False, False)  # whether it was held, and outvoted, as last logged
         self._proposals = ProposalTracker(replica)
         self._command_errors = CommandErrorLogger(log)
@@ -71,7 +73,20 @@ class ReplicaLogger:
                     version=entry.version,
                     slot=slot,
                 )
+            if self._leader:  # until then, a later version may be in force unknown to this node
+                self._log_skipped_migrations(name)
         self.check_timers()
+
+    def _log_skipped_migrations(self, machine: str) -> None:
+        for version in self._replica.executor.versions.skipped_migrations(machine):
+            if (machine, version) not in self._logged_migrations:
+                self._logged_migrations.add((machine, version))
+                self._log.error(
+                    "a migration was skipped",
+                    code="migration_skipped",
+                    problem=describe_skipped_migration(machine, version),
+                    remedy=SKIPPED_MIGRATION_HINT,
+                )
 
     def check_timers(self) -> None:
         """Update and log ``timer_errors``. This runs user code, so call it only in an iteration."""

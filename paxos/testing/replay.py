@@ -7,6 +7,7 @@ See docs/evolution.md.
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -36,7 +37,7 @@ def check_replay(
             be left out.
 
     Returns:
-        What was checked. Print it for a summary.
+        What was checked. Print it for a summary. Its warnings also appear in that of pytest.
 
     Raises:
         ReplayDiffers: A result or a state differs, or the code cannot run the log or a migration.
@@ -51,4 +52,8 @@ def check_replay(
     log, *others = find_logs(Path(directory)) or [Path(directory)]
     if others:
         raise WrongIdentity(f"{directory} holds several nodes; name one, such as {log}")
-    return check_data_directory(log, instances)
+    report = check_data_directory(log, instances)
+    for text in report.warnings:
+        # Not ``warn``: with warnings as errors, a test of an earlier release would start to fail.
+        warnings.showwarning(UserWarning(text), UserWarning, str(log), 0)
+    return report

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from math import inf
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -97,6 +98,7 @@ class NodeHooks(Protocol):
     """
 
     _has_timers: bool
+    _skipped_migrations: list[int]
 
     # Commands
     def _repeats_key(self, command: bytes, at: Stamp) -> bool: ...
@@ -193,6 +195,16 @@ def copy_machine(machine: Machine[Any]) -> Machine[Any]:
     if isinstance(clone._store, PlainStore):  # its values may be mutable
         clone.state = copy.deepcopy(machine.state)
     return clone
+
+
+def find_unfilled_fields(before: Machine[Any], after: Machine[Any]) -> list[str]:
+    """Describe the fields that migrations have emptied. ``before`` is an earlier shallow copy."""
+    return after._find_unfilled_fields(before, inf)
+
+
+def rehearsal_warnings(machine: Machine[Any]) -> list[str]:
+    """Return the same for the machine's latest full rehearsal."""
+    return machine._rehearsal_warnings
 
 
 # --- the code ---

@@ -69,6 +69,11 @@ def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict
             f" variables of an enclosing function, not {function!r}. If a record's result depends"
             " on other data, use a dictionary comprehension"
         )
+    return convert_lazily(items, function)
+
+
+def convert_lazily(items: Mapping[K, Old], function: Any) -> dict[K, New]:
+    """Like ``convert_each``, for a function that is known to depend only on its argument."""
     table = items._values if isinstance(items, SortedMap) else items
     if not isinstance(table, Table):  # a unit test, or a plain state
         return {key: function(value) for key, value in items.items()}

@@ -90,6 +90,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_EFFECTS",
             "paxos.core.config.FEATURE_HOST_ISOLATION",
             "paxos.core.config.FEATURE_CONSTANT_ROLLBACK",
+            "paxos.core.config.FEATURE_MIGRATION_HISTORY",
             "paxos.core.config.FEATURE_KEY_QUOTA",
             "paxos.core.config.FEATURE_OBJECT_STATE",
             "paxos.core.config.FEATURE_TYPED_RULES",

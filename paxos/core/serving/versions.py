@@ -19,7 +19,7 @@ rules:
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import NamedTuple, Protocol, runtime_checkable
 
@@ -45,6 +45,10 @@ SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 
 ACTIVATION_BATCH_PREFIX = b"\x92"
 """The first byte of a batch that holds an activation with a digest."""
+
+SKIPPED_MIGRATION_HINT = (
+    "raise version=, move that migration to the new version, and deploy; see docs/evolution.md"
+)
 
 _SAME_CODE_HINT = "That version is already in force: deploy the code that the cluster migrated with"
 
@@ -191,6 +195,10 @@ class VersionRegistry:
     def typed_machine(self, machine: str) -> HasSchema | None:
         """Return a state machine if it has a schema."""
         return self._typed_machines.get(machine)
+
+    def skipped_migrations(self, machine: str) -> Sequence[int]:
+        """Return the versions that took effect without the migration that this code has."""
+        return getattr(self._typed_machines.get(machine), "_skipped_migrations", ())
 
     # --- applying the log ---
 
@@ -397,6 +405,14 @@ def make_incompatibility_error(machine: str, slot: Slot, reason: str) -> Machine
     """Return the error that stops a node whose code cannot run a state machine."""
     return MachineIncompatible(
         f"this code cannot run state machine {machine!r} at slot {slot}: {reason}. No data was lost"
+    )
+
+
+def describe_skipped_migration(machine: str, version: int) -> str:
+    """Return the report of a migration that was added to a version which is already in force."""
+    return (
+        f"the migration of state machine {machine} to version {version} will never run, because"
+        " that version took effect without it"
     )
 
 
