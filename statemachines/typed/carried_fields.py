@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import is_dataclass
 from typing import Any, TypeVar, get_args, get_origin
 
 from statemachines.typed.codec.serialization import (
@@ -42,7 +41,7 @@ def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S
     """
     if isinstance(without, str):
         raise TypeError(f"without= takes a list of names: write without=[{without!r}]")
-    if not (isinstance(cls, type) and is_dataclass(cls)):
+    if isinstance(old, type) or not issubclass(type(cls), type):
         raise TypeError("carry_over takes the old state and the new class: carry_over(old, Shop)")
     new: Any = cls()
     targets = {each.wire_name: each for each in declared_fields(cls)}
