@@ -72,7 +72,7 @@ def forgetful():
 
 def test_upgrade_test_names_a_forgotten_field():
     with pytest.warns(ClusterTestWarning, match="had data") as caught, defer_warnings():
-        cluster_test(forgetful, upgrade_from=version_1, budget=5, seed=7)()
+        cluster_test(forgetful, upgrade_from=version_1, examples=10)()
     assert any("App.last_id" in str(each.message) for each in caught)
 
 

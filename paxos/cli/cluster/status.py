@@ -101,7 +101,7 @@ def status(target: Target, check: bool) -> None:
         reasons = {response.url: response.reason for response in responses}
         waiting = {url: reason for url, reason in reasons.items() if WAITING_PREFIX in reason}
         for url, reason in waiting.items():
-            cause, remedy, _ = split_remedy(reason.partition(WAITING_PREFIX)[2])
+            cause, remedy, *_ = split_remedy(reason.partition(WAITING_PREFIX)[2])
             warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
         hint = (
