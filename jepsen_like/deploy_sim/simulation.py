@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from itertools import combinations
@@ -14,11 +15,15 @@ from jepsen_like.deploy_sim.cluster import (
     FIRST_CODE,
     HEARTBEAT_S,
     RARE,
+    SET_TIMER,
     STORE,
     DeployedCluster,
+    Journal,
+    TimedJournal,
     make_configuration,
 )
 from jepsen_like.outcome import Outcome, Violation
+from paxos.core.consensus.thrifty import HEDGE_DELAY_S
 from paxos.core.errors import InvariantBroken
 from paxos.core.ids import NodeId
 from paxos.core.limits import Limits
@@ -33,10 +38,18 @@ PATIENCE_HEARTBEATS = 60
 
 REQUIRED_EVENTS: Final = (
     *dict.fromkeys(SHAPES),
-    *("always", "default", "small write quorum", "answered without confirmation", "hidden edit"),
+    *("always", "deployments", "small write quorum", "answered without confirmation"),
+    *(
+        "hidden edit",
+        "accept deferred",
+        "timer",
+        "reconnect",
+        "votes lost",
+        "snapshot in a dispute",
+    ),
     *("edit", "rollback", "crash", "partition", "all restart after an answer", "member replaced"),
     *("abstaining", "outvoted", "refused", "results chosen", "previous code started"),
-    *("rejoined by snapshot", "served without a minority"),
+    *("snapshot in a dispute", "rejoined by snapshot", "served without a minority"),
 )
 """The events that a range of seeds must reach."""
 
@@ -73,11 +86,17 @@ class _Run:
         # Such a cluster promises only to stay available, so it gets no edits.
         is_small = len(self._codes) == 1 and set(shape) == {"v"} and rng.random() < 0.5
         shows_edits = rng.random() < 0.7
+        self._has_timer = rng.random() < 0.5
+        self._after_restart_s = 2 * HEARTBEAT_S if shows_edits or seed % 2 else AFTER_RESTART_S
+        self._restart_ends: dict[NodeId, float] = {}  # until when each restart counts
+        self._watches: dict[NodeId, int] = {}  # the last one at each node, until it is answered
         cluster = self._cluster = DeployedCluster(
             make_configuration(shape, len(shape) // 2 * is_small),
             Limits(snapshot_entries=rng.choice((6, 20, 1000)), kept_entries=rng.choice((2, 100))),
             seed,
-            after_restart_s=2 * HEARTBEAT_S if shows_edits or seed % 2 else AFTER_RESTART_S,
+            after_restart_s=self._after_restart_s,
+            journal=TimedJournal if self._has_timer else Journal,
+            is_thrifty=rng.random() < 0.7,
             shows_edits=shows_edits,
         )
         self._stateful = [n for n, part in enumerate(shape, 1) if part != "w"]
@@ -88,11 +107,11 @@ class _Run:
         self._early_slot, self._early_code = 0, FIRST_CODE  # of the last unconfirmed answer
         self._edited: set[NodeId] = set()  # the nodes that have run other code since then
         self._is_always = bool(seed % 2)
-        if self._is_always:
-            cluster.write(policy_command(add=[ALWAYS_CONFIRM]), POLICY_MACHINE)
+        change = {"add" if self._is_always else "remove": [ALWAYS_CONFIRM]}
+        cluster.write(policy_command(**change), POLICY_MACHINE)
         cluster.wait(3)
         self._note(shape)
-        self._note("always" if self._is_always else "default")
+        self._note("always" if self._is_always else "deployments")
         self.hits.update({"small write quorum": is_small, "hidden edit": not shows_edits})
 
     def _note(self, event: str, detail: object = "") -> None:
@@ -114,6 +133,8 @@ class _Run:
     def _check_answer(self, node: NodeId, number: int, status: int, slot: int, text: bytes) -> None:
         if number not in self._app_requests:
             return
+        if self._watches.get(node) == number:
+            del self._watches[node]
         if status != Status.DONE:
             if b"disagree" in text:
                 self._note("refused", number)
@@ -132,6 +153,20 @@ class _Run:
             if not self._is_always and slot <= replica.confirmation.unchecked_through:
                 self._early_slot, self._early_code = slot, self._cluster.codes[node]
 
+    def _check_activation(self) -> None:
+        """A node may answer without votes only under the conditions in the manual."""
+        cluster = self._cluster
+        for node in self._stateful:
+            if node not in cluster.replicas or cluster.replicas[node].confirmation.reason:
+                continue
+            for peer, _ in sorted(cluster.configuration(node).full_voters):
+                if (
+                    peer not in cluster.replicas
+                    or cluster.codes[peer] != cluster.codes[node]
+                    or cluster.now.monotonic < self._restart_ends.get(peer, 0)
+                ):
+                    raise Violation("results wait", f"node {node} ignores the restart of {peer}")
+
     @property
     def _are_answers_confirmed(self) -> bool:
         records = self._cluster.records.values()
@@ -143,7 +178,11 @@ class _Run:
         """Mix requests, deployments and faults, with some of the messages in between."""
         weights: dict[Callable[[], object], int] = {
             self._write: 10,
-            self._read: 3,
+            self._write_burst: 2,
+            self._set_timer: 3 * self._has_timer,
+            self._reconnect: 1,
+            self._deploy_without_votes: 2,
+            self._snapshot_after_write: 2,
             self._deploy_one: 5,
             self._crash: 2,
             self._change_links: 2,
@@ -155,18 +194,20 @@ class _Run:
             action()
             self._check_replies()
             self._pass_some_time()
+            self._read()
 
     def _pass_some_time(self) -> None:
         cluster, rng = self._cluster, self._rng
         if rng.random() < (0.6 if cluster.leader else 0.1):
             slow = rng.choice([0, *cluster.codes])
             if rng.random() < 0.2:
-                cluster.advance(HEARTBEAT_S)
+                cluster.advance(rng.choice((HEARTBEAT_S, HEARTBEAT_S, HEDGE_DELAY_S)))
             for _ in range(rng.randrange(5)):
                 cluster.deliver(lambda m: cluster.is_connected(m) and slow not in m[:2])
         else:
             cluster.wait(rng.choice((0, 0, 1, 1, 2, 6)))
         self._check_replies()
+        self._check_activation()
         for each in cluster.statuses().values():
             self.hits[each.standing] += 1
 
@@ -176,13 +217,35 @@ class _Run:
         self._app_requests.add(number := self._cluster.write(command))
         if self._rng.random() < 0.2:
             self._cluster.write(COMMON, STORE)
+        router = self._cluster.routers.get(self._cluster.leader)
+        self.hits["accept deferred"] += router is not None and router.deadline < math.inf
         return number
 
+    def _write_burst(self) -> None:
+        for _ in range(4):
+            self._write(COMMON)
+            self._cluster.wait()
+            self._check_replies()
+
+    def _set_timer(self) -> None:
+        """Let the timer fire in a slot that has no command for its machine."""
+        self._note("timer", self._write(SET_TIMER))
+        self._cluster.wait()
+        self._read()
+        self._cluster.wait(1)
+
     def _read(self) -> None:
+        """Read at every node, and keep a watch there, so that no wrong result leaves unseen."""
         cluster = self._cluster
-        for node in cluster.replicas:
-            level = Level.LINEARIZABLE if node == cluster.leader else Level.SESSION
-            self._app_requests |= {cluster.read(node, level), cluster.watch(node, self._seen)}
+        self._check_replies()
+        for node in sorted(cluster.replicas.keys() & self._stateful):
+            is_linearizable = node == cluster.leader and self._rng.random() < 0.3
+            level = Level.LINEARIZABLE if is_linearizable else Level.SESSION
+            self._app_requests.add(cluster.read(node, level))
+            if node not in self._watches or self._rng.random() < 0.1:  # a redirect drops a watch
+                self._watches[node] = cluster.watch(node, self._seen)
+                self._app_requests.add(self._watches[node])
+        self._check_replies()
 
     def _deploy_one(self) -> None:
         cluster = self._cluster
@@ -204,7 +267,47 @@ class _Run:
             "edit" if code > before else "rollback" if code < before else "start", (node, code)
         )
         cluster.deploy(node, code)
+        self._restart_ends[node] = cluster.now.monotonic + self._after_restart_s
+        self._watches.pop(node, None)
         self._check_replies()
+
+    def _deploy_without_votes(self) -> None:
+        """Let a restarted node take part in the log before its peers have its first report."""
+        cluster = self._cluster
+        self._note("votes lost")
+        cluster.loses_votes = True
+        self._deploy_one()
+        for _ in range(2):
+            cluster.wait(1)
+            self._check_replies()
+            self._check_activation()
+            self._write()
+        cluster.loses_votes = False
+
+    def _reconnect(self) -> None:
+        cluster, before = self._cluster, self._cluster.broken_links
+        link = self._rng.choice(list(combinations(cluster.codes, 2)))
+        self._note("reconnect", link)
+        for links in (before | {link}, before):
+            cluster.broken_links = links
+            cluster.reconnect()
+
+    def _snapshot_after_write(self) -> None:
+        """Request snapshots of results that may yet be outvoted, and restart from one."""
+        cluster = self._cluster
+        self._write(RARE)
+        cluster.loses_votes = self._rng.random() < 0.7
+        cluster.wait()
+        nodes = [node for node in self._stateful if node in cluster.replicas]
+        for node in nodes:
+            is_disputed = cluster.replicas[node].confirmation.votes.is_disputed
+            self._note("snapshot in a dispute" if is_disputed else "snapshot", node)
+            cluster.send_admin(node, TakeSnapshot(1))
+        cluster.loses_votes = False
+        self._check_replies()
+        if nodes and self._rng.random() < 0.5:
+            node = self._rng.choice(nodes)
+            self._deploy(node, cluster.codes[node])
 
     def _crash(self) -> None:
         node = self._rng.choice(list(self._cluster.codes))
