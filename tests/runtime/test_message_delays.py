@@ -10,7 +10,9 @@ import trio
 import trio.testing
 
 import paxos
+from jepsen_like.deploy_sim.cluster import APP, COMMON, Journal
 from paxos import service
+from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 from transports.memory import MemoryNetwork
 
 DELAY_S = 0.025
@@ -44,7 +46,7 @@ class WideAreaNetwork(MemoryNetwork):
 
 
 @asynccontextmanager
-async def open_clients(voters=3, is_one_site=False):
+async def open_clients(voters=3, is_one_site=False, has_user_machine=False):
     """Yield the network and the clients of the leader, of a follower and of a remote host."""
     cluster = service.memory_cluster(voters, "n")
     async with trio.open_nursery() as nursery:
@@ -55,7 +57,8 @@ async def open_clients(voters=3, is_one_site=False):
                     paxos.open_node(
                         cluster,
                         n,
-                        machines={"config": paxos.EdgeConfig()},
+                        machines={"config": paxos.EdgeConfig()}
+                        | ({APP: Journal(COMMON)} if has_user_machine else {}),
                         transport_for=lambda _, n=n: network.transport(f"n-{n}"),
                     )
                 )
@@ -96,6 +99,36 @@ def test_write_delays_at_the_leader_at_a_follower_and_at_a_remote_client(voters,
     async def test():
         async with open_clients(voters) as (_, clients):
             assert [await write_delays(client) for client in clients.values()] == expected
+
+    run(test)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("voters", "setting", "expected"),
+    [
+        (3, "always", [2, 3, 4, 2]),
+        (5, "always", [3, 4, 5, 3]),
+        (3, "deployments", [2, 2, 3, 1]),
+        (5, "deployments", [2, 3, 4, 2]),
+    ],
+)
+def test_delays_of_a_users_machine_for_the_three_writes_and_a_watch(voters, setting, expected):
+    async def test():
+        async with open_clients(voters, has_user_machine=True) as (_, clients):
+            leader, follower, found = clients["leader"], clients["follower"], []
+            if setting == "deployments":
+                await leader.submit(POLICY_MACHINE, policy_command(remove=[ALWAYS_CONFIRM]))
+            for client in clients.values():
+                await client.submit(APP, COMMON)
+                await trio.sleep(2)
+                found.append(await delays(client.submit, APP, COMMON))
+            text = (await leader.read(APP, b"")).data
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(leader.submit, APP, COMMON)
+                found.append(await delays(follower.watch_once, APP, text))
+            assert found == expected
+            assert await write_delays(follower) == {3: 2, 5: 3}[voters]  # the store never waits
 
     run(test)
 

@@ -34,12 +34,12 @@ Machine.apply = _apply_slowly
 """
 
 
-def measure(source):
+def measure(source, mode):
     """Return the bytecodes per write of the code in a directory, by writes in flight and module."""
     variables = {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
     with tempfile.TemporaryDirectory() as directory:  # short enough for Unix sockets
         output = subprocess.check_output(
-            [sys.executable, "-m", "tests.upgrade.write_cost_program"],
+            [sys.executable, "-m", "tests.upgrade.write_cost_program", mode],
             cwd=directory,
             env=release.environment(source) | variables,
         )
@@ -65,24 +65,30 @@ def find_regressions(released, costs):
     ]
 
 
+@pytest.fixture(scope="module", params=["always", "deployments"])
+def mode(request):
+    """The confirmation of both clusters, whose defaults may differ."""
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def released(unpacked):
-    return measure(unpacked(release.LATEST))
+def released(unpacked, mode):
+    return measure(unpacked(release.LATEST), mode)
 
 
 @pytest.mark.gate
-def test_embedded_typed_write_costs_no_more_than_in_the_latest_release(released):
-    costs = measure(ROOT)
+def test_embedded_typed_write_costs_no_more_than_in_the_latest_release(released, mode):
+    costs = measure(ROOT, mode)
     for writers, before in released.items():
-        print(describe(writers, before, costs[writers]))
+        print(f"{mode},", describe(writers, before, costs[writers]))
     assert not find_regressions(released, costs)
 
 
-def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, tmp_path):
+def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, mode, tmp_path):
     source = release.LATEST.unpack(tmp_path)
     with (source / "statemachines" / "typed" / "machine.py").open("a") as file:
         file.write(SLOWDOWN)
-    costs = measure(source)
+    costs = measure(source, mode)
     assert len(find_regressions(released, costs)) == len(released) == 2
     for writers, before in released.items():
         changes = (costs[writers] - before) + (before - costs[writers])

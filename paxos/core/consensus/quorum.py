@@ -119,6 +119,12 @@ class QuorumSets:
 QuorumSystem = Quorums | QuorumSets
 
 
+def has_small_write_quorum(quorums: QuorumSystem) -> bool:
+    """Whether fewer voters than a majority can decide a write."""
+    size = quorums.phase2 if isinstance(quorums, Quorums) else min(map(len, quorums.phase2_sets))
+    return 2 * size <= len(quorums.voters)
+
+
 def _sorted_quorums(quorum_sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]]:
     return sorted(tuple(sorted(quorum)) for quorum in quorum_sets)
 

@@ -11,6 +11,9 @@ from paxos.core.ids import Voter
 AFTER_RESTART_S = 300.0
 """How long a restart counts. It may have changed a variable that no fingerprint shows."""
 
+ALWAYS_REASON = "the policy requires it"
+"""``paxos doctor`` recognizes this text in the status of any release."""
+
 
 class Presence(NamedTuple):
     """What is known of a reachable member, or of this node."""
@@ -25,7 +28,7 @@ def reason_to_confirm(
 ) -> str:
     """Return why this node may run other code than a quorum, or "" if nothing suggests it."""
     if is_always:
-        return "the policy requires it"
+        return ALWAYS_REASON
     for voter in (me, *configuration.voters):
         if (each := present.get(voter)) is None:
             return f"node {voter.node} is absent"

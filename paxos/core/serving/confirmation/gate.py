@@ -13,6 +13,9 @@ from paxos.core.ids import ClientId, Slot
 OPEN: Slot = sys.maxsize
 CLOSED: Slot = -1
 
+DISAGREEMENT_TEXT = "the replicas disagree on the result of"
+"""How a refusal begins while users' machines are held. Edges recognize it: never reword it."""
+
 RESPONSE_OVERHEAD_BYTES = 256
 """What a held response counts besides its data, so that many small ones reach the limit too."""
 
