@@ -20,10 +20,12 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.client import events
+from paxos.core.serving.confirmation.gate import DISAGREEMENT_TEXT
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, request_name
 from paxos.edge.batch_size import BatchSize
 from paxos.edge.failures import FailureCause, apply_locally, classify_error
 from paxos.errors import RequestRefused
+from paxos.exception_groups import unwrap_groups
 from paxos.logging.setup import NodeLog
 from statemachines.common.send_format import (
     BATCH_COMMANDS_MAX,
@@ -65,7 +67,13 @@ _QUOTE_CHARS_MAX = 1000
 _OBSTACLE_PREFIX = ". A decision takes effect once this is corrected: "
 _OUTCOME_OVERHEAD_BYTES = 100  # in the memory of a replica
 _MARK_TIMEOUT_S = TIMEOUT_S + (marks.PAGE_BYTES + marks.ONE_RESULT_BYTES_MAX) / SLOWEST_BYTES_PER_S
-_HOLDS_ENDED_BY_A_MARK = (*HISTORY_CONFLICTS, HoldCause.UNSUPPORTED, HoldCause.OUTDATED)
+_MARK_OVERDUE_S = 5.0
+_HOLDS_ENDED_BY_A_MARK = (
+    *HISTORY_CONFLICTS,
+    HoldCause.UNSUPPORTED,
+    HoldCause.OUTDATED,
+    HoldCause.DISAGREEMENT,
+)
 
 
 async def run_senders(
@@ -109,9 +117,17 @@ class Sender:
     async def run(self) -> NoReturn:
         """Upload until cancelled, or until the connection fails."""
         while True:
-            can_upload = await self._reconcile({}) is not None
-            while can_upload:
-                can_upload = await self._upload_batch()
+            try:
+                can_upload = await self._reconcile({}) is not None
+                while can_upload:
+                    can_upload = await self._upload_batch()
+            except RequestRefused as error:
+                if DISAGREEMENT_TEXT not in error.reason:
+                    raise
+                # The link is fine, and the edge's copy of the store must keep following.
+                head = await self._read_head()
+                hold = Hold(HoldCause.DISAGREEMENT.value, error.reason)
+                await self._wait_for_machine(head, _keep_conflict(head, hold))
 
     # --- uploads ----------------------------------------------------------------------------------
 
@@ -233,9 +249,13 @@ class Sender:
         """Return a mark and some outcomes after ``settled``, or why the cluster has no marks."""
         started_at = trio.current_time()
         try:
-            response = await self._upstream.read(
-                self._machine, marks.mark_query(queue_id, settled), timeout=_MARK_TIMEOUT_S
-            )
+            with unwrap_groups():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._raise_if_replicas_disagree)
+                    response = await self._upstream.read(
+                        self._machine, marks.mark_query(queue_id, settled), timeout=_MARK_TIMEOUT_S
+                    )
+                    nursery.cancel_scope.cancel()
         except CommandFailed as failure:
             if classify_error(failure) is FailureCause.DENIED:
                 return Hold(HoldCause.DENIED.value, str(failure))
@@ -245,6 +265,16 @@ class Sender:
             return marks.decode_mark(response.data)
         except (TypeError, ValueError):
             return _describe_unsupported(self._machine, "")
+
+    async def _raise_if_replicas_disagree(self) -> None:
+        """Find out why a mark is overdue. Its linearizable read retries refusals for minutes."""
+        await trio.sleep(_MARK_OVERDUE_S)
+        query = marks.mark_query(bytes(ID_BYTES), 0)  # no queue has this ID, so the answer is short
+        try:
+            await self._upstream.read(self._machine, query, level="session", timeout=TIMEOUT_S)
+        except (RequestRefused, CommandFailed) as error:  # the mark's own read reports other causes
+            if DISAGREEMENT_TEXT in str(error):
+                raise
 
     async def _try_rejoin(self, head: Head) -> bool:
         """Check a former copy's earlier commands. Return whether the queue has changed its ID."""

@@ -111,6 +111,8 @@ class HoldCause(StrEnum):
     """The cluster is below feature level 10."""
     REJECTIONS = "rejections"
     """The edge cannot keep more rejections."""
+    DISAGREEMENT = "disagreement"
+    """The cluster holds its state machines, because its replicas disagree on a result."""
     RESTORED = "restored"
     COPIED = "copied"
     CHANGED = "changed"

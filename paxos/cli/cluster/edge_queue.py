@@ -215,6 +215,8 @@ async def _decide(target: Target, client: Client, held: QueueStatus, decision: s
     cause, why, _ = held.hold or ("", "", "")
     if decision == "skip" and cause == HoldCause.RESTORED:
         raise CommandError(Exit.REFUSED, why, "Run --resend, or --discard to give them up.")
+    if decision == "skip" and cause == HoldCause.DISAGREEMENT:
+        raise CommandError(Exit.REFUSED, why, "Skipping cannot help: the cluster refuses them all.")
     if decision == "discard" and cause != HoldCause.RESTORED:
         raise CommandError(Exit.REFUSED, "--discard is only for a queue that is held as restored")
     if decision == "resend" and cause == HoldCause.CHANGED:
