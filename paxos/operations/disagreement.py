@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import Configuration, Part
 from paxos.core.ids import NodeId
 from paxos.core.messages import StateDigest
@@ -27,8 +28,9 @@ def read_statuses(documents: Iterable[Mapping[str, Any]]) -> dict[NodeId, Confir
     return statuses
 
 
-def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
+def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
     """Return the state of the vote on results and the next step, or empty texts if all is well."""
+    nodes = document["nodes"]
     statuses = read_statuses(each for each in nodes if each["part"] != "witness")
     outvoted = [n for n, each in statuses.items() if each.standing == "outvoted"]
     abstaining = [n for n, each in statuses.items() if each.standing == "abstaining"]
@@ -51,17 +53,42 @@ def describe_disagreement(nodes: Sequence[Mapping[str, Any]]) -> tuple[str, str]
     facts.append("no majority can confirm new results, so your state machines are held")
     if any(each.former_voters for each in statuses.values()):
         facts.append("a node that became a voter after the disputed command cannot break the tie")
+    configuration = configuration_from_fields(document["configuration"]).configuration
+    step = _describe_next_step(configuration, read_statuses(nodes), outvoted, abstaining)
+    return "; ".join(facts), f"{step}; see docs/deployments.md."
+
+
+def _describe_next_step(
+    configuration: Configuration,
+    statuses: Mapping[NodeId, ConfirmationStatus],
+    outvoted: Sequence[NodeId],
+    abstaining: Sequence[NodeId],
+) -> str:
+    """A restart comes last, because nondeterministic code cannot compute its results again."""
+    choices = rank_choices(configuration, statuses)
+    if lossless := [node for node, choice in choices.items() if not choice.losses]:
+        others = f" (nor would keeping {_name(lossless[1:])})" if lossless[1:] else ""
+        return (
+            f"Restart no node yet. Run `paxos snapshot --keep-results-of {lossless[0]}`, which"
+            f" changes no acknowledged result{others}. Then deploy the correct code"
+        )
     steps = []
-    if absent := [each["node"] for each in nodes if each["node"] and not each["reachable"]]:
+    if absent := [node for node in configuration.nodes if node not in statuses]:
         steps.append(f"start {_name(absent)}, with its previous code if it refuses the new one")
+    elif not choices:
+        return "Restart no node yet. The replicas are still voting, so run `paxos status` again"
     if outvoted:
         steps.append(f"restart {_name(outvoted)} with the code that computed the confirmed results")
     if abstaining:
         steps.append(f"restart {_name(abstaining)} with its previous code")
-    steps.append("choose one node's results with `paxos snapshot --keep N`")
-    if outvoted or abstaining:
-        steps[-1] += ", which is also the step after a fix of nondeterministic code"
-    return "; ".join(facts), f"To continue, {'. Otherwise, '.join(steps)}; see docs/deployments.md."
+    if choices:
+        steps.append(
+            f"run `paxos snapshot --keep-results-of {next(iter(choices))}`, which first says what"
+            " may be lost"
+        )
+    has_restart = absent or outvoted or abstaining
+    warning = "Restart no other node" if has_restart else "Restart no node yet"
+    return f"To continue, {'. Otherwise, '.join(steps)}. {warning}"
 
 
 def _name(nodes: Sequence[NodeId]) -> str:
@@ -83,6 +110,25 @@ class Choice(NamedTuple):
     def command(self) -> bytes:
         """The command for ``POLICY_MACHINE`` that carries out the plan."""
         return policy_command(add=[Rule(KEPT, f"{self.kept.slot} {self.kept.digest.hex()}")])
+
+
+def rank_choices(
+    configuration: Configuration, statuses: Mapping[NodeId, ConfirmationStatus]
+) -> dict[NodeId, Choice]:
+    """Return the plans that exist now, the safest first. Plan again before carrying one out."""
+    members = {node: each for node, each in statuses.items() if node in configuration.nodes}
+    plans = {
+        node: plan
+        for node, _ in sorted(configuration.full_voters)
+        if node in members and members[node].refusal
+        if (plan := plan_choice(configuration, members, node, configuration.version))
+    }
+
+    def risk(node: NodeId) -> tuple[bool, int, int]:
+        status = members[node]
+        return status.standing == "outvoted", len(plans[node].losses), -len(status.supporters)
+
+    return {node: plans[node] for node in sorted(plans, key=risk)}
 
 
 def plan_choice(

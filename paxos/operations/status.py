@@ -55,6 +55,7 @@ NODE_STATUS_FIELDS = (
     "formation",
     "archive",
     "policy",
+    "code",
 )
 """The fields reported for each node, besides its ID, URL and reachability.
 

@@ -74,6 +74,7 @@ class RuntimeStatus:
         policy: The policy in force, and the node's own settings; see ``PolicyKeeper.status``.
         speed: Recent apply times and round trips; see ``SpeedSampler.status``.
         dictionaries: The number of items in each typed machine's top-level dictionaries.
+        code: The fingerprint of the state machines' code, or empty.
     """
 
     cluster: str
@@ -114,6 +115,7 @@ class RuntimeStatus:
     speed: Mapping[str, Any] | None = None
     dictionaries: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     without_worker: Mapping[str, Any] = field(default_factory=dict)
+    code: str = ""
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -169,6 +171,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "clock": time.time(),
         "python": platform.python_version(),
         "version": version(),
+        "code": runtime.code or None,
     }
 
 

@@ -22,6 +22,7 @@ from tests.formation.shop import Orders, PlaceOrder
 ORIGINAL = Path(shop.__file__).read_text()
 REJECTING = ORIGINAL.replace("count < 0", "count <= 0")
 SKIPPING = ORIGINAL.replace("+= 1", "+= 1 if self.count else 100")
+NONDETERMINISTIC = SKIPPING.replace("else 100", 'else __import__("os").getpid()')
 EMPTY_ORDER = PlaceOrder("empty", 0)
 
 MACHINE = "tests.formation.shop_loader:machine"
@@ -36,12 +37,14 @@ class ShopCluster:
     Attributes:
         ledger: The acknowledged order number of each customer, or None for a rejection.
         failures: The error of each order that got no result.
+        variables: What to add to the environment of a host's node, from its next start.
     """
 
     def __init__(self, hosts: Deployment) -> None:
         self.hosts = hosts
         self.ledger: dict[str, int | None] = {}
         self.failures: dict[str, paxos.PaxosError] = {}
+        self.variables: dict[str, dict[str, str]] = {}
         self._customers = count()
 
     # --- the operator ---
@@ -57,6 +60,7 @@ class ShopCluster:
         code = tempfile.mkdtemp(prefix="code-", dir=self.hosts.root)
         Path(code, "deployed_shop.py").write_text(source)
         environment = {**self.hosts.environment(name), "SHOP_CODE": code}
+        environment |= self.variables.get(name, {})
         self.hosts.launch(name, ["serve", "--machine", f"shop={MACHINE}"], environment)
 
     def stop(self, name: str) -> None:
@@ -118,7 +122,7 @@ class ShopCluster:
         )
         report = self.run("status", "--check", status=Exit.DIVERGED)
         assert "the command was ['PlaceOrder', {'customer': 'empty', 'count': 0" in report
-        assert "paxos snapshot --keep" in report
+        assert "paxos snapshot --keep-results-of" in report
 
     # --- the clients ---
 

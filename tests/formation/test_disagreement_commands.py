@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from contextlib import suppress
 
 import pytest
 
 import paxos
+from paxos import typed
 from paxos.cli.exits import Exit
 from paxos.core.config import FEATURE
 from paxos.tasks import task
+from tests.formation.deployment import TIMEOUT_S
 from tests.formation.shop import PlaceOrder
-from tests.formation.shop_cluster import EMPTY_ORDER, MACHINE, ORIGINAL, REJECTING, SKIPPING
+from tests.formation.shop_cluster import (
+    EMPTY_ORDER,
+    MACHINE,
+    NONDETERMINISTIC,
+    ORIGINAL,
+    REJECTING,
+    SKIPPING,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -54,6 +64,45 @@ def test_keep_chooses_among_three_results_and_no_losing_task_runs(shops, hosts):
     hosts.kill("abc")
     shops.form()
     shops.verify()
+
+
+@pytest.mark.parametrize("setting", ["always", "deployments"])
+def test_step_that_status_gives_after_nondeterminism_changes_no_result(shops, hosts, setting):
+    shops.form(*[NONDETERMINISTIC] * 3)
+    shops.make_leader("b")
+    if setting == "always":
+        shops.place_disputed(EMPTY_ORDER)
+    else:
+        shops.run("policy", "--confirm", setting)
+        hosts.until(lambda: not any(shops.confirmation(name, "reason") for name in "abc"))
+        assert isinstance(shops.place(EMPTY_ORDER), int)
+    shops.wait_until_held("abc")
+    report = shops.run("status", status=Exit.DIVERGED)
+    assert re.search(r"code: \w{8} on nodes \d, \d, \d\n", report)
+    shops.run(*re.search(r"Restart no node yet. Run `paxos (.*?)`", report)[1].split())
+    shops.deploy("abc", ORIGINAL)
+    shops.verify()
+
+
+def test_edge_queue_names_the_disagreement_and_drains_after_it(shops, hosts):
+    def queue(*options, status=0):
+        return shops.run("edge", "queue", "--endpoints", edge.url, *options, status=status)
+
+    shops.form(ORIGINAL, REJECTING, SKIPPING)
+    urls, data = hosts.listed("abc").split(","), hosts.root / "site"
+    with paxos.blocking.open_edge(urls, data, scope=["site/"], listen=hosts.urls["d"]) as edge:
+        shop = typed.BlockingClient(edge.client, "shop")
+        receipts = [shop.send(EMPTY_ORDER)]
+        shops.wait_until_held("abc")
+        receipts.append(shop.send(PlaceOrder("after", 1)))
+        hosts.until(lambda: hosts.status("d")["edge"]["send_queues"][0]["hold"])
+        assert "held (disagreement)" in queue()
+        assert "the replicas disagree on the result of" in queue()
+        assert "cannot help" in queue("--skip", status=Exit.REFUSED)
+        assert hosts.status("d")["edge"]["connected"]
+        shops.run("snapshot", "--keep-results-of", shops.node_id("c"))
+        assert [each.result(timeout=TIMEOUT_S) for each in receipts] == [100, 101]
+        assert "held" not in queue()
 
 
 def test_keep_needs_accept_loss_if_the_third_node_is_gone(shops, hosts):
@@ -126,13 +175,17 @@ def test_policy_turns_confirmation_on_and_off(shops, hosts):
         hosts.until(lambda: all(shops.confirmation(name, "reason") == reason for name in "abc"))
 
     shops.form()
-    assert json.loads(shops.run("policy", "--json"))["confirm"] == "deployments"
+    assert json.loads(shops.run("policy", "--json"))["confirm"] == "always"
     with shops.under_load():
-        assert "confirm: always" in shops.run("policy", "--confirm", "always")
-        wait_for_reason("the policy requires it")
-        shops.wait_for_orders()
         assert "confirm: deployments" in shops.run("policy", "--confirm", "deployments")
         wait_for_reason("")
+        assert "only around deployments" in shops.run("doctor", "--json", status=None)
+        assert "confirm: always" in shops.run("policy", "--confirm", "always")
+        wait_for_reason("the policy requires it")
+        note = "still wait for a majority"
+        assert note in shops.run("member", "quorums", "--phase1", 3, "--phase2", 1)
+        assert note in shops.run("doctor", "--json", status=None)
+        assert note not in shops.run("member", "quorums", "--majority")
     assert not shops.failures
 
 

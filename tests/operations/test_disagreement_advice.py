@@ -1,19 +1,94 @@
 """The next step that ``paxos status`` gives when replicas disagree."""
 
+from dataclasses import replace
+
+import pytest
 from msgpack import packb
 
-from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
+from jepsen_like.deploy_sim.cluster import RARE, DeployedCluster, make_configuration
+from paxos.codec.configuration_json import configuration_fields
+from paxos.core.config import FEATURE, FEATURE_CONFIRMATION, Governing
 from paxos.core.serving.divergence.result_diff import Difference
+from paxos.operations.confirmation import check_confirmation, describe_code
 from paxos.operations.disagreement import describe_disagreement
 from paxos.runtime.command_errors import difference_fields
+from paxos.runtime.status import _confirmation_fields
 
 
-def test_unreachable_url_of_no_member_is_not_a_node_to_start():
-    digest = {"slot": 1, "digest": "00"}
-    held = ConfirmationStatus("", "held", "voting", 1, 0, 0, digest, digest, (), ())._asdict()
-    nodes = [{"node": n, "part": "voter", "reachable": True, "confirmation": held} for n in (1, 2)]
-    nodes += [{"node": n, "part": None, "reachable": False} for n in (3, None)]
-    assert "start node 3, with its previous code" in describe_disagreement(nodes)[1]
+def make_cluster(feature=FEATURE):
+    """Each node computes another result for a rare command, and nothing shows that beforehand."""
+    configuration = replace(make_configuration("vvv"), feature=feature)
+    cluster = DeployedCluster(configuration, after_restart_s=0, shows_edits=False)
+    for node, code in enumerate((b"a", b"b", b"c"), 1):
+        cluster.deploy(node, code)
+        cluster.wait(10)
+    return cluster
+
+
+def documents(cluster):
+    shared = {
+        "part": "voter",
+        "configuration": configuration_fields(Governing(1, cluster.initial_configuration)),
+    }
+    return [
+        {"node": node, "confirmation": _confirmation_fields(status), **shared}
+        for node, status in cluster.statuses().items()
+    ]
+
+
+def advise(cluster):
+    nodes = [*documents(cluster), {"node": None, "part": None}]  # with the URL of no member
+    return describe_disagreement({"nodes": nodes, "configuration": nodes[0]["configuration"]})[1]
+
+
+def disagree(cluster):
+    cluster.wait(10)
+    number = cluster.write(RARE)
+    cluster.wait(15)
+    return cluster.outcome(number)
+
+
+def test_any_node_may_be_kept_if_none_has_answered():
+    cluster = make_cluster()
+    assert disagree(cluster) is None
+    assert "Restart no node yet. Run `paxos snapshot --keep-results-of 1`" in advise(cluster)
+    assert "node 2, 3" in advise(cluster)
+
+
+def test_only_the_node_that_has_answered_may_be_kept():
+    cluster = make_cluster(FEATURE_CONFIRMATION)
+    while cluster.leader in (0, 1):
+        cluster.deploy(1, b"a")
+        cluster.wait(10)
+    leader = cluster.leader
+    assert disagree(cluster) is not None
+    assert f"-of {leader}`, which changes no acknowledged result. " in advise(cluster)
+
+
+def test_absent_member_is_started_before_a_choice_that_may_lose_results():
+    cluster = make_cluster()
+    cluster.kill(3)
+    disagree(cluster)
+    assert advise(cluster).startswith("To continue, start node 3, with its previous code")
+    assert "--keep-results-of 1`, which first says what may be lost" in advise(cluster)
+
+
+@pytest.mark.parametrize(
+    ("feature", "text"), [(FEATURE, "always"), (FEATURE_CONFIRMATION, "only around deployments")]
+)
+def test_doctor_shows_the_setting_without_a_finding(feature, text):
+    (check,) = check_confirmation(documents(make_cluster(feature)))
+    assert check.summary.startswith(text)
+    assert not check.diagnostics
+
+
+def test_nodes_are_grouped_by_their_code():
+    nodes = [
+        {"node": node, "code": code, "part": "voter", "confirmation": {"reason": ""}}
+        for node, code in enumerate(("a" * 16, None, "a" * 16, "w"), 1)
+    ]
+    nodes[3]["part"] = "witness"
+    assert describe_code(nodes) == "aaaaaaaa on nodes 1, 3; unknown on node 2"
 
 
 def test_typed_result_that_looks_like_text_is_shown_as_its_number():

@@ -33,6 +33,7 @@ from paxos.formation.settings import NodeSettings, read_settings, resolve_data_p
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
+from paxos.operations.confirmation import check_confirmation
 from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
 from paxos.operations.dictionaries import check_dictionaries
 from paxos.operations.preflight import PreflightResult
@@ -259,6 +260,7 @@ async def _check_cluster(
         *(PreflightResult("note", f"{each.text}; {each.remedy}") for each in found if each.is_note),
         *_check_cluster_id(documents),
         *_check_archive(document),
+        *check_confirmation(documents),
         *await _check_sites(target, document),
         *check_stalls(documents),
         *check_slow_nodes(documents),

@@ -37,6 +37,7 @@ from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
+from paxos.operations.confirmation import describe_code
 from paxos.operations.diagnostics import (
     STUCK_NODE_HINT,
     Diagnostic,
@@ -84,9 +85,9 @@ def status(target: Target, check: bool) -> None:
     slot counts as decided if any responding replica reports it so. "snapshot" is the slot of the
     replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
     hash of the state). Members that joined after the cluster file was written are included.
-    The versions of typed and versioned state machines follow the table. For an edge, the table
-    shows its uplink, an upper bound on the staleness of its copy, and its pending writes and
-    sent commands.
+    A fingerprint of each node's code and the versions of your state machines follow the table. For
+    an edge, the table shows its uplink, an upper bound on the staleness of its copy, and its
+    pending writes and sent commands.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     They include the edge sites whose sent commands are held, as of their last reports.
@@ -160,6 +161,8 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
         return
     rows = [_node_row(node) for node in document["nodes"]]
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)
+    if code := describe_code(document["nodes"]):
+        print_line(f"code: {code}")
     for machine in machine_versions(document):
         print_line(str(machine))
     if document["archive"]:

@@ -28,11 +28,13 @@ from paxos.cli.member.options import (
 )
 from paxos.cli.member.progress import ProgressReporter
 from paxos.cli.options import Target, admin_options, validate_endpoint
-from paxos.cli.output import print_json, print_line
+from paxos.cli.output import print_json, print_line, warn
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.consensus.quorum import has_small_write_quorum
 from paxos.operations import membership_plans as plans
 from paxos.operations.changes import Changes, JoinRequest
+from paxos.operations.confirmation import SMALL_QUORUM_NOTE, always_confirms
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import QuorumChoice, quorums_text
 
@@ -62,7 +64,12 @@ def run_membership_change(
     reporter = ProgressReporter(target.json)
 
     async def work(cluster: LiveCluster) -> Configuration:
-        return await task(Changes(cluster, reporter, wait_s))
+        configuration = await task(Changes(cluster, reporter, wait_s))
+        if has_small_write_quorum(configuration.quorums) and not target.json:
+            statuses = (await cluster.ask_members()).values()
+            if always_confirms([each for each in statuses if not isinstance(each, str)]):
+                warn(SMALL_QUORUM_NOTE)
+        return configuration
 
     with reporter.display():
         configuration = run_admin_operation(target, work)
