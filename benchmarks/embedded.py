@@ -11,6 +11,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -56,15 +57,26 @@ async def find_leader(processes: ReplicaProcesses) -> int:
 
 
 @asynccontextmanager
-async def open_workers(system: str, directory: Path) -> AsyncIterator[ReplicaProcesses]:
-    """Run a new cluster of three processes."""
+async def open_workers(
+    system: str, directory: Path, release: Path | None = None
+) -> AsyncIterator[ReplicaProcesses]:
+    """Run a new cluster of three processes, with this tree or with an unpacked release."""
+    python = [sys.executable]
+    if release is not None:
+        python = ["env", f"PYTHONPATH={release}:{Path(__file__).parents[1]}", *python, "-P"]
     port = free_base_port(len(NODES))
     if system == OURS:
         machines = {"inventory": "benchmarks.support.inventory:machine"}
-        cluster.bootstrap_cluster(directory, replicas=len(NODES), machines=machines, base_port=port)
+        made = cluster.bootstrap_cluster(
+            directory, replicas=len(NODES), machines=machines, base_port=port
+        )
+        if release is not None:
+            program = "from paxos.core.config import FEATURE; print(FEATURE)"
+            level = await trio.run_process([*python, "-c", program], capture_stdout=True)
+            made.path.write_text(cluster.dump(replace(made, feature=int(level.stdout))))
 
     def command(node: int) -> list[str]:
-        worker = [sys.executable, "-m", "benchmarks.workers.embedded"]
+        worker = [*python, "-m", "benchmarks.workers.embedded"]
         return [*worker, system, str(directory), str(port), str(node)]
 
     async with replica_processes(command, directory, accepts_requests=True) as processes:
