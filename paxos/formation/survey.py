@@ -19,6 +19,7 @@ from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, Probe
 from paxos.formation.placement import Placement
 from paxos.formation.steps import Step, Wait
 from paxos.net.urls import address, format_url_errors
+from transports.resolver import DNS_FAILURE_TEXT
 
 CALL_EXPIRY_S = 10.0
 """How long a node remembers that it was probed. A caller that is still there probes much sooner."""
@@ -276,6 +277,12 @@ class Survey(ABC, Generic[View]):
         }
         if 2 * sum(each != _NO_ANSWER_YET for each in reasons.values()) < len(voters):
             return Wait(f"cluster {record.cluster} has no leader yet")
+        if any(DNS_FAILURE_TEXT in each for each in reasons.values()):
+            return Wait(
+                f"cluster {record.cluster} has no quorum that this node can reach"
+                f" ({format_url_errors(reasons)}). Check DNS on this host, and that the others run"
+                f" under these names.{self._foreign_cluster_fix()}{other_fix}"
+            )
         return Wait(
             f"cluster {record.cluster} has no quorum: {len(voters) - len(reasons)} of"
             f" {len(voters)} voters are running ({format_url_errors(reasons)})."
