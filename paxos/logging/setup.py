@@ -3,7 +3,7 @@
 This project's own programs call ``configure``. When a node is embedded, the library configures
 nothing: events use the application's structlog configuration if there is one, and otherwise go to
 the standard ``logging`` logger "paxos". If the application has no log handler, Python prints the
-errors and the reasons to wait to standard error, and other warnings are dropped.
+errors and warnings to standard error; see ``last_resort``.
 
 The core never logs. A line that cannot be written is dropped and counted, so a logging failure
 never stops a node.
@@ -22,6 +22,7 @@ import structlog
 
 from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
+from paxos.logging.last_resort import should_emit
 
 LogFormat = Literal["console", "json"]
 
@@ -159,7 +160,7 @@ def logger(**fields: object) -> NodeLog:
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
     # Not at import, because ``dictConfig`` disables every logger that exists when it is called.
     destination = logging.getLogger(_LOGGER_NAME)
-    destination.addFilter(_should_emit)
+    destination.addFilter(should_emit)
     stdlib_logger = structlog.wrap_logger(
         destination,
         processors=[structlog.stdlib.filter_by_level, _render_text],
@@ -169,17 +170,6 @@ def logger(**fields: object) -> NodeLog:
 
 
 _LOGGER_NAME = "paxos"
-
-
-def _should_emit(record: logging.LogRecord) -> bool:
-    """Keep warnings from Python's last-resort handler: an ordinary failover causes several.
-
-    The exceptions say why requests wait, since the program would otherwise stall without a word.
-    """
-    is_wait = str(record.msg).startswith(("waiting: ", "slow handover: ", "frequent handovers: "))
-    return (
-        record.levelno >= logging.ERROR or is_wait or logging.getLogger(_LOGGER_NAME).hasHandlers()
-    )
 
 
 def _render_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
