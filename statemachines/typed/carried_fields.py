@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from typing import Any, TypeVar, get_args, get_origin
 
@@ -28,7 +29,7 @@ def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S
     Fields are matched by their wire names, also in nested records, which become instances of the
     new classes. A record keeps its value even if the field's default has changed, and a new field
     gets its default. A dictionary of changed records is converted as by ``convert_each``, so do not
-    read it afterwards. You may assign any field of the result.
+    read it afterwards. Assign the new fields, and those in ``without``, to the result.
 
     Args:
         old: The old state.
@@ -51,7 +52,8 @@ def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S
         if (target := targets.get(path)) is None:
             raise _explain(f"the field {path} was removed or renamed")
         value, default = getattr(old, source.name), getattr(new, target.name)
-        before = unwrap_annotation(annotation_of_default(source.annotation, value))
+        old_default = source.default_factory() if callable(source.default_factory) else value
+        before = unwrap_annotation(annotation_of_default(source.annotation, old_default))
         after = unwrap_annotation(annotation_of_default(target.annotation, default))
         if before != after and _has_same_keys(before, after):
             forms = [form_of(get_args(each)[1], (), Decoding.STATE) for each in (before, after)]
@@ -60,9 +62,11 @@ def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S
                 value = type(default)(value)
         elif before != after:
             forms = [
-                form_of(before, (), Decoding.STATE, value),
+                form_of(before, (), Decoding.STATE, old_default),
                 form_of(after, (), Decoding.STATE, default),
             ]
+            if isinstance(old_default, defaultdict):  # the live field is a ``Table``
+                value = defaultdict(old_default.default_factory, value.items())
             value = _make_converter(forms, path, without)(value)
         object.__setattr__(new, target.name, value)
     result: S = new

@@ -129,3 +129,31 @@ def test_wrong_arguments_name_the_fix():
         typed.carry_over(cls(), cls, without="note")
     with pytest.raises(TypeError, match="the new class"):
         typed.carry_over(cls, cls())
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (("days", int | None, None), ("days", int, 30)),
+        (("fee", int, 0), ("fee", Decimal, Decimal(5))),
+        (("shared", bool, False), ("is_shared", bool, True)),
+    ],
+    ids=lambda each: each[0],
+)
+def test_value_at_its_old_default_is_not_replaced(before, after):
+    old, order = shop(before)
+    with pytest.raises(typed.StateError, match=f"orders.{before[0]}"):
+        typed.carry_over(old({1: order()}), shop(after)[0])
+
+
+def test_keys_that_become_equal_are_refused():
+    def stock(*fields):
+        key = make_dataclass("Key", fields, frozen=True)
+        return make_dataclass(
+            "Stock", [("counts", dict[key, int], field(default_factory=dict))]
+        ), key
+
+    old, key = stock(("name", str), ("size", str))
+    state = old({key("a", "S"): 1, key("a", "M"): 2})
+    with pytest.raises(typed.StateError, match="become equal"):
+        typed.carry_over(state, stock(("name", str))[0], without=["counts.size"])
