@@ -98,6 +98,7 @@ _BOOKKEEPING_PATTERN = re.compile(
 )
 _CACHE_TYPE = type(cache(abs))
 _CONTAINER_BUILDS = ("BUILD_LIST", "BUILD_SET", "BUILD_MAP", "BUILD_CONST_KEY_MAP")
+_CONTAINER_CALLS = ("loads", "sorted", "split", "splitlines", "findall", "copy", "deepcopy")
 _IMMUTABLE_TYPE_FLAG = 1 << 8  # ``Py_TPFLAGS_IMMUTABLETYPE``, which only a compiled class has
 
 
@@ -206,6 +207,7 @@ class _SharingWalk(CodeWalk[str]):
         closure = closure_of(code)
         return any(
             each.opname in _CONTAINER_BUILDS
+            or each.argval in _CONTAINER_CALLS
             or any(
                 self._may_create_mutable(value, visited)
                 for _, values in self._read_instruction(code, closure, instructions, at)

@@ -50,6 +50,7 @@ NESTED = "X = {'de': {'rate': 7, 'tiers': [{'min': 1}]}}"
 
 SHARING = {
     "cached buffer": (CACHED.format("", "io.StringIO()"), "X()", IN_ANSWER),
+    "cached document": (CACHED.format("", "json.loads('[]')"), "X()", IN_ANSWER),
     "cached table": (CACHED.format("", "{}"), "X()", IN_ANSWER),
     "cached helper's list": ("def f(): return []\n" + CACHED.format("", "f()"), "X()", IN_ANSWER),
     "cached use of a lock": (CACHED.format(" -> int", "locked()"), "X()", IN_HELPER),
