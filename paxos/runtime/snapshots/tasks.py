@@ -5,9 +5,7 @@ while disk writes lag behind the download. The replica makes all decisions about
 
 The tasks run outside the node's event loop iterations. An idle node therefore needs no extra
 iterations to finish a snapshot, and a busy node does not spend time on the snapshot in every
-iteration. Only one chunk is in flight, because several chunks would delay votes on the same
-connection. The chunk size adapts to the link: 256 KiB would delay a heartbeat by 2 s at 1 Mbit/s,
-while 8 KiB would be slow on loopback.
+iteration.
 """
 
 from __future__ import annotations
@@ -22,6 +20,7 @@ from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
 from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, SnapshotSaver
+from paxos.runtime.snapshots.window import CHUNKS_IN_FLIGHT_MAX
 
 if TYPE_CHECKING:
     from paxos.core.limits import Limits
@@ -30,12 +29,6 @@ if TYPE_CHECKING:
     from paxos.runtime.connections import ConnectionManager
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
-
-DEFERRED_CHUNKS_MAX = 16
-"""Maximum number of chunks held back while disk writes lag behind the download.
-
-Further chunks are dropped and requested again.
-"""
 
 
 class SnapshotTasks:
@@ -128,10 +121,10 @@ class SnapshotTasks:
 
     def defer_chunk(self, peer: Voter, chunk: SnapshotChunk) -> bool:
         """Hold back an incoming chunk if disk writes are lagging. Return True if they are."""
-        if not self._fetcher.is_backlog_full:
+        if not (self._fetcher.is_backlog_full or self.deferred_chunks):
             return False
-        # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
-        if len(self.deferred_chunks) < DEFERRED_CHUNKS_MAX:
+        # A chunk beyond the sender's window is dropped, and requested again.
+        if len(self.deferred_chunks) < CHUNKS_IN_FLIGHT_MAX:
             self.deferred_chunks.append((peer, chunk))
         return True
 

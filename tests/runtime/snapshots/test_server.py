@@ -11,13 +11,8 @@ import trio
 from paxos.core.events import Event, SnapshotSpoilt
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.snapshots import server
-from paxos.runtime.snapshots.server import (
-    CHUNK_MIN_BYTES,
-    INITIAL_CHUNK_BYTES,
-    Fetcher,
-    SnapshotServer,
-)
+from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
+from paxos.runtime.snapshots.window import CHUNK_MIN_BYTES, INITIAL_WINDOW_BYTES
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
 
@@ -102,7 +97,7 @@ async def test_chunk_size_grows_on_a_fast_connection() -> None:
     async with running_server(storage) as world:
         got, sizes = await world.fetch(PEER, name)
     assert got == data
-    assert sizes[0] == INITIAL_CHUNK_BYTES
+    assert sizes[:2] == [CHUNK_MIN_BYTES, INITIAL_WINDOW_BYTES]
     assert max(sizes) == CHUNK_MAX
 
 
@@ -136,7 +131,7 @@ async def test_slow_fetcher_does_not_block_the_others() -> None:
         assert got == data
         assert all(to != PEER for _, to, _ in world.sent)
         world.unsent[PEER] = 0
-        assert (await world.chunk(PEER)).data == data[:INITIAL_CHUNK_BYTES]
+        assert (await world.chunk(PEER)).data == data[:CHUNK_MIN_BYTES]
 
 
 async def test_request_for_a_missing_snapshot_gets_an_empty_chunk() -> None:
@@ -168,14 +163,22 @@ async def test_disconnected_fetchers_pending_requests_are_dropped() -> None:
         assert all(to != PEER for _, to, _ in world.sent)
 
 
-async def test_chunk_requests_over_the_limit_are_dropped() -> None:
+async def test_only_the_latest_unexpected_request_is_served() -> None:
     storage, name, _ = storage_with_snapshot()
     async with running_server(storage) as world:
-        for offset in range(2 * server.QUEUED_REQUESTS_MAX):
+        for offset in range(8):
             world.server.enqueue(PEER, name, offset)
-        world.server.enqueue(PEER, name, 0)
-        offsets = [(await world.chunk(PEER)).offset for _ in range(server.QUEUED_REQUESTS_MAX)]
-        assert offsets == list(range(server.QUEUED_REQUESTS_MAX))
-        with trio.move_on_after(1) as waited:
-            await world.chunk(PEER)
-        assert waited.cancelled_caught
+        await trio.sleep(1)
+        assert [chunk.offset for _, _, chunk in world.sent] == [7]
+
+
+async def test_server_sends_ahead_on_a_long_link_and_goes_back_after_a_loss() -> None:
+    storage, name, _ = storage_with_snapshot()
+    async with running_server(storage) as world:
+        offsets = []
+        for offset in (0, CHUNK_MIN_BYTES, CHUNK_MIN_BYTES):
+            world.server.enqueue(PEER, name, offset)
+            await trio.sleep(0.6)
+            offsets.append([chunk.offset // 1024 for _, _, chunk in world.sent])
+            world.sent.clear()
+    assert offsets == [[0], [2, 10, 18, 26], [2]]
