@@ -594,6 +594,22 @@ def test_catch_up_responses_grow_only_on_a_fast_link(response_s, counts):
         cluster.run(response_s)
 
 
+def test_catch_up_response_on_a_long_link_has_several_frames_that_are_sent_once():
+    cluster = Cluster()
+    leader = cluster.replicas[cluster.leader]
+    after = leader.learner.decided_through
+    for _ in range(12):
+        cluster.write(size=600_000)
+        cluster.settle()
+    leader.elector.shortest_round_trip_s = lambda _node: 0.21
+    counts = []
+    for received in range(12):  # the follower asks after each frame
+        cluster.messages.clear()
+        cluster.send(cluster.follower, cluster.leader, CatchUp(after + received))
+        counts.append(count(cluster.messages, Decided))
+    assert counts == [1, 4, 0, 0, 0, 5, 0, 0, 0, 0, 2, 0]
+
+
 # --- a follower's backlog ---
 
 

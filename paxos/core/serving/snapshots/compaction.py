@@ -17,6 +17,15 @@ from paxos.core.messages import SnapshotName
 PIN_TIMEOUT_S = 60.0
 """A peer that makes no progress for this many seconds no longer blocks compaction."""
 
+PINNED_INTERVALS_MAX = 32
+"""A pin stops blocking snapshots once the log has grown by this many snapshot intervals.
+
+That is at least four times the snapshot's size, so the peer is too slow ever to catch up.
+"""
+
+LAGGING_TAIL_FACTOR = 8
+"""For a connected peer that lags, ``kept_entries`` and ``kept_bytes`` are multiplied by this."""
+
 WRITE_AMPLIFICATION_MAX = 8
 """The most bytes of snapshot that are written per byte of log.
 
@@ -50,6 +59,8 @@ class CompactionScheduler:
         self._in_flight_snapshot_slot: Slot = 0
         self._next_snapshot_slot: Slot = 0
         self._next_snapshot_log_bytes = 0
+        self._saved_log_bytes = log_bytes  # when the latest snapshot became durable
+        self._interval_bytes = 0
         self._skipped_count = 0  # the snapshots that came due since the last one began
         self._pins: dict[Voter, tuple[Slot, float]] = {}  # snapshot slot and last request time
         self._schedule_next(self.covered_slot, log_bytes)
@@ -84,6 +95,8 @@ class CompactionScheduler:
             return False
         self._schedule_next(slot, log_bytes)
         self._skipped_count += 1
+        if log_bytes - self._saved_log_bytes > PINNED_INTERVALS_MAX * self._interval_bytes:
+            self._pins.clear()
         return self._can_start_snapshot()
 
     @property
@@ -115,6 +128,7 @@ class CompactionScheduler:
         latest = self.latest
         if latest is None or name.through > latest.through:
             self._snapshot_names = [*self._snapshot_names, name][-SNAPSHOT_RETENTION_COUNT:]
+            self._saved_log_bytes = log_bytes
             self._schedule_next(slot, log_bytes)
 
     def mark_covered(self, through: Slot) -> None:
@@ -142,8 +156,21 @@ class CompactionScheduler:
         interval_slots = self._limits.snapshot_entries
         while interval_bytes * WRITE_AMPLIFICATION_MAX < size:
             interval_bytes, interval_slots = 2 * interval_bytes, 2 * interval_slots
+        self._interval_bytes = interval_bytes
         self._next_snapshot_log_bytes = (log_bytes // interval_bytes + 1) * interval_bytes
         self._next_snapshot_slot = (slot // interval_slots + 1) * interval_slots
+
+    @property
+    def lagging_tail_limits(self) -> tuple[int, int]:
+        """The most entries and bytes below ``covered_slot`` that are kept for a connected peer.
+
+        A tail that is smaller than the snapshot is always the cheaper one to send.
+        """
+        size = self._snapshot_names[-1].size if self._snapshot_names else 0
+        return (
+            LAGGING_TAIL_FACTOR * self._limits.kept_entries,
+            max(LAGGING_TAIL_FACTOR * self._limits.kept_bytes, size),
+        )
 
     # --- snapshots that peers are fetching ---
 

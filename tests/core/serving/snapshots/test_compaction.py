@@ -17,6 +17,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 from paxos.core.serving.snapshots.compaction import (
     PIN_TIMEOUT_S,
+    PINNED_INTERVALS_MAX,
     CompactionScheduler,
     quorum_snapshot_slot,
 )
@@ -178,3 +179,17 @@ def test_next_snapshot_is_overdue_if_a_save_takes_two_intervals() -> None:
         assert not any(compaction.is_due(slot, 0) for slot in range(11, last + 1))
         compaction.on_save_ended()
         assert compaction.is_overdue is is_overdue
+
+
+def test_download_that_the_log_outgrows_stops_delaying_snapshots() -> None:
+    compaction = CompactionScheduler(LIMITS, name(10), 10_000)
+    compaction.pin(VOTERS[0], 10, at(0.0))
+    compaction.on_saved(name(20), 20, 20_000)
+    last = 21 + PINNED_INTERVALS_MAX
+    assert due(compaction, last, slot_bytes=1000, first=21) == [last]
+    assert compaction.lowest_pinned_slot(at(1.0)) is None
+
+
+def test_tail_for_a_lagging_peer_may_be_as_large_as_the_snapshot() -> None:
+    assert CompactionScheduler(LIMITS, name(10), 0).lagging_tail_limits == (80_000, 2**26)
+    assert CompactionScheduler(LIMITS, name(10, 2**30), 0).lagging_tail_limits == (80_000, 2**30)

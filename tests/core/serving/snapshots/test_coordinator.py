@@ -182,6 +182,38 @@ def run_until_fetching(world: SnapshotCluster, node: NodeId) -> NodeId:
 # --- saving and compaction ---
 
 
+def put_beside_a_stuck_follower(world: SnapshotCluster, count: int) -> None:
+    """Decide slots while the follower exchanges heartbeats, but gets no data."""
+    stuck = world.follower
+    for _ in range(count):
+        world.ask_for_one()
+        world.run(
+            0.03, lambda t: t.target != stuck or isinstance(t.message, Heartbeat | HeartbeatAnswer)
+        )
+
+
+def test_log_is_kept_for_a_lagging_follower_until_it_has_caught_up() -> None:
+    world = SnapshotCluster()
+    put_beside_a_stuck_follower(world, 22)
+    leader = world.replicas[world.leader]
+    assert leader.status(world.now).snapshot_through == 20
+    assert leader.acceptor.compacted_through < 7
+    world.run(2.0)
+    assert world.entries(world.follower) == world.entries(world.leader)
+    assert not world.run_effects(world.follower, StoreChunk)
+    assert leader.acceptor.compacted_through == 17
+
+
+def test_stuck_follower_delays_no_snapshot_and_keeps_a_bounded_log() -> None:
+    world = SnapshotCluster()
+    put_beside_a_stuck_follower(world, 35)
+    saved = [e.snapshot.head.through for e in world.run_effects(world.leader, SaveSnapshot)]
+    assert saved == [10, 20, 30]
+    assert world.replicas[world.leader].acceptor.compacted_through == 27
+    world.run(2.0)
+    assert world.entries(world.follower) == world.entries(world.leader)
+
+
 def test_all_nodes_snapshot_at_the_same_slots_and_then_compact() -> None:
     world = SnapshotCluster()
     world.put(25)
