@@ -22,7 +22,13 @@ PREFETCH_WORK_S: Final = 0.05
 PREFETCH_HOLD_S: Final = 0.2
 """How long a prefetched task may wait for a slot, before it is released for other workers."""
 
-_DURATION_S_MAX = 5 * SHORT_TASK_S  # a single long task must not end prefetching for long
+ROUND_TRIP_S_MAX: Final = 1.0
+"""The three limits above grow to 1, 2 and 4 round trips, counting a longer one as this.
+
+Otherwise a distant worker would wait a round trip for each task that is much shorter than that.
+"""
+
+_DURATION_MAX = 5.0  # a single long task must not end prefetching for long
 _SMOOTHING = 0.2
 
 
@@ -64,7 +70,21 @@ class Slots:
         self.queued: deque[tuple[Claim, float]] = deque()
         self.abandoned = 0
         self._prefetch_max = prefetch_max
-        self._duration_s = _DURATION_S_MAX  # a moving average
+        self._duration = _DURATION_MAX  # a moving average, in multiples of ``_short_task_s``
+        self._round_trips_s: deque[float] = deque(maxlen=8)  # of the latest exchanges
+
+    @property
+    def _short_task_s(self) -> float:
+        return max(SHORT_TASK_S, min(self._round_trips_s, default=0.0))
+
+    @property
+    def hold_s(self) -> float:
+        """How long a prefetched task may wait for a slot."""
+        return max(PREFETCH_HOLD_S, 4 * self._short_task_s)
+
+    def record_round_trip(self, seconds: float) -> None:
+        """Note how long an exchange has taken."""
+        self._round_trips_s.append(min(seconds, ROUND_TRIP_S_MAX))
 
     @property
     def used(self) -> int:
@@ -73,7 +93,8 @@ class Slots:
 
     def record_duration(self, seconds: float) -> None:
         """Note how long a task has taken."""
-        self._duration_s += _SMOOTHING * (min(seconds, _DURATION_S_MAX) - self._duration_s)
+        duration = min(seconds / self._short_task_s, _DURATION_MAX)
+        self._duration += _SMOOTHING * (duration - self._duration)
 
     def take_startable(self) -> Claim | None:
         """Return the next queued claim, if a slot is free or lent."""
@@ -85,15 +106,16 @@ class Slots:
         overdue = []
         while self.queued and self.queued[0][1] <= now:
             overdue.append(self.queued.popleft()[0])
-            self._duration_s = _DURATION_S_MAX
+            self._duration = _DURATION_MAX
         return overdue
 
     def wanted(self, free: int, limit: int) -> Wanted:
         """Return what to claim, with at most ``limit`` of each sort. ``free`` may be negative."""
         waiting = [run for run in reversed(self.running.values()) if run.awaited]
         prefetch = 0
-        if self._duration_s < SHORT_TASK_S and not waiting and not self.abandoned:
-            affordable = self.size * PREFETCH_WORK_S / max(self._duration_s, 1e-6)
+        if self._duration < 1 and not waiting and not self.abandoned:
+            work_s = max(PREFETCH_WORK_S, 2 * self._short_task_s)
+            affordable = self.size * work_s / max(self._duration * self._short_task_s, 1e-6)
             prefetch = min(int(affordable), self._prefetch_max, limit) + min(free, 0)
         lent = max(0, min(len(waiting) + min(free, 0), limit))
         awaited = [task_id for run in waiting for task_id in run.awaited] if lent else []

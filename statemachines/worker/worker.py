@@ -59,7 +59,7 @@ from statemachines.worker.handlers import (
 )
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import ReportSender, TaskReleased, report_fields
-from statemachines.worker.slots import PREFETCH_HOLD_S, RunningClaim, Slots
+from statemachines.worker.slots import RunningClaim, Slots
 
 SLOTS: Final = 64
 """The default number of concurrent tasks. The node's capacity limits them too."""
@@ -663,6 +663,7 @@ class TaskWorker:
         """Send one exchange, and return whether the task log has responded."""
         accepted: Sequence[bool] = [False] * len(reports)
         fields = [report_fields(report) for report in reports]
+        sent_at = trio.current_time()
         try:
             claims, accepted = await self._log.exchange(
                 self._node.name, self._registration, self._seen_token, fields, wanted
@@ -675,6 +676,7 @@ class TaskWorker:
         else:
             error = None
             self._connectivity.mark_connected()
+            self._slots.record_round_trip(trio.current_time() - sent_at)
             self._accept_claims(claims)
             if 0 < len(claims) < wanted.prefetch:
                 self._linger_until = trio.current_time() + LINGER_S
@@ -740,7 +742,7 @@ class TaskWorker:
             if not self._can_exchange:
                 self._start_task(claim)
             elif claim.token > self._seen_token:  # both an exchange and the watch may deliver it
-                self._slots.queued.append((claim, trio.current_time() + PREFETCH_HOLD_S))
+                self._slots.queued.append((claim, trio.current_time() + self._slots.hold_s))
             self._seen_token = max(self._seen_token, claim.token)
         self._start_queued()
 
