@@ -7,8 +7,9 @@ the state machine, the event loop and the network.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Literal, Protocol
+from typing import Literal, NamedTuple, Protocol
 
+from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 
 Level = Literal["linearizable", "session", "local"]
@@ -46,6 +47,26 @@ class UndoCapableClient(MachineClient, Protocol):
         A cancelled call waits briefly for the response, passes it to ``undo``, and submits the
         commands that ``undo`` returns.
         """
+
+
+class BatchOutcome(NamedTuple):
+    """What became of commands that were in flight together.
+
+    Attributes:
+        outcomes: For each, what ``execute`` would have returned or raised.
+        elapsed_s: How long they took, or 0 if the connection does not measure that.
+        timeout_s: How long they were allowed to take.
+    """
+
+    outcomes: list[tuple[int, bytes] | PaxosError]
+    elapsed_s: float = 0.0
+    timeout_s: float = 0.0
+
+
+class BatchingClient(MachineClient, Protocol):
+    """A connection that keeps several commands in flight, as the trio and asyncio clients do."""
+
+    async def _execute_batch(self, machine: str, commands: Sequence[bytes]) -> BatchOutcome: ...
 
 
 class PipelinedQueryClient(MachineClient, Protocol):

@@ -7,16 +7,19 @@ fields.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from numbers import Real
 from typing import Any, cast
 
 from msgpack import UnpackException, unpackb
 
 from paxos.codec.packer import packer
+from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestInvalid as RequestInvalid
 from statemachines.common.client import (
+    BatchingClient,
+    BatchOutcome,
     BoundedStalenessClient,
     Level,
     MachineClient,
@@ -115,6 +118,24 @@ class MachineCaller:
             return await self._client.execute(self._machine, command)
         except CommandFailed as failure:
             raise self._convert_error(failure) from None
+
+    async def execute_batch(self, commands: Sequence[bytes]) -> BatchOutcome:
+        """Apply commands in order, and in one round trip if the connection supports that."""
+        if hasattr(type(self._client), "_execute_batch"):  # see ``execute_or_undo``
+            batch = await cast(BatchingClient, self._client)._execute_batch(self._machine, commands)
+        else:
+            batch = BatchOutcome([])
+            for command in commands:
+                try:
+                    batch.outcomes.append(await self._client.execute(self._machine, command))
+                except PaxosError as error:
+                    batch.outcomes.append(error)
+        return batch._replace(
+            outcomes=[
+                self._convert_error(each) if isinstance(each, CommandFailed) else each
+                for each in batch.outcomes
+            ]
+        )
 
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
         """Like ``execute``, but undo a cancelled call if the connection supports that."""

@@ -22,6 +22,7 @@ from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import MachineCaller, request, response_staleness_s
 from statemachines.common.requests import RequestInvalid as RequestInvalid
+from statemachines.edge_config.bulk_import import BulkImport
 from statemachines.edge_config.format import (
     BYTES,
     DEFAULT_LIMITS,
@@ -311,7 +312,8 @@ class EdgeConfigClient:
         """Write many entries as a sequence of size-limited transactions.
 
         All entries are validated before the first is sent. The import is not atomic: after an
-        error, the earlier transactions remain applied. It is safe to repeat the import.
+        error, the earlier transactions remain applied, and so may later ones that were in flight.
+        The error's notes say which keys were written. It is safe to repeat the import.
 
         Args:
             entries: The entries to write, each key at most once.
@@ -320,15 +322,17 @@ class EdgeConfigClient:
         Raises:
             RequestInvalid: An entry is invalid, or there are no entries.
         """
-        commands = list(import_commands(entries, self._limits))
-        if not commands:
-            raise RequestInvalid("there is nothing to import")
-        written = 0
-        for count, command in commands:
-            slot, data = await self._caller.execute(command)
-            written += count
-            progress(written)
-        return ImportResult(written, len(commands), decode_transaction(data, slot).revision, slot)
+        bulk = BulkImport(entries, self._limits)
+        with bulk.annotating_errors():
+            return await self.run_import(bulk, progress)
+
+    async def run_import(self, bulk: BulkImport, progress: Callable[[int], object]) -> ImportResult:
+        """Like ``import_entries``, for a caller that reports the state of ``bulk`` itself.
+
+        :meta private:
+        """
+        await bulk.send(self._caller, progress)
+        return bulk.result
 
     async def get(
         self,

@@ -23,6 +23,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, value_text, warn
+from statemachines.edge_config.bulk_import import BulkImport
 from statemachines.edge_config.client import (
     ImportResult,
     KeyValue,
@@ -97,7 +98,7 @@ def import_(
     {"$base64": "..."}. The last two accept an optional "$content_type".
 
     The whole file is validated before anything is sent. A large import uses several transactions.
-    It is safe to repeat an import.
+    If one fails, the error says which keys were written. It is safe to repeat an import.
     """
     name = os.fspath(getattr(file, "name", ""))
     parsed = read_document(
@@ -116,13 +117,28 @@ def import_(
         _show_changes(target, machine, parsed.entries)
         return
 
+    bulk = BulkImport(parsed.entries, DEFAULT_LIMITS)
+
     async def execute() -> ImportResult:
         async with open_validating_store(target, machine) as store:
             with screen.progress_bar("importing", count, "keys") as progress:
-                return await store.import_entries(parsed.entries, progress)
+                return await store.run_import(bulk, progress)
 
-    with report_write_errors(target):
+    try:
         result = run(execute)
+    except CommandError as error:
+        fields = ("state", "entries", "first", "last")
+        ranges = [dict(zip(fields, each, strict=True)) for each in bulk.ranges()]
+        with report_write_errors(target, ranges=ranges):
+            if not bulk.may_have_written:
+                raise
+            # The usual message is about one request, so it may say that nothing was changed.
+            raise CommandError(
+                Exit(error.exit_code),
+                f"the import is incomplete: {error.__cause__ or error.message}",
+                *bulk.describe(),
+                "Keys are in the order of the file. It is safe to repeat the import.",
+            ) from error.__cause__
     report_change(
         target,
         "done",
