@@ -129,6 +129,7 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.restarts --page \
 			--release "$$(ls tests/golden/multipaxos-*.whl | sort -V | tail -n 1)" || status=$$?; \
+		$(BENCHED)/bin/python -m benchmarks.distance --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload --page && exit $$status
 
 .PHONY: docs
@@ -179,7 +180,7 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
-	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,secure,bench]'
+	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,s3,secure,bench]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev

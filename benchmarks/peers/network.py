@@ -99,6 +99,15 @@ class Network:
             for rule in rules:
                 _ip(f"rule delete {rule}")
 
+    def limit(self, mbit_per_s: float) -> None:
+        """Give the delayed packets Ethernet's size, and one rate limit for both directions."""
+        _ip(f"link set {DEVICE} mtu 1500 txqueuelen 10000")
+        # The bucket holds 10 ms of traffic, because timers are late on a busy machine.
+        bucket = f"burst {max(3000, round(mbit_per_s * 1250))} latency 100ms"
+        _ip(f"qdisc add dev {DEVICE} root tbf rate {mbit_per_s}mbit {bucket}", "tc")
+        # Or a connection would start with what TCP has learned about an undelayed one.
+        Path("/proc/sys/net/ipv4/tcp_no_metrics_save").write_text("1")
+
     def set_delay(self, delay_ms: int) -> None:
         """Change the delay inside ``delayed``."""
         self._delay_s.value = delay_ms / 1000
@@ -132,12 +141,12 @@ class Network:
                 os.write(self._device, held.popleft()[1])
 
 
-def _ip(arguments: str) -> None:
+def _ip(arguments: str, program: str = "ip") -> None:
     environment = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}
-    command = ["ip", *arguments.split()]
+    command = [program, *arguments.split()]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if result.returncode != 0:
-        raise ClusterFailed(f"ip {arguments}: {result.stderr.strip()}")
+        raise ClusterFailed(f"{program} {arguments}: {result.stderr.strip()}")
 
 
 def unavailable(check: str = "benchmarks.peers.network") -> str | None:

@@ -115,10 +115,19 @@ def tpcc_section(record: Record) -> str:
 
 def conduit_section(record: Record) -> str:
     """Return a table of the Conduit example, with a column for each case, and its conditions."""
+    return _cases_section(record, "articles")
+
+
+def distance_section(record: Record) -> str:
+    """Return the table of bulk transfers, with a column for each round trip, and its conditions."""
+    return _cases_section(record, "seconds, at a round trip of")
+
+
+def _cases_section(record: Record, corner: str) -> str:
     samples = record["samples"]
     rows = dict.fromkeys(row for figures in samples.values() for row in figures)
     cells = [[row, *(number(figure(samples, each, row), "") for each in samples)] for row in rows]
-    return f"{measured_on(record)}\n\n{table(['articles', *samples], cells)}"
+    return f"{measured_on(record)}\n\n{table([corner, *samples], cells)}"
 
 
 def large_state_section(record: Record) -> str:
@@ -290,6 +299,7 @@ def draw_wide_area(samples: Samples, path: Path) -> None:
 
 SECTIONS = {
     "conduit": conduit_section,
+    "distance": distance_section,
     "embedded": embedded_section,
     "large_state": large_state_section,
     "overload": overload_section,
