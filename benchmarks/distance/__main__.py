@@ -33,7 +33,7 @@ COPY_RATIO_MIN, IMPORT_DELAY_S_MAX = 0.5, 5.0
 
 
 def compare_with_targets(samples: Samples) -> Iterator[str]:
-    """Yield a line for each target that the run has measured."""
+    """Yield a line for each target that the run has measured, from the last row of its kind."""
     near, far = (
         {row.partition(",")[0]: seconds[0] for row, seconds in samples.get(name, {}).items()}
         for name in ("0 ms", "150 ms")
@@ -54,7 +54,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--round-trips", nargs="+", type=int, default=[0, 150, 600], metavar="MS")
     parser.add_argument("--parts", nargs="+", choices=list(PARTS), default=list(PARTS))
     parser.add_argument("--mbit", type=float, default=100, help="the link's rate per second")
-    parser.add_argument("--megabytes", type=int, default=100, help="the size of the state")
+    parser.add_argument(
+        "--megabytes",
+        type=int,
+        default=100,
+        help="the state for the targets; the survey uses a fifth",
+    )
     parser.add_argument("--keys", type=int, default=20_000, help="the size of the import")
     parser.add_argument("--directory", type=Path, help="where to put the data; not a tmpfs")
     parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
@@ -78,12 +83,15 @@ def main(arguments: Sequence[str] | None = None) -> None:
     samples: Samples = {}
     for round_trip_ms in options.round_trips:
         link = Link(links, round_trip_ms)
-        if "state" in options.parts:
-            with link.timing(f"TCP copy, {options.megabytes} MB"):
-                copy_over_tcp(options.megabytes * 10**6)
-        for part in options.parts:
+        runs = [(part, options.keys) for part in ("keys", "commands")]
+        runs.insert(0, ("state", max(2, options.megabytes // 5)))
+        if round_trip_ms == 150:  # at every distance, the whole state would double the run's time
+            runs += [(part, options.megabytes) for part in ("state", "etcd")]
+        for part, size in dict.fromkeys(run for run in runs if run[0] in options.parts):
+            if part == "state":
+                with link.timing(f"TCP copy, {size} MB"):
+                    copy_over_tcp(size * 10**6)
             with children("distance", options.directory) as owned:
-                size = options.megabytes if part in ("state", "etcd") else options.keys
                 PARTS[part](link, owned, size)
         samples[f"{round_trip_ms} ms"] = link.seconds
     record: Record = {

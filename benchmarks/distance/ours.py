@@ -67,7 +67,7 @@ def measure_state(link: Link, owned: Children, megabytes: int) -> None:
             wait_until(TIMEOUT_S, lambda: node.client.config.get(last_key, level="local"), last_key)
 
     time_learner(f"join, {megabytes} MB", key)
-    size = megabytes * 80_000  # by default, within ``kept_bytes``
+    size = min(megabytes, 8) * 10**6  # within ``kept_bytes``
     time_learner(f"restart and catch-up, {size / 1e6:g} MB of log", voter.fill("log", size))
 
 
