@@ -25,6 +25,7 @@ OTHER_SUBJECTS = {
         *("paxos/event_loops.py", "paxos/exception_groups.py", "statemachines/common"),
         *("paxos/loop_clock.py", "paxos/opener_context.py"),
     ),
+    "tests/corpus": (),  # none of these rotate
     "tests/deploy": ("examples/deploy",),
     "tests/development": ("paxos/peer_node.py", "paxos/refusals.py"),
     "tests/docs": (),  # each case has its page or example as a parameter

@@ -31,7 +31,9 @@ EXEMPT = {
     "tests.tasks.hostile_tasks": "task functions, which workers run as a user's code",
     "tests.jepsen_like.test_time_limit": "an endless loop is what the time limit must stop",
 }
-OLD_RELEASE_PROGRAMS = re.compile(r"tests\.(upgrade\.\w+_program|golden\.make\w*)")
+OLD_RELEASE_PROGRAMS = re.compile(
+    r"tests\.(upgrade\.\w+_program|golden\.make\w*|corpus\.programs\..+)"
+)
 """Standalone programs, which run under an old release and cannot rely on the helper."""
 DRAINING_CALLS = frozenset(
     {"_read", "anext", "decode_tick", "deliver", "drive", "poll", "receive_some", "recv", "wait"}
