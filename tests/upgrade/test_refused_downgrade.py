@@ -151,10 +151,10 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
             # The switch may cause a snapshot. The release opens its database before it
             # reads one, which marks it as in use and then as closed.
             refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
-            if (recorded, storage, has_compacted) == (release.V0_9, "sqlite", False):
-                assert "not a record: it begins with 6" in refusal  # the format of level 11
+            if recorded in release.SINCE_0_9 and (storage, has_compacted) == ("sqlite", False):
+                assert "not a record: it begins with 7" in refusal  # the format of level 12
             else:
-                assert "the version that wrote it" in refusal or "has format 4" in refusal
+                assert "the version that wrote it" in refusal or "has format 5" in refusal
             await rolling.step()
             await rolling.end_load()
 
