@@ -61,7 +61,7 @@ def test_every_invariant_has_a_mutant() -> None:
     }
     assert found == {
         f"I{number}" for number in INVARIANT_NAMES
-    } | edge_properties | formation_properties | {"unchanged results"}
+    } | edge_properties | formation_properties | {"unchanged results", "results wait"}
 
 
 @pytest.mark.nightly

@@ -60,6 +60,7 @@ def test_status_has_the_documented_fields() -> None:
         "formation": None,
         "archive": None,
         "policy": None,
+        "code": None,
         "is_edge": None,
         "edge": None,
     }
