@@ -32,6 +32,7 @@ from paxos.core.events import (
     AdminRequested,
     ClientGone,
     DeadlinePassed,
+    DiskFull,
     Event,
     PeerDisconnected,
     PeerWentBack,
@@ -201,6 +202,16 @@ def test_log_is_kept_for_a_lagging_follower_until_it_has_caught_up() -> None:
     world.run(2.0)
     assert world.entries(world.follower) == world.entries(world.leader)
     assert not world.run_effects(world.follower, StoreChunk)
+    assert leader.acceptor.compacted_through == 17
+
+
+def test_full_disk_releases_the_log_that_was_kept_for_a_lagging_follower() -> None:
+    world = SnapshotCluster()
+    put_beside_a_stuck_follower(world, 22)
+    leader, stuck = world.replicas[world.leader], world.follower
+    assert leader.acceptor.compacted_through < 7
+    world.handle(world.leader, DiskFull(True))
+    world.run(0.3, lambda t: t.target != stuck)
     assert leader.acceptor.compacted_through == 17
 
 
