@@ -106,6 +106,8 @@ class BulkImport:
                 transaction_command(conditions, self._parts[index], (), self._limits)
                 for index in indexes
             ]
+            for index in indexes:  # they stay so if the call is interrupted
+                self._states[index] = "unknown"
             batch = await caller.execute_batch(commands)
             if not self._record(indexes, batch, progress):
                 return False
@@ -121,6 +123,7 @@ class BulkImport:
         errors: list[PaxosError] = []
         counts = []
         for index, outcome in zip(indexes, batch.outcomes, strict=True):
+            self._states[index] = "not written"
             if isinstance(outcome, PaxosError):
                 errors.append(outcome)
                 if isinstance(outcome, OutcomeUnknown):

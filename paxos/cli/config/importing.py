@@ -126,6 +126,10 @@ def import_(
 
     try:
         result = run(execute)
+    except (KeyboardInterrupt, SystemExit):
+        for line in bulk.describe() if bulk.may_have_written else ():
+            warn(line)
+        raise
     except CommandError as error:
         fields = ("state", "entries", "first", "last")
         ranges = [dict(zip(fields, each, strict=True)) for each in bulk.ranges()]
