@@ -18,7 +18,10 @@ DNS_FAILURE_TEXT = "DNS lookup of"
 """Begins the reason of a connection error, so that advice can tell it from a lost node."""
 
 FRESH_ANSWER_WAIT_S = 0.5
-"""How long an attempt waits for a lookup if there is the outcome of an earlier one."""
+"""How long an attempt waits for a lookup if there is the outcome of a recent one."""
+
+RECENT_S = 30.0
+"""An older outcome is used only once the lookup has taken as long as an attempt may."""
 
 NEXT_ADDRESS_DELAY_S = 0.25
 """When to try a host's next address beside one that is silent, as RFC 8305 recommends."""
@@ -39,6 +42,7 @@ class _Host:
         self._addresses: list[str] = []
         self._error: Exception | None = None
         self._started_at = 0.0
+        self._recent_until = float("-inf")
         self._finished: trio.Event | None = None  # None between lookups
 
     async def resolve(self, timeout_s: float) -> list[str]:
@@ -46,7 +50,7 @@ class _Host:
             finished = self._finished = trio.Event()
             self._started_at = trio.current_time()
             trio.lowlevel.spawn_system_task(self._look_up, finished)
-        wait_s = FRESH_ANSWER_WAIT_S if self._addresses or self._error else timeout_s
+        wait_s = FRESH_ANSWER_WAIT_S if self._started_at < self._recent_until else timeout_s
         with trio.move_on_at(self._started_at + wait_s):
             await finished.wait()
         if self._addresses:
@@ -71,6 +75,7 @@ class _Host:
             self._addresses = list(filter(None, chain(*zip_longest(*families.values()))))
         finally:
             self._finished = None
+            self._recent_until = trio.current_time() + RECENT_S
             finished.set()
 
 

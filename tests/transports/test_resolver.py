@@ -52,6 +52,16 @@ def test_address_follows_a_move_and_outlasts_an_outage_but_not_its_name(dns, aut
     trio.run(scenario, clock=autojump_clock)
 
 
+def test_old_answer_does_not_overtake_a_slow_lookup(dns, autojump_clock):
+    async def scenario():
+        await resolver.resolve("a.test", 3)
+        await trio.sleep(3600)
+        dns.delay_s, dns.answer = 2, "127.0.0.2"
+        assert await resolver.resolve("a.test", 3) == ["127.0.0.2"]
+
+    trio.run(scenario, clock=autojump_clock)
+
+
 def test_silent_and_refusing_addresses_are_passed_over(monkeypatch, autojump_clock):
     async def open_stream(address, port):
         if address == "silent":
