@@ -65,7 +65,7 @@ def run_membership_change(
 
     async def work(cluster: LiveCluster) -> Configuration:
         configuration = await task(Changes(cluster, reporter, wait_s))
-        if has_small_write_quorum(configuration.quorums) and not target.json:
+        if has_small_write_quorum(configuration.quorums):
             statuses = (await cluster.ask_members()).values()
             if always_confirms([each for each in statuses if not isinstance(each, str)]):
                 warn(SMALL_QUORUM_NOTE)
