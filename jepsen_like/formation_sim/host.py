@@ -12,7 +12,7 @@ from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount
 from jepsen_like.outcome import Violation
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.core.config import Configuration
+from paxos.core.config import FEATURE, Configuration
 from paxos.core.ids import Voter
 from paxos.formation.directory import NodeDirectory
 from paxos.formation.member_rules import MemberRules
@@ -24,7 +24,7 @@ from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.rollback_detection import WentBack
 
-_DEFAULT_CLUSTER_FILE = ClusterFile(CLUSTER_FILE_PATH, "", (), DEFAULT_MACHINES)
+_DEFAULT_CLUSTER_FILE = ClusterFile(CLUSTER_FILE_PATH, "", (), DEFAULT_MACHINES, feature=FEATURE)
 _TLS = TlsSettings("ca.pem", "node.pem")
 
 

@@ -23,6 +23,7 @@ from paxos.archive.settings import CLUSTER_ID_PATTERN, parse_archive
 from paxos.archive.store import open_store
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
 from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.core.config import FEATURE
 from paxos.core.ids import Slot
 from paxos.core.limits import Limits
 from paxos.core.snapshot import Snapshot
@@ -155,7 +156,9 @@ def source_of(cluster: ArchivedCluster, catalog: Sequence[ArchivedCluster]) -> S
 
 def default_cluster_file(cluster: str) -> ClusterFile:
     """Return the settings to assume for a cluster whose own are unknown."""
-    return ClusterFile(Path(FILE_NAME), cluster, (NodeEntry(1, "", "", 1),), DEFAULT_MACHINES)
+    return ClusterFile(
+        Path(FILE_NAME), cluster, (NodeEntry(1, "", "", 1),), DEFAULT_MACHINES, feature=FEATURE
+    )
 
 
 def _open_backup(path: Path) -> Source:

@@ -12,7 +12,14 @@ from typing import Any, Literal, NamedTuple
 
 import transports
 from paxos.cluster.lineage import Lineage, Origin
-from paxos.core.config import ALPHA, FEATURE, Configuration, Configurations, Member, Part
+from paxos.core.config import (
+    ALPHA,
+    FEATURE_CONFIRMATION,
+    Configuration,
+    Configurations,
+    Member,
+    Part,
+)
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId, Voter
@@ -157,7 +164,8 @@ class ClusterFile:
         serving: The options of each node's runtime.
         machines: ``module:Class`` of each state machine, by name.
         storage: The storage back end. "memory" is only for ``paxos.memory_cluster``.
-        feature: The feature level of the initial configuration.
+        feature: The feature level of the initial configuration. The default is 11 in every release,
+            because a program that builds this object must describe the same log after an upgrade.
         joined: Nodes added later, sorted by ID: the node that owns this file, and peers that it can
             contact.
         tls: The certificate locations, or None if the cluster does not use TLS.
@@ -175,7 +183,7 @@ class ClusterFile:
     timing: Timing = field(default_factory=Timing)
     serving: NodeOptions = field(default_factory=NodeOptions)
     storage: StorageKind | Literal["memory"] = "segments"
-    feature: int = FEATURE
+    feature: int = FEATURE_CONFIRMATION
     joined: tuple[NodeEntry, ...] = ()
     tls: TlsSettings | None = None
     origin: Origin | None = None

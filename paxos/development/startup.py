@@ -12,7 +12,7 @@ from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
 from paxos.cluster.machines import DEFAULT_MACHINES, MachineClaim
 from paxos.cluster.startup import check_determinism
 from paxos.codec.snapshot import SnapshotInvalid, encode
-from paxos.core.config import Governing
+from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import summarize_error
@@ -85,6 +85,7 @@ async def run_in_development(
             (entry,),
             options.classes(recorded),
             storage="memory",
+            feature=FEATURE,
         )
         file = override(file)
         await check_determinism(file, _NODE, machines)

@@ -26,7 +26,7 @@ def three_nodes() -> ClusterFile:
     nodes = tuple(
         NodeEntry(n, f"tcp://127.0.0.1:{7000 + n}", f"node-{n}", 100 + n) for n in (1, 2, 3)
     )
-    return ClusterFile(PATH, CLUSTER, nodes, MACHINES)
+    return ClusterFile(PATH, CLUSTER, nodes, MACHINES, feature=FEATURE)
 
 
 def joined_node(node: int = 5) -> NodeEntry:
@@ -378,3 +378,7 @@ def test_bootstrap_rejects_too_many_replicas(tmp_path: Path) -> None:
 def test_unknown_node_error_lists_the_valid_ids() -> None:
     with pytest.raises(ClusterFileInvalid, match="no node 4; the file has nodes 1 to 3"):
         three_nodes().voter(4)
+
+
+def test_object_that_a_program_builds_keeps_the_level_of_release_0_10():
+    assert ClusterFile(PATH, CLUSTER, (), MACHINES).feature == 11
