@@ -26,13 +26,14 @@ from paxos.core.acl import NOT_ALLOWED
 from paxos.core.client.events import Failed, Outcome, Refused, Unknown
 from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
+from paxos.core.serving.confirmation.gate import DISAGREEMENT_TEXT
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, Stamp
 from paxos.edge import send_gate
 from paxos.edge.conflicts import RULES
 from paxos.edge.disk_budget import DiskUsage
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.edge.send_gate import SendGate
-from paxos.errors import OutcomeUnknown, RequestForbidden
+from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.common.send_format import (
     PREFIX,
     Kind,
@@ -232,6 +233,8 @@ class _CloudClient:
         if machine == SHOP:
             if error := self._edge.cloud.shop_error:
                 raise CommandFailed(error)
+            if self._edge.run.rng.random() < 0.05:
+                raise RequestRefused(f"{DISAGREEMENT_TEXT} a command")
             self._edge.mark_read_from = self._restores
             await trio.sleep(self._edge.run.rng.choice([0.05, 0.05, 3]))  # the mark may move
         return answer
