@@ -24,6 +24,9 @@ pytestmark = [
 NOISE = 0.001
 """How much two counts of the same code may differ: trio orders equal deadlines by address."""
 
+ALLOWANCES = {"0.10.0": 0.003}
+"""Accepted growth over a release. Since 0.10.0, the executor stores its current command."""
+
 SLOWDOWN = """
 def _apply_slowly(*arguments, apply=Machine.apply):
     for _ in range(15):
@@ -57,11 +60,11 @@ def describe(writers, before, after):
     )
 
 
-def find_regressions(released, costs):
+def find_regressions(released, costs, allowance=0):
     return [
         describe(writers, before, costs[writers])
         for writers, before in released.items()
-        if costs[writers].total() > before.total() * (1 + NOISE)
+        if costs[writers].total() > before.total() * (1 + NOISE + allowance)
     ]
 
 
@@ -81,7 +84,7 @@ def test_embedded_typed_write_costs_no_more_than_in_the_latest_release(released,
     costs = measure(ROOT, mode)
     for writers, before in released.items():
         print(f"{mode},", describe(writers, before, costs[writers]))
-    assert not find_regressions(released, costs)
+    assert not find_regressions(released, costs, ALLOWANCES.get(release.LATEST.version, 0))
 
 
 def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, mode, tmp_path):
