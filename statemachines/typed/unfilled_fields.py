@@ -48,7 +48,12 @@ def describe_unfilled_fields(
             filled.add(path)
     empty = {path: default for path, default in defaults.items() if path not in filled}
     fields = _walk_state(old, items_max) if empty else ()
-    lost = {p: None for p, _, value in fields if p in empty and _is_data(value, empty[p])}
+    lost = {
+        path: None
+        for path, default, value in fields
+        if path in empty
+        and (default != empty[path] if value is _OMITTED else _is_data(value, empty[path]))
+    }
     return [
         f"{new.layout.cls.__qualname__}{path} had data, and the migration to version {version}"
         " leaves it at its default. Unless that is intended, copy it, or use typed.carry_over"

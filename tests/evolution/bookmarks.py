@@ -10,6 +10,7 @@ class Link:
     url: str
     note: str = ""
     is_shared: bool = True
+    __removed_fields__ = ("icon",)
 
 
 @dataclass
@@ -28,6 +29,8 @@ class Add(typed.Command[App, int]):
         app.last_id += 1
         record = Link if at.version >= 2 else LinkV1
         app.links[app.last_id] = record(self.url, note="new")
+        if at.version == 1:
+            app.links[app.last_id].icon = "moon"
         app.visits[self.url] = 1
         return app.last_id
 

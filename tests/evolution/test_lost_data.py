@@ -42,9 +42,7 @@ def deployed(tmp_path):
 
 
 def forget(old, at):
-    return App(
-        {key: Link(each.url, is_shared=False) for key, each in old.links.items()}, old.visits
-    )
+    return App({key: Link(each.url) for key, each in old.links.items()}, old.visits)
 
 
 def test_carry_over_keeps_counters_indexes_and_the_value_of_an_old_default(deployed):
@@ -60,6 +58,7 @@ def test_replay_check_and_rehearsal_name_forgotten_fields(deployed, caplog):
         report = check_replay(deployed.data, {"app": version_2(forget)})
     assert sorted(each.split()[0] for each in report.warnings) == [
         "App.last_id",
+        "App.links[].is_shared",
         "App.links[].note",
     ]
     with deployed.open(lambda: version_2(forget)):
