@@ -1,6 +1,6 @@
 """Writes per second at an embedded leader and follower, in turns with an earlier release.
 
-    python -m benchmarks.regression tests/golden/multipaxos-0.9.0-py3-none-any.whl
+    python -m benchmarks.regression tests/golden/multipaxos-0.10.0-py3-none-any.whl
 
 Each round bootstraps two clusters of three processes on loopback, each at the highest feature level
 of its code. They take short turns, because the speed of a shared host can halve within seconds.
