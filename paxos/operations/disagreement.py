@@ -19,7 +19,9 @@ def read_statuses(documents: Iterable[Mapping[str, Any]]) -> dict[NodeId, Confir
     statuses = {}
     for document in documents:
         if fields := document.get("confirmation"):
-            status = ConfirmationStatus(*(fields[name] for name in ConfirmationStatus._fields))
+            status = ConfirmationStatus(
+                **{name: fields[name] for name in ConfirmationStatus._fields if name in fields}
+            )
             confirmed, position = (
                 StateDigest(fields[name]["slot"], bytes.fromhex(fields[name]["digest"]))
                 for name in ("confirmed", "position")
@@ -45,6 +47,14 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
             return "; ".join(facts + losses), (
                 "The majority serves. Keep a copy of that node's directory, which has the only"
                 " record of those results, and replace the node; see docs/deployments.md."
+            )
+        if len(codes := {n.get("code") for n in nodes if n["node"] in statuses}) == 1 and all(
+            codes
+        ):
+            return "; ".join(facts), (
+                f"The majority serves; no write is lost. Run `paxos snapshot` to let"
+                f" {_name(outvoted)} rejoin. All nodes have the same code, so look for"
+                " nondeterminism, or for a setting that differs."
             )
         return "; ".join(facts), (
             f"The majority serves; no write is lost. Restart {_name(outvoted)} with the code of"
@@ -193,12 +203,40 @@ def _find_contenders(
 ) -> list[NodeId]:
     """Return the nodes whose other results could get a majority, as when a partition ends."""
     voter_sets = [{each.node for each in configuration.voters}, *map(set, chosen.former_voters)]
+    silent = _find_silent_voters(configuration, statuses)
     return [
         node
         for node, each in statuses.items()
         if each.standing != "outvoted"
         and each.position != chosen.position
-        and any(2 * len(voters.difference(each.opponents)) > len(voters) for voters in voter_sets)
+        and any(
+            2 * len(voters.difference(each.opponents, silent)) > len(voters)
+            for voters in voter_sets
+        )
+    ]
+
+
+def _find_silent_voters(
+    configuration: Configuration, statuses: Mapping[NodeId, ConfirmationStatus]
+) -> list[NodeId]:
+    """Return the outvoted nodes that cannot vote again, unless they are restarted.
+
+    Such a node rejoins only with a confirmed snapshot of later results than its own, or echoes
+    while it lacks the snapshot of an earlier choice.
+    """
+    stateful = {each.node for each in configuration.members if each.part is not Part.WITNESS}
+    if stateful - statuses.keys() or not all(
+        each.snapshot_slots and each.position.slot > each.confirmed.slot
+        for each in statuses.values()
+    ):
+        return []  # some node may have such a snapshot, or may yet take one
+    slots = [slot for each in statuses.values() for slot in each.snapshot_slots]
+    return [
+        node
+        for node, each in statuses.items()
+        if each.standing == "outvoted"
+        and each.snapshot_slots[0] >= each.epoch
+        and not any(each.through < slot <= each.confirmed.slot for slot in slots)
     ]
 
 

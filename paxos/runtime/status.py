@@ -253,4 +253,5 @@ def _confirmation_fields(status: ConfirmationStatus) -> dict[str, Any]:
         "opponents": list(status.opponents),
         "former_voters": [list(each) for each in status.former_voters],
         "former_members": list(status.former_members),
+        "snapshot_slots": list(status.snapshot_slots),
     }
