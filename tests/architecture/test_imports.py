@@ -73,7 +73,7 @@ BOUNDARIES = (
         value_types=(
             *(f"datetime.{name}" for name in ("UTC", "datetime", "timedelta")),
             *("random.Random", "uuid.UUID"),
-            "threading.get_ident",  # logs name the command that a thread is running
+            "_thread.get_ident",  # logs name the command that a thread is running
         ),
     ),
     ImportBoundary(
