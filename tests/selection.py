@@ -30,7 +30,12 @@ OTHER_SUBJECTS = {
     "tests/development": ("paxos/peer_node.py", "paxos/refusals.py"),
     "tests/docs": (),  # each case has its page or example as a parameter
     "tests/edge": ("statemachines/edge_config", "statemachines/config_copy"),
-    "tests/embedding": ("paxos/service.py", "paxos/blocking.py", "paxos/typed.py"),
+    "tests/embedding": (
+        "paxos/service.py",
+        "paxos/blocking.py",
+        "paxos/typed.py",
+        "paxos/_name_clash.py",
+    ),
     "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/evolution.md"),
     "tests/formation": ("paxos/peer_node.py", "jepsen_like/formation_sim"),
     "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),

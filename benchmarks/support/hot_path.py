@@ -27,6 +27,7 @@ from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Voter
 from paxos.core.limits import DEFAULT_LIMITS, Limits
 from paxos.core.messages import Accepted, OpenSession, Submit
 from paxos.core.replica import Replica
+from paxos.core.serving.policy import Policy
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.net.poller import Poller
@@ -282,6 +283,8 @@ def _no_transport(url: str) -> NoReturn:
 
 def elect(nodes: Sequence[SteppedNode]) -> None:
     """Elect the first node, and let all see that results need no confirmation."""
+    for node in nodes:  # as after ``--confirm deployments``: the scripted peers send no results
+        node.replica.executor._sessions.policy = Policy()
     while not nodes[0].replica.proposer.leading:
         _run_to_deadline(nodes[0], nodes)
     for node in nodes:

@@ -4,13 +4,12 @@ import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
-from functools import partial
 
 import pytest
 
 import paxos
 from paxos import typed
-from paxos.cluster import ClusterFile, bootstrap_cluster
+from paxos.cluster import bootstrap_cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.config import FEATURE_MACHINE_LIMITS
 from paxos.operations import disaster_recovery
@@ -24,8 +23,7 @@ LONG = "x" * 500
 
 @pytest.fixture(params=["segments", "sqlite"])
 def file(request, tmp_path, monkeypatch):
-    older_cluster = partial(ClusterFile, feature=FEATURE_MACHINE_LIMITS - 1)
-    monkeypatch.setattr("paxos.cluster.bootstrap.ClusterFile", older_cluster)
+    monkeypatch.setattr("paxos.cluster.bootstrap.FEATURE", FEATURE_MACHINE_LIMITS - 1)
     port = free_base_port(1)
     return bootstrap_cluster(
         tmp_path / "c", replicas=1, machines=DEFAULT_MACHINES, storage=request.param, base_port=port

@@ -109,7 +109,7 @@ def test_two_changes_within_one_window_survive_a_restart(snapshot: bool) -> None
     if snapshot:
         cluster.send_admin(leader, TakeSnapshot(3))
         assert cluster.snapshots[leader][0].through == 19
-        assert cluster.compacted_through[leader] == 17
+        assert cluster.compacted_through[leader] == 16  # where the silent voters are
     else:  # what a node knows decided is durable with its next write at the latest
         cluster.handle(leader, Received(cluster.identity[OLD[0]], Settle(19)))
     cluster.sync(leader)

@@ -286,14 +286,12 @@ def test_long_query_gets_one_object_for_each_record_that_it_could_compare(shops)
     assert shops[0].read(compare) == repr(([999, 999, 1000], True))
 
 
-def test_change_by_a_query_fails_a_lookup_or_a_scan_and_is_discarded(shops):
+def test_change_by_a_query_fails_a_short_lookup_and_is_always_discarded(shops):
     replica = shops[0]
     with pytest.raises(typed.StateError, match="only by a command"):
         replica.read(lambda s: s.by_date.find(limit=2)[0].tags.append("changed"))
-    with pytest.raises(typed.StateError, match="only by a command"):
-        replica.read(lambda s: [each.tags.append("changed") for each in s.orders.values()])
-    with pytest.raises(typed.StateError, match="only by a command"):
-        replica.read(lambda s: [each.tags.append("changed") for each in s.by_date.find(limit=50)])
+    replica.read(lambda s: [each.tags.append("changed") for each in s.orders.values()])
+    replica.read(lambda s: [each.tags.append("changed") for each in s.by_date.find(limit=50)])
     assert replica.read(lambda s: any("changed" in o.tags for o in s.orders.values())) == "False"
 
 
