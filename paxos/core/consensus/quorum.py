@@ -121,7 +121,11 @@ QuorumSystem = Quorums | QuorumSets
 
 def has_small_write_quorum(quorums: QuorumSystem) -> bool:
     """Whether fewer voters than a majority can decide a write."""
-    size = quorums.phase2 if isinstance(quorums, Quorums) else min(map(len, quorums.phase2_sets))
+    size = (
+        quorums.phase2
+        if isinstance(quorums, Quorums)
+        else min(len(each) for each in quorums.phase2_sets)
+    )
     return 2 * size <= len(quorums.voters)
 
 
