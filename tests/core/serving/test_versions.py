@@ -38,6 +38,7 @@ from paxos.core.serving.divergence.detector import DIGEST_NOT_COMPUTED
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import REJECTED_PLACEHOLDER
 from paxos.core.serving.version_activation import RECHECK_INTERVAL_S, SCHEMA_CACHE_SIZE
+from paxos.core.serving.versions import describe_skipped_migration
 from paxos.core.state_machine import CRASH_PREFIX, migrate_to_newest
 from paxos.testing.stepped import WITNESS_ROLES
 from tests.core.consensus.membership_helpers import change, member_roles, request_change
@@ -541,3 +542,7 @@ def test_only_the_latest_snapshot_digests_are_kept():
     digests = fleet.replicas[1].executor.snapshot_digests
     assert digests.get(1) is None
     assert digests.get(fleet.replicas[1].snapshots.latest.through) is not None
+
+
+def test_report_of_a_skipped_migration_names_its_machine_and_version():
+    assert "state machine shop to version 2 will never run" in describe_skipped_migration("shop", 2)
