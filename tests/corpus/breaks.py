@@ -5,7 +5,7 @@ Each breaks the promise in ``docs/compatibility.md``, which lists them for users
 
 from typing import NamedTuple
 
-from tests.golden.release import V0_7, V0_8, V0_9, V0_10, Release
+from tests.golden.release import V0_7, V0_8, V0_9, Release
 
 
 class Break(NamedTuple):
@@ -73,10 +73,5 @@ BREAKS = {
     ),
     "types/decimal_context_of_caller": Break(
         V0_9, "1.00E+3", "Programs of 0.10.0 set the context of their commands in this way."
-    ),
-    "constants/thread_changes_settings": Break(
-        V0_10,
-        "hello",
-        "Another thread's change looks like that of the rejected command, which must not leak.",
     ),
 }

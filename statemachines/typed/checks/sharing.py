@@ -44,7 +44,7 @@ from statemachines.typed.checks.code_walk import (
     package_of,
     unwrap,
 )
-from statemachines.typed.checks.nested_tables import find_read_values
+from statemachines.typed.checks.escapes import Use, find_read_values
 from statemachines.typed.values.identity import identity
 from statemachines.typed.values.names import is_frozen, is_record
 
@@ -341,7 +341,7 @@ def _resolve(
     if is_task(value) and use.opname in ATTRIBUTE_LOADS and use.argval in ("enqueue", "options"):
         return name, []
     last = instructions[name.count(".")]
-    if (values := find_read_values(value, function, last.argval, last.positions)) is not None:
+    if (values := find_read_values(Use(value, function, last.argval, last.positions))) is not None:
         return name, values
     if type(value) in (dict, list, set) and _only_reads(load, rest):
         return name, [*value, *value.values()] if type(value) is dict else [*value]
