@@ -30,6 +30,8 @@ def preload(url: str) -> None:
     """Import what a node imports lazily. Running a node here would leave threads behind."""
     for name in subprocess.check_output([sys.executable, "-c", LIST_MODULES, url]).split():
         import_module(name.decode())
+    # A new cluster first listens for an old one at its URL, which is half of a program's time.
+    sys.modules["paxos.formation.rules"].CALL_WINDOW_S = 0
     gc.freeze()
 
 

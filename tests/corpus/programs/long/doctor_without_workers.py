@@ -16,7 +16,7 @@ def resize() -> None:
 
 with paxos.blocking.open_node(data="data") as node:
     node.client.tasks.submit(resize)
-    time.sleep(40)
+    time.sleep(40)  # a task counts as waiting only after 30 s
     command = ["paxos", "doctor", "--endpoints", os.environ["PAXOS_URL"]]
     print(subprocess.run(command, stdout=sys.stderr).returncode)
 
