@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar
@@ -23,6 +24,7 @@ from paxos.formation.records import record_from_file
 from paxos.formation.rules import ArchiveCheck
 from paxos.logging.setup import logger
 from paxos.operations.bootstrap import BootstrapPlan, create_restored_log
+from paxos.runtime.heap import trim_heap
 
 T = TypeVar("T")
 
@@ -35,6 +37,12 @@ RETRY_INTERVAL_S = 5.0
 
 async def _in_thread(function: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(function, abandon_on_cancel=True)
+
+
+def _free_replayed_state() -> None:
+    """Make room for the node's own copy. That state has cycles, and is in a thread's arena."""
+    gc.collect()
+    trim_heap()
 
 
 async def watch_archive(location: str, check: ArchiveCheck) -> None:
@@ -109,6 +117,7 @@ async def restore_node(
     try:
         # The thread that writes must end before the directory is unlocked.
         file = await trio.to_thread.run_sync(await _in_thread(replay))
+        await _in_thread(_free_replayed_state)
         if not placement.admits(file.lineage):
             raise HistoryUnavailable(
                 f"at these URLs, it would not replace cluster {placement.cluster}: unset"

@@ -274,6 +274,15 @@ class CandidateRules(Survey[None]):
         if latest is not None and (member := self._find_own_member(latest.members)) is not None:
             return Install(member, latest.members)
         leader = self._find_leader()
+        voters = tuple(
+            each for each in (latest.members if latest else record.founders) if each.part
+        )
+        if leader is None and self._archive.restore and record.origin and len(voters) == 1:
+            reason = self._down_reason(voters[0]) or "is starting"
+            return Wait(
+                f"cluster {record.cluster} was restored, and {voters[0].url} does not serve it yet"
+                f" ({reason}). A large state takes a while to load; see that node's log"
+            )
         if leader is None:
             return self._wait_for_leader(latest, _RESTORE_FIX if self._archive.restore else "")
         url, view = leader

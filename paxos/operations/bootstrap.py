@@ -334,8 +334,10 @@ def _initial_parts(
         machines = {name: plan.makers[name]() for name in cluster.machines}
     remaining, versions = sorted(machines), VersionRegistry(machines)
     old_parts = _inherited_parts(state, plan, cluster)
+    # A node's own limits. If its leader added them later, peers would download a second snapshot.
+    limits = {} if plan.makers is None else versions.configured_limits
     for section, parts in groupby(
-        _register_machine_names(old_parts, machines), key=attrgetter("section")
+        _register_machine_names(old_parts, machines, limits), key=attrgetter("section")
     ):
         while (
             section not in (SESSIONS_SECTION, ACCESS, VERSIONS_SECTION)
@@ -358,9 +360,9 @@ def _initial_parts(
 
 
 def _register_machine_names(
-    parts: Iterator[SnapshotPart], names: Iterable[str]
+    parts: Iterator[SnapshotPart], names: Iterable[str], limits: Mapping[str, bytes]
 ) -> Iterator[SnapshotPart]:
-    """Yield a snapshot's parts, with ``names`` added to its roster."""
+    """Yield a snapshot's parts, with ``names`` added to its roster, and its limits replaced."""
     versions, chunks = VersionRegistry({}), []
     for part in parts:
         if part.section == VERSIONS_SECTION:
@@ -373,7 +375,7 @@ def _register_machine_names(
     versions.restore(chunks)
     previous = versions.active.get(roster.ROSTER_NAME)
     names = {*names, *(roster.decode_roster(previous.entry) if previous else ())}
-    versions.active[roster.ROSTER_NAME] = ActiveVersion(roster.make_entry(0, names), 0)
+    versions.active[roster.ROSTER_NAME] = ActiveVersion(roster.make_entry(0, names, limits), 0)
     yield from (SnapshotPart(VERSIONS_SECTION, chunk) for chunk in versions.capture())
     yield from parts
 

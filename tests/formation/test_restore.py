@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import shutil
+import weakref
 from contextlib import suppress
+from typing import ClassVar
 
 import pytest
 
@@ -65,6 +68,8 @@ def test_empty_nodes_restore_once_and_the_setting_can_stay(hosts: Deployment, ar
     hosts.start("abc")
     second, _ = hosts.healthy("abc")
     assert get(hosts, "a") == "first"
+    assert "snapshot_started" not in hosts.log("a")  # the peers would download that one too
+    assert [hosts.log(name).count("snapshot_fetched") for name in "bc"] == [1, 1]
     assert {load(hosts.root / n / "cluster.toml").lineage.line for n in "abc"} == {(first, second)}
     assert "set PAXOS_CLUSTER" in hosts.run("d", "status", status=4)
     put_and_archive(hosts, "b", "second")
@@ -350,3 +355,42 @@ def test_nodes_of_a_cluster_file_exit_when_they_meet_their_successor(hosts: Depl
     start("a")
     assert hosts.exit_status("a") == 2
     assert "is retired" in hosts.log("a")
+
+
+class Cyclic:
+    """Like a typed machine, it is freed only by the garbage collector."""
+
+    loaded: ClassVar = weakref.WeakSet()
+    copies_max = 0
+
+    def __init__(self):
+        self.cycle = self
+
+    def apply(self, command, at):
+        self.restore(())
+        return b""
+
+    def query(self, question):
+        return b""
+
+    def snapshot(self):
+        return [b"state"] * (self in self.loaded)
+
+    def restore(self, chunks):
+        self.loaded.add(self)
+        Cyclic.copies_max = max(Cyclic.copies_max, len(self.loaded))
+
+
+def test_restore_frees_the_replayed_state_before_the_node_loads_it(hosts, archive, request):
+    options = {"url": hosts.urls["a"], "archive": archive, "machines": {"m": Cyclic}}
+    with paxos.blocking.open_node(data=hosts.root / "old", builtins=True, **options) as node:
+        node.client.submit("m", b"")
+        hosts.until(lambda: node.status()["archive"]["lag_s"] == 0 and list_clusters(archive))
+    Cyclic.loaded.clear()
+    Cyclic.copies_max = 0
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    with paxos.blocking.open_node(
+        data=hosts.root / "new", builtins=True, restore="latest", **options
+    ):
+        assert Cyclic.copies_max == 1

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from paxos.cluster.lineage import Origin
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.formation import messages
@@ -120,6 +121,19 @@ def test_node_bound_to_a_cluster_without_quorum_says_why_it_does_not_restore(res
     reason = rules.decide(0.0).reason
     assert "has no quorum" in reason
     assert ("move every data directory aside" in reason) == bool(restore)
+
+
+def test_node_gives_no_advice_to_start_again_while_a_peer_loads_the_restored_state():
+    origin = Origin("d" * 32, 7, (), True, 0, (), "d" * 32)
+    record = replace(RECORD, founders=configuration("a").members, origin=origin)
+    me, check = Candidate(1000, record), ArchiveCheck("latest")
+    rules = CandidateRules(
+        placement("b", "abc"), me, BOOT, 0.0, settings={}, rng=Random(0), archive=check
+    )
+    rules.record_response(url("a"), rules.epoch, "connection refused")
+    reason = rules.decide(0.0).reason
+    assert f"{url('a')} does not serve it yet (connection refused)" in reason
+    assert "aside" not in reason and "paxos recover" not in reason
 
 
 def test_founder_listens_first_and_waits_while_its_old_cluster_calls():
