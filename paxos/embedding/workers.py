@@ -59,6 +59,11 @@ class Member(NamedTuple):
     code: str
     id: str
 
+    @property
+    def pid(self) -> str:
+        """The process ID."""
+        return self.id.partition("-")[0]
+
 
 class Serving(NamedTuple):
     """A replica that has started."""
@@ -126,6 +131,13 @@ class WorkerFiles:
         """Return the code of ``first_member``, or "" if there is none."""
         return member.code if (member := self.first_member()) else ""
 
+    def find_outdated_processes(self) -> list[str]:
+        """Return the process IDs of the oldest server, if a later one waits with other code."""
+        members = [each for each in self._list_members() if self._is_held(_member_name(each))]
+        oldest = [each for each in members if each.server == members[0].server]
+        is_outdated = any(each not in oldest and each.code != oldest[0].code for each in members)
+        return [each.pid for each in oldest if is_outdated]
+
     def _list_members(self) -> list[Member]:
         members = []
         for name in self._list(_MEMBER):
@@ -144,7 +156,7 @@ class WorkerFiles:
             keys = sorted(k for k in {*digests, *theirs} if digests.get(k) != theirs.get(k))
             if keys and self._is_held(name):
                 raise ConfigurationInvalid(
-                    f"process {member.id.partition('-')[0]} shares {self._directory} with another"
+                    f"process {member.pid} shares {self._directory} with another"
                     f" value for {' and '.join(keys)}. Give every worker the same settings. To"
                     " change one, stop all workers first: a reload is not enough. For another"
                     " replica, use another directory"

@@ -220,6 +220,23 @@ def test_process_outside_the_server_deploys_nothing_while_a_worker_runs(open_wor
 
 
 @pytest.mark.slow
+def test_doctor_names_the_process_that_keeps_old_code_running(open_worker, options, monkeypatch):
+    def is_named():
+        result = run_paxos("doctor", env={"PAXOS_DATA": str(options["data"])})
+        assert "replicas" in result.stdout
+        return f"process {os.getpid()} hosts the replica" in result.stderr
+
+    first = open_worker()
+    assert not is_named()
+    monkeypatch.setattr(os, "getppid", lambda: 4711)
+    later = open_worker(machines={"m": newer_machine})
+    assert is_named()
+    first.close()
+    wait_until(lambda: later.is_leader)
+    assert not is_named()
+
+
+@pytest.mark.slow
 def test_older_workers_continue_if_newer_code_is_refused(open_worker):
     host = open_worker()
     assert submit(host, Add()) == 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,7 @@ from paxos.cluster.credentials import credentials_of
 from paxos.cluster.tuning import NODE_KEYS, VARIABLE_KEYS, describe_settings, read_tuning
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
+from paxos.embedding.workers import HOST_LOCK, WorkerFiles
 from paxos.formation.settings import NodeSettings, read_settings, resolve_data_path
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
@@ -77,6 +79,7 @@ def doctor(target: Target) -> None:
     checks: list[PreflightResult] = []
     if target.file is not None:
         checks += [*_check_logs(target.file, responses), *_check_host(target.file, responses)]
+        checks += _check_shared_replica(target.file.path.parent)
     options = click.get_current_context().params
     is_local = not (options["endpoints"] or options["config_file"])
     if is_local:
@@ -132,6 +135,21 @@ def _check_logs(
     for node in _current_nodes(cluster, responses):
         if node not in serving and (directory := cluster.data_directory(node)).is_dir():
             yield from check_commands(node, directory)
+
+
+def _check_shared_replica(directory: Path) -> Iterator[PreflightResult]:
+    """Name the processes that keep old code running. A deployment may be about to end them."""
+    if not os.access(directory / HOST_LOCK, os.R_OK | os.W_OK):
+        return
+    with closing(WorkerFiles(directory)) as files:
+        pids = ", ".join(files.find_outdated_processes())
+    if pids:
+        text = f"process {pids} hosts the replica, so the code of a later server has no effect"
+        warn(
+            text,
+            hint="If that code is newer, restart this process; see docs/web-servers.md.",
+        )
+        yield PreflightResult("note", text)
 
 
 def _format_verdict(check: PreflightResult) -> str:

@@ -8,8 +8,9 @@ from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
 from paxos.operations.diagnostics import diagnose
-from paxos.operations.status import cluster_document
+from paxos.operations.status import NodeResponse, cluster_document
 from tests.cli.cluster.node_statuses import answer, silent
+from transports.resolver import DNS_FAILURE_TEXT
 
 
 @pytest.mark.parametrize(
@@ -32,6 +33,17 @@ def test_lost_quorum_comes_first_and_rules_out_membership_changes(roles, phases,
     assert ("paxos recover" in found[0].remedy) == lacks_quorum
     for advice in ("replaces lost data", "member replace", "member remove"):
         assert any(advice in each.remedy for each in found) != lacks_quorum
+
+
+def test_failed_name_lookups_are_not_taken_for_lost_data():
+    quorums = Quorums(frozenset(Voter(node, node) for node in (1, 2, 3)), 2, 2)
+    responses = [answer(1, 7, 7, "follower")]
+    responses += [NodeResponse("tcp://a:1", n, None, f"{DNS_FAILURE_TEXT} 'a'") for n in (2, 3)]
+    fields = configuration_fields(Governing(1, Configuration(1, quorums)))
+    responses[0].document["configuration"] = fields
+    remedies = [each.remedy for each in diagnose(cluster_document(None, responses), responses)]
+    assert all("check DNS" in each for each in remedies[:3])
+    assert not any("paxos recover" in each or "paxos member" in each for each in remedies)
 
 
 @pytest.mark.parametrize("is_held", [True, False])
