@@ -23,7 +23,7 @@ OTHER_SUBJECTS = {
     "tests/client": (
         *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
         *("paxos/event_loops.py", "paxos/exception_groups.py", "statemachines/common"),
-        *("paxos/loop_clock.py", "paxos/opener_context.py"),
+        *("paxos/loop_clock.py", "paxos/opener_context.py", "paxos/platforms.py"),
     ),
     "tests/corpus": (),  # none of these rotate
     "tests/deploy": ("examples/deploy",),

@@ -15,9 +15,23 @@ _SERVER_MODULES = ("paxos.cli.cluster.serve", "paxos.cli.cluster.edge", "paxos.c
 def load_command(location: str) -> click.Command:
     """Import and return the command at ``module:attribute``."""
     module, _, attribute = location.partition(":")
-    command = getattr(_import_command(module), attribute)
+    try:
+        command = getattr(_import_command(module), attribute)
+    except Exception:
+        _explain_unsupported_system()
+        raise
     assert isinstance(command, click.Command)
     return command
+
+
+def _explain_unsupported_system() -> None:
+    from paxos.cli.exits import CommandError, Exit
+    from paxos.platforms import PlatformUnsupported, check_operating_system
+
+    try:
+        check_operating_system()
+    except PlatformUnsupported as error:
+        raise CommandError(Exit.USAGE, str(error)) from None
 
 
 def _import_command(module: str) -> ModuleType:

@@ -175,7 +175,10 @@ def load_machine(name: str, location: str) -> StateMachine:
             f"{label}: no module {error.name!r}; install it, or put its directory on PYTHONPATH"
         ) from error
     except AttributeError as error:
-        raise MachineInvalid(f"{label}: {error}; check the spelling of the class") from error
+        hint = "check the spelling of the class"
+        if module_name in ("statemachines", "transports"):
+            hint = f"that is a package of multipaxos, so rename your {module_name}.py"
+        raise MachineInvalid(f"{label}: {error}; {hint}") from error
     except Exception as error:
         # Application code can raise any exception on import or construction.
         raise MachineInvalid(

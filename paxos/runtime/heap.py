@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import ctypes
 
+from paxos.platforms import check_operating_system
+
+check_operating_system()  # this is the first import of every node that would fail on Windows
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 

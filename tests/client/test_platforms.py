@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import selectors
+import subprocess
 import sys
 from types import SimpleNamespace
 from typing import Any
@@ -38,3 +39,28 @@ def test_unsupported_platform_error_lists_the_supported_systems(
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
     with pytest.raises(paxos.ConfigurationInvalid, match="On Windows, use WSL"):
         run(None, lambda module: module.open_client("tcp://127.0.0.1:7001"))
+
+
+AS_ON_WINDOWS = """
+import asyncio, click, ctypes, structlog, sys, trio
+sys.platform, ctypes.CDLL = "win32", None
+sys.modules.update(fcntl=None, resource=None)
+import paxos, paxos.cli
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "call",
+    [
+        "paxos.open_node(data='data')",
+        "paxos.blocking.open_local()",
+        "paxos.open_edge",
+        "paxos.cli.main(['serve'])",
+        "paxos.cli.main(['status'])",
+    ],
+)
+def test_every_entry_point_names_windows(call, tmp_path):
+    command = [sys.executable, "-c", AS_ON_WINDOWS + call]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode and "On Windows, use WSL" in done.stderr.splitlines()[-1]

@@ -1,4 +1,4 @@
-"""Checks for environments in which the client cannot run, with an error that names the cause."""
+"""Checks for environments in which the library cannot run, with an error that names the cause."""
 
 from __future__ import annotations
 
@@ -29,6 +29,11 @@ def check_platform() -> None:
         )
     if _awaits_uwsgi_fork():
         _report_uwsgi_fork()
+    check_operating_system()
+
+
+def check_operating_system() -> None:
+    """Raise ``PlatformUnsupported`` on Windows, and on any other system without epoll or kqueue."""
     # The poller waits on the selector's own descriptor, which only epoll and kqueue have.
     if sys.platform == "win32" or not hasattr(selectors.DefaultSelector, "fileno"):
         raise PlatformUnsupported(
