@@ -203,7 +203,8 @@ def _find_contenders(
 ) -> list[NodeId]:
     """Return the nodes whose other results could get a majority, as when a partition ends."""
     voter_sets = [{each.node for each in configuration.voters}, *map(set, chosen.former_voters)]
-    silent = _find_silent_voters(configuration, statuses)
+    # An outvoted node still repeats its last vote, which may be for a rival.
+    silent = set(_find_silent_voters(configuration, statuses)).intersection(chosen.supporters)
     return [
         node
         for node, each in statuses.items()
@@ -230,13 +231,15 @@ def _find_silent_voters(
         for each in statuses.values()
     ):
         return []  # some node may have such a snapshot, or may yet take one
-    slots = [slot for each in statuses.values() for slot in each.snapshot_slots]
+    saved = max(slot for each in statuses.values() for slot in each.snapshot_slots[:2])
+    captured = [each.snapshot_slots[2] for each in statuses.values()]  # saved only if confirmed
     return [
         node
         for node, each in statuses.items()
         if each.standing == "outvoted"
         and each.snapshot_slots[0] >= each.epoch
-        and not any(each.through < slot <= each.confirmed.slot for slot in slots)
+        and saved <= each.through
+        and not any(each.through < slot <= each.confirmed.slot for slot in captured)
     ]
 
 
