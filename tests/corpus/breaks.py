@@ -5,7 +5,7 @@ Each breaks the promise in ``docs/compatibility.md``, which lists them for users
 
 from typing import NamedTuple
 
-from tests.golden.release import V0_7, V0_8, V0_9, Release
+from tests.golden.release import V0_7, V0_8, V0_9, V0_10, Release
 
 
 class Break(NamedTuple):
@@ -73,5 +73,10 @@ BREAKS = {
     ),
     "types/decimal_context_of_caller": Break(
         V0_9, "1.00E+3", "Programs of 0.10.0 set the context of their commands in this way."
+    ),
+    "constants/thread_changes_passed_settings": Break(
+        V0_10,
+        "hello",
+        "The library might have made that change, and a rejected command's change must not leak.",
     ),
 }

@@ -11,10 +11,12 @@ import builtins
 import copy
 import dataclasses
 import json
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from inspect import getattr_static
+from itertools import count
 from logging import Logger
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from statemachines.typed.checks.code_walk import closure_of, codes_of
@@ -29,13 +31,16 @@ ITEMS_MAX = 20_000
 _MUTABLE_TYPES = frozenset({dict, list, set})
 _CONTAINER_TYPES = _MUTABLE_TYPES | {tuple}
 _READING_FUNCTIONS = (
-    *(len, bool, str, repr, print, any, all, copy.deepcopy, dataclasses.asdict, json.dumps),
+    *(len, bool, str, repr, print, any, all, isinstance, str.join, str.format),
+    *(copy.deepcopy, dataclasses.asdict, json.dumps),
+    *(logging.debug, logging.info, logging.warning, logging.error),
     *(Logger.debug, Logger.info, Logger.warning, Logger.error),
 )
 _COPYING_FUNCTIONS = (dict, list, set, frozenset, tuple, sorted, enumerate, sum, min, max)
 """Their result holds at most the items of their only positional argument."""
 
-_DEPTH_MAX = 6  # of variables and calls
+_VARIABLES_MAX = 24
+"""A use is followed through this many variables and parameters. That also ends a recursion."""
 
 
 class Use(NamedTuple):
@@ -56,7 +61,7 @@ class Use(NamedTuple):
 
 def find_escapes(use: Use, methods: Sequence[FunctionType] = ()) -> Iterable[Any]:
     """Return the outermost parts of a value that escape. ``self`` may have any of ``methods``."""
-    flow = _Flow(use.function, methods, [])
+    flow = _Flow(use.function, methods, count())
     # If a deployment has replaced the source file, the position no longer matches.
     node = flow.find(use.name, use.span)
     return flow.from_expression(node, [use.value]) if node else [use.value]
@@ -81,11 +86,11 @@ class _Flow:
     """Follows values through one function, whatever the scope. The methods yield what escapes."""
 
     def __init__(
-        self, function: FunctionType, methods: Sequence[FunctionType], path: list[object]
+        self, function: FunctionType, methods: Sequence[FunctionType], steps: Iterator[int]
     ) -> None:
         self._function = function
         self._methods = methods
-        self._path = path  # the variables that lead here
+        self._steps = steps
         tree = None if function.__code__.co_name == "<lambda>" else parse_function(function)
         nodes = ast.walk(tree) if tree else ()
         self._parents = {child: node for node in nodes for child in ast.iter_child_nodes(node)}
@@ -116,10 +121,18 @@ class _Flow:
                 yield from self._from_target(target, values)
             case ast.BoolOp() | ast.IfExp():
                 yield from self.from_expression(parent, values)
-            case ast.Compare() | ast.If() | ast.UnaryOp(ast.Not()) | ast.FormattedValue():
+            case (
+                ast.Compare()
+                | ast.If()
+                | ast.Assert()
+                | ast.UnaryOp(ast.Not())
+                | ast.FormattedValue()
+            ):
                 pass
             case ast.Call(_, arguments) if node in arguments:
                 yield from self._from_argument(parent, arguments.index(node), values)
+            case ast.keyword(str(name)) if isinstance(call := self._parents[parent], ast.Call):
+                yield from self._from_argument(call, name, values)
             case ast.Attribute(_, _, ast.Load()):
                 yield from self._from_field(parent, records)
                 yield from self._from_method(parent, tables)
@@ -161,28 +174,31 @@ class _Flow:
             return _items_of(tables)
         return () if node.attr in ("index", "count") else tables
 
-    def _from_argument(self, call: ast.Call, index: int, values: list[Any]) -> Iterable[Any]:
+    def _from_argument(self, call: Any, key: int | str, values: list[Any]) -> Iterable[Any]:
+        """Follow the argument with this index or keyword."""
         called = self._resolve(call.func)
         if any(called is each for each in _READING_FUNCTIONS):
             return ()
-        if len(call.args) == 1 and any(called is each for each in _COPYING_FUNCTIONS):
+        if (key, len(call.args)) == (0, 1) and any(called is each for each in _COPYING_FUNCTIONS):
             return _items_of(values)
         if any(isinstance(each, ast.Starred) for each in call.args):
             return values
         name = getattr(call.func, "attr", "")
+        if not name or type(self._resolve(call.func.value)) is ModuleType:
+            return self._from_parameter(called, key, values)
         methods = [each for each in self._methods if each.__name__ == name]
-        match call.func:
-            case ast.Name():
-                return self._from_parameter(called, index, values)
-            case ast.Attribute(ast.Name("self")) if methods:
-                if all(each.__code__.co_varnames[:1] == ("self",) for each in methods):
-                    return [v for m in methods for v in self._from_parameter(m, index + 1, values)]
-            case ast.Attribute(_, "get") if index == 1 and self._methods and not methods:
-                return self.from_expression(call, values)  # the default of a dictionary
+        if (name, key) == ("get", 1) and self._methods and not methods:
+            return self.from_expression(call, values)  # the default of a dictionary
+        receivers = {each.__code__.co_varnames[:1] for each in methods}
+        if getattr(call.func.value, "id", "") == "self" and receivers == {("self",)}:
+            key = key + 1 if isinstance(key, int) else key
+            return [v for each in methods for v in self._from_parameter(each, key, values)]
         return values
 
     def _resolve(self, node: ast.expr) -> Any:
         """Return the value of a name such as ``json.dumps``, or None if it is not known."""
+        if isinstance(node, ast.Constant):
+            return node.value
         if isinstance(node, ast.Attribute):
             return getattr_static(self._resolve(node.value), node.attr, None)
         name, function = getattr(node, "id", ""), self._function
@@ -191,11 +207,15 @@ class _Flow:
         scopes = closure_of(function), function.__globals__, vars(builtins)
         return next((each[name] for each in scopes if name in each), None)
 
-    def _from_parameter(self, function: Any, index: int, values: list[Any]) -> Iterable[Any]:
-        if type(function) is not FunctionType or index >= function.__code__.co_argcount:
+    def _from_parameter(self, function: Any, key: int | str, values: list[Any]) -> Iterable[Any]:
+        if type(function) is not FunctionType:
             return values
-        parameter = ast.Name(function.__code__.co_varnames[index])
-        return _Flow(function, self._methods, self._path)._from_target(parameter, values)
+        code = function.__code__
+        names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        name = names[key] if isinstance(key, int) and key < code.co_argcount else str(key)
+        if name not in names:
+            return values
+        return _Flow(function, self._methods, self._steps)._from_target(ast.Name(name), values)
 
     def _from_target(self, target: ast.expr, values: list[Any]) -> Iterator[Any]:
         match target:
@@ -204,19 +224,15 @@ class _Flow:
             ):
                 for n, part in enumerate(parts):
                     yield from self._from_target(part, [each[n] for each in values])
-            case ast.Name(name) if self._can_follow(name):
-                self._path.append((self._function, name))
+            case ast.Name() if self._can_follow_variable():
                 for node in self._loads_of(target):
                     yield from self.from_expression(node, values)
-                self._path.pop()
             case _:
                 yield from values
 
-    def _can_follow(self, variable: str) -> bool:
-        is_new = (self._function, variable) not in self._path and len(self._path) < _DEPTH_MAX
-        names = self._function.__code__.co_names
-        is_hidden = "super" in names or "locals" in names
-        return is_new and bool(self._parents) and not is_hidden
+    def _can_follow_variable(self) -> bool:
+        is_visible = {"super", "locals"}.isdisjoint(self._function.__code__.co_names)
+        return is_visible and bool(self._parents) and next(self._steps) < _VARIABLES_MAX
 
     def _loads_of(self, target: ast.Name) -> list[ast.Name]:
         """Return the uses of a variable, but those after its block has assigned it again."""
