@@ -281,7 +281,8 @@ class CandidateRules(Survey[None]):
             reason = self._down_reason(voters[0]) or "is starting"
             return Wait(
                 f"cluster {record.cluster} was restored, and {voters[0].url} does not serve it yet"
-                f" ({reason}). A large state takes a while to load; see that node's log"
+                f" ({reason}). A large state takes a while to load; see that node's log."
+                " If its disk is lost, restore again as in docs/recovery.md"
             )
         if leader is None:
             return self._wait_for_leader(latest, _RESTORE_FIX if self._archive.restore else "")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ctypes
+import sys
 
 from paxos.platforms import check_operating_system
 
-check_operating_system()  # this is the first import of every node that would fail on Windows
+if sys.platform == "win32":  # this is the first of a node's imports that would fail there
+    check_operating_system()
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from paxos.net import handshake
@@ -108,6 +109,19 @@ def test_full_send_buffer_drops_sends_atomically() -> None:
         assert await deaf.hear() == b"room again"
 
     run_on_network(test)
+
+
+def test_peer_that_stays_unreachable_is_reported_once(monkeypatch) -> None:
+    monkeypatch.setattr(connections, "OUTAGE_REPORT_S", 10)
+
+    async def test(world: Network) -> None:
+        await world.node(2)
+        for seconds, count in [(9, 0), (30, 1)]:
+            await elapse(seconds)
+            assert [each.get("code") for each in logs].count("peer_still_unreachable") == count
+
+    with capture_logs() as logs:
+        run_on_network(test)
 
 
 def test_peers_reconnect_promptly_after_a_partition_heals() -> None:
