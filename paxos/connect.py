@@ -25,6 +25,7 @@ from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
+from paxos.development_defaults import default_urls
 from paxos.event_loops import asyncio_compatible
 from paxos.event_loops import in_trio as in_trio
 from paxos.net.urls import address
@@ -154,7 +155,7 @@ def target_from_environment(cluster: str) -> tuple[Target, str]:
                 " they may be different clusters: unset the wrong variable, or pass the target"
             )
         return file, cluster
-    if not urls:
+    if not (urls := urls or default_urls()):
         raise ConfigurationInvalid(
             "no cluster specified: pass the URLs of the replicas, like tcp://127.0.0.1:7001, or set"
             " PAXOS_PEERS to them"

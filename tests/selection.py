@@ -27,7 +27,11 @@ OTHER_SUBJECTS = {
     ),
     "tests/corpus": (),  # none of these rotate
     "tests/deploy": ("examples/deploy",),
-    "tests/development": ("paxos/peer_node.py", "paxos/refusals.py"),
+    "tests/development": (
+        "paxos/peer_node.py",
+        "paxos/refusals.py",
+        "paxos/development_defaults.py",
+    ),
     "tests/docs": (),  # each case has its page or example as a parameter
     "tests/edge": ("statemachines/edge_config", "statemachines/config_copy"),
     "tests/embedding": (

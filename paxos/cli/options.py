@@ -307,6 +307,7 @@ def resolve_target(
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
+    from paxos.development_defaults import default_urls
     from paxos.formation.settings import resolve_data_path
     from paxos.net.urls import address
 
@@ -326,7 +327,7 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
             return target
         # The file of a directory that was moved or copied has the URLs of another deployment.
         return replace(target, endpoints=tuple(map(file.member_url, urls)), urls={})
-    if not urls:
+    if not (urls := urls or tuple(default_urls())):
         raise click.UsageError(
             "no cluster specified: set PAXOS_PEERS to the URLs of the replicas, or give --endpoints"
             f" URL,...; for a cluster file, give --config FILE or set {CONFIG_ENV_VAR} to the"

@@ -5,6 +5,7 @@
 | ``development``    | the stamp, which keeps every other kind of node out             |
 | ``state.snapshot`` | the state after the last acknowledged write                     |
 | ``aside-N``        | a state that could not be kept, as a development directory too  |
+| ``.gitignore``     | keeps all of it out of git                                      |
 
 It has no log and no ``cluster.toml``, so no command can take it for a member of a cluster. Other
 entries, such as the locks of the workers, are left alone.
@@ -12,9 +13,9 @@ entries, such as the locks of the workers, are left alone.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from itertools import count
 from pathlib import Path
 
 from paxos.cluster import FILE_NAME
@@ -26,14 +27,18 @@ from paxos.storage.disk import (
     LOCK_NAME,
     LOST_AND_FOUND,
     TEMPORARY_SUFFIX,
-    create_private_file,
-    flush_and_fsync,
+    fsync_directory,
     write_atomically,
 )
 
 STAMP_FILE = "development"
 STATE_FILE = "state.snapshot"
 
+CURRENT = "."
+"""The place of the current state, as opposed to ``aside-N``."""
+
+_ASIDE_PATTERN = re.compile(r"aside-([1-9][0-9]*)")
+_IGNORE_FILE = ".gitignore"
 _STAMP_TEXT = "This directory belongs to a multipaxos node in development mode.\n"
 
 
@@ -71,18 +76,20 @@ class DevelopmentDirectory:
                 " (PAXOS_DEV)"
             )
 
-    def read_state(self) -> bytes | None:
+    def read_state(self, place: str = CURRENT) -> bytes | None:
         """Return the saved state, or None if there is none."""
         with self._wrap_errors():
             try:
-                return (self.path / STATE_FILE).read_bytes()
-            except FileNotFoundError:
+                return (self.path / place / STATE_FILE).read_bytes()
+            except (FileNotFoundError, NotADirectoryError):
                 return None
 
     def stamp(self) -> None:
         """Mark the directory, before its first state is written."""
         if not self._files.exists(STAMP_FILE):
             self._files.write(STAMP_FILE, _STAMP_TEXT)
+        if not self._files.exists(_IGNORE_FILE):
+            self._files.write(_IGNORE_FILE, "*\n")
 
     def write_state(self, pieces: Iterable[bytes]) -> None:
         """Replace the saved state, atomically and durably."""
@@ -90,22 +97,29 @@ class DevelopmentDirectory:
         with self._wrap_errors():
             write_atomically(self.path / STATE_FILE, pieces)
 
-    def move_aside(self) -> Path:
-        """Move the saved state to a new subdirectory, and return that."""
-        name = self._make_subdirectory()
-        self._files.rename(STATE_FILE, f"{name}/{STATE_FILE}")
-        return self.path / name
+    def list_aside(self) -> list[str]:
+        """Return the subdirectories for other states, newest first."""
+        return [f"aside-{number}" for number in sorted(self._aside_numbers(), reverse=True)]
+
+    def _aside_numbers(self) -> list[int]:
+        return [int(each[1]) for each in map(_ASIDE_PATTERN.fullmatch, self._files.names()) if each]
+
+    def remove_aside(self, name: str) -> None:
+        """Delete a state that has become the current one. Other files beside it stay."""
+        with self._wrap_errors():
+            others = {each.name for each in (self.path / name).iterdir()} - {STAMP_FILE, STATE_FILE}
+        self._files.remove(f"{name}/{STATE_FILE}" if others else name)
 
     def copy_aside(self) -> Path:
         """Copy the saved state to a new subdirectory, and return that."""
         path = self.path / self._make_subdirectory()
-        with self._wrap_errors(), create_private_file(path / STATE_FILE) as file:
-            file.write((self.path / STATE_FILE).read_bytes())
-            flush_and_fsync(file)
+        with self._wrap_errors():
+            write_atomically(path / STATE_FILE, [(self.path / STATE_FILE).read_bytes()])
+            fsync_directory(self.path)
         return path
 
     def _make_subdirectory(self) -> str:
-        name = next(each for n in count(1) if not self._files.exists(each := f"aside-{n}"))
+        name = f"aside-{max(self._aside_numbers(), default=0) + 1}"
         with self._wrap_errors():
             (self.path / name).mkdir()
         self._files.write(f"{name}/{STAMP_FILE}", _STAMP_TEXT)

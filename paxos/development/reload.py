@@ -11,6 +11,7 @@ the start, and the next save finds the data as it was.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -30,12 +31,28 @@ from paxos.core.state_machine import (
 )
 from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
+from paxos.runtime.code_fingerprint import fingerprint_code
+from statemachines.task_log.machine import TaskLog
 from statemachines.typed import Machine
-from statemachines.typed.interface import Mismatch, active_schema, convert_snapshot, last_migration
+from statemachines.typed.interface import (
+    Mismatch,
+    active_schema,
+    convert_snapshot,
+    drop_enqueued_tasks,
+    last_migration,
+)
 
 
 class StateUnusable(Exception):
     """The code cannot take over the saved state without losing or misreading a part of it."""
+
+
+def identify_code(machines: Mapping[str, StateMachine]) -> str:
+    """Return a text that an edit of new state machines changes, and a ``pip install`` does not."""
+    try:
+        return fingerprint_code(machines, includes_packages=False)
+    except Exception:  # noqa: BLE001 - the node logs it. The code counts as edited
+        return str(os.getpid())
 
 
 def last_migrations(machines: Mapping[str, Any]) -> dict[str, int]:
@@ -76,13 +93,17 @@ def fit_to_code(saved: SavedState, machines: Mapping[str, StateMachine]) -> Save
     # If the limits of a built-in state machine were edited, the node changes them by itself.
     limits = roster.decode_roster_limits(versions[roster.ROSTER_NAME].entry)
     versions[roster.ROSTER_NAME] = ActiveVersion(roster.make_entry(0, machines, limits), 0)
-    return replace(saved, sections=sections, versions=versions)
+    unloaded = [name for name in saved.notes.drops_tasks if name not in machines]
+    notes = replace(saved.notes, drops_tasks=unloaded)
+    return replace(saved, notes=notes, sections=sections, versions=versions)
 
 
 def _load(name: str, machine: StateMachine, saved: SavedState) -> int:
     """Give a state machine its saved state, if it has one. Return the version that it is at."""
     oldest, newest = supported_versions(machine)
-    if name not in saved.sections and name not in running_machines(saved):
+    drops_tasks = name in saved.notes.drops_tasks
+    is_new = name not in saved.sections and name not in running_machines(saved)
+    if is_new or (drops_tasks and isinstance(machine, TaskLog)):
         return newest if isinstance(machine, HasSchema) else oldest
     chunks, active = saved.sections.get(name, []), saved.versions.get(name)
     version, schema = (1, b"") if active is None else (active.entry.version, active.entry.schema)
@@ -110,6 +131,8 @@ def _load(name: str, machine: StateMachine, saved: SavedState) -> int:
             raise _code_error(name, "cannot load its state", cause) from cause
         reason = f"restore() of {name!r} raised {hooks.summarize_error(cause)}"
         raise StateUnusable(reason) from None
+    if drops_tasks and isinstance(machine, Machine):
+        drop_enqueued_tasks(machine)
     return version
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field, replace
 from itertools import chain
@@ -34,11 +35,19 @@ class Notes:
         cluster: The cluster ID. It stays across edits, so that clients can reconnect.
         incarnation: The node's incarnation.
         migrated_to: For each state machine, the last version that a migration leads to.
+        code: Identifies the code that has saved the state, if that is known.
+        is_stand_in: Whether the state replaces one that was moved aside, and the user's state
+            machines have not changed since.
+        drops_tasks: The state machines that may still have the tasks of another cluster. Only the
+            code says which of them are task logs, so each loses its tasks when it is first loaded.
     """
 
     cluster: str = field(default_factory=lambda: secrets.token_hex(16))
     incarnation: int = field(default_factory=lambda: secrets.randbelow(2**62) + 1)
     migrated_to: dict[str, int] = field(default_factory=dict)
+    code: str = ""
+    is_stand_in: bool = False
+    drops_tasks: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +106,21 @@ def read_executor(
 def encode_state(state: SavedState) -> Iterator[bytes]:
     """Yield the contents of a state file."""
     assert state.head is not None
-    notes = SnapshotPart(_NOTES_SECTION, json.dumps(asdict(state.notes)).encode())
-    return encode(Snapshot(state.head, lambda: chain(state.parts(), [notes])))
+    later = asdict(state.notes)
+    # Release 0.10.0, which another branch may use, reads one chunk and accepts only these fields.
+    first = {name: later.pop(name) for name in ("cluster", "incarnation", "migrated_to")}
+    notes = [SnapshotPart(_NOTES_SECTION, json.dumps(each).encode()) for each in (first, later)]
+    return encode(Snapshot(state.head, lambda: chain(state.parts(), notes)))
+
+
+def split_snapshot(snapshot: Snapshot) -> tuple[dict[str, list[bytes]], dict[str, ActiveVersion]]:
+    """Return the ``sections`` and the ``versions`` of any snapshot."""
+    sections: dict[str, list[bytes]] = {}
+    for section, chunk in snapshot.parts():
+        sections.setdefault(section, []).append(chunk)
+    registry = VersionRegistry({})
+    registry.restore(sections.pop(VERSIONS_SECTION, ()))
+    return sections, registry.active
 
 
 def decode_state(data: bytes) -> SavedState:
@@ -108,14 +130,10 @@ def decode_state(data: bytes) -> SavedState:
         SnapshotInvalid: It is corrupt, or is not a state file.
     """
     snapshot = read_stream(lambda: [data])
-    sections: dict[str, list[bytes]] = {}
-    for section, chunk in snapshot.parts():
-        sections.setdefault(section, []).append(chunk)
+    sections, versions = split_snapshot(snapshot)
     if _NOTES_SECTION not in sections:
         raise SnapshotInvalid("it is a snapshot, but development mode has not written it")
-    notes = Notes(**json.loads(sections.pop(_NOTES_SECTION)[0]))
+    notes = Notes(**ChainMap(*map(json.loads, sections.pop(_NOTES_SECTION)[:2])))
     if not snapshot.head.results_digest:
-        return SavedState(notes)
-    registry = VersionRegistry({})
-    registry.restore(sections.pop(VERSIONS_SECTION, ()))
-    return SavedState(notes, snapshot.head, sections, registry.active)
+        return SavedState(replace(notes, drops_tasks=[]))
+    return SavedState(notes, snapshot.head, sections, versions)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar, Unpack
 from urllib.parse import urlsplit
 
+from paxos import development_defaults
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.cluster import FILE_NAME, FOUNDERS_MAX, ClusterFile
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
@@ -77,22 +78,7 @@ def read_settings(
     Raises:
         ConfigurationInvalid: An argument is missing or invalid.
     """
-    directory = _value_or_env("data", None if data is None else os.fspath(data))
-    own_url = _value_or_env("url", url)
-    if not directory or not own_url:
-        missing = "url" if directory else "data"
-        raise ConfigurationInvalid(
-            f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
-            f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
-        )
     tuning = read_tuning(settings)
-    arguments: dict[str, object] = {
-        **dict.fromkeys(SETTINGS),
-        **{"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster},
-        **{"http": http, "archive": archive, "restore": restore, "dev": dev, **tls},
-        **{key: "" for key, source in tuning.sources.items() if source == ARGUMENT},
-    }
-    misspelled = find_misspelled(arguments, own_url)
     try:
         is_dev = _validate_setting("dev", _value_or_env("dev", _switch_text(dev)), parse_switch)
     except ConfigurationInvalid as error:
@@ -100,6 +86,14 @@ def read_settings(
             raise
         is_dev = False  # as for a tuning key, a member keeps starting
         tuning = replace(tuning, ignored={**tuning.ignored, variable_of("dev"): str(error)})
+    directory, own_url = _read_data_and_url(data, url, is_dev=is_dev)
+    arguments: dict[str, object] = {
+        **dict.fromkeys(SETTINGS),
+        **{"data": data, "url": url, "peers": peers, "listen": listen, "cluster": cluster},
+        **{"http": http, "archive": archive, "restore": restore, "dev": dev, **tls},
+        **{key: "" for key, source in tuning.sources.items() if source == ARGUMENT},
+    }
+    misspelled = find_misspelled(arguments, own_url)
     if is_new_node(resolve_data_path(directory)):
         _reject_misspelled(misspelled, own_url)
         variables = [variable_of(name) for name, value in arguments.items() if value is None]
@@ -135,6 +129,27 @@ def read_settings(
         tuning=tuning,
         dev=is_dev,
     )
+
+
+def _read_data_and_url(
+    data: str | os.PathLike[str] | None, url: str | None, *, is_dev: bool
+) -> tuple[str, str]:
+    directory = _value_or_env("data", None if data is None else os.fspath(data))
+    url = _value_or_env("url", url)
+    if is_dev:
+        if not url and os.environ.get("PAXOS_CONFIG"):
+            raise ConfigurationInvalid(
+                "development mode (PAXOS_DEV) cannot be used with PAXOS_CONFIG, because the"
+                " program's clients and tasks would write to that cluster. Unset one or the other"
+            )
+        return directory or development_defaults.DATA, url or development_defaults.URL
+    if not directory or not url:
+        missing = "url" if directory else "data"
+        raise ConfigurationInvalid(
+            f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
+            f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
+        )
+    return directory, url
 
 
 def _switch_text(value: object) -> str | None:

@@ -12,6 +12,7 @@ from difflib import get_close_matches
 
 from paxos.cluster.tuning import VARIABLE_KEYS, nearest_key
 from paxos.core.settings import variable_of
+from paxos.development_defaults import TRUE_VALUES
 from paxos.net.shared_settings import MUST_MATCH_KEYS
 
 SETTINGS: Mapping[str, str] = {
@@ -50,7 +51,6 @@ _PREFIX_PATTERN = re.compile(r"(?:multi)?pax[os]*_*")
 
 _TLS_PATTERN = re.compile(r"(?:^|_)(?:m?tls|ssl|cert|crl|revo[ck])")
 
-_TRUE_VALUES = ("1", "true", "yes", "on")
 _FALSE_VALUES = ("0", "false", "no", "off")
 
 _SIMILARITY_MIN = 0.8
@@ -64,10 +64,10 @@ _HOST_AND_PORT = re.compile(r"(?:\[[\da-f:]+\]|(?<![\w.-])[\w.-]+):\d+")
 
 def parse_switch(text: str) -> bool:
     """Return whether a switch is on, or raise ``ValueError``. Empty means off."""
-    if (word := text.strip().lower()) and word not in (*_TRUE_VALUES, *_FALSE_VALUES):
-        on, off = ("/".join(each) for each in (_TRUE_VALUES, _FALSE_VALUES))
+    if (word := text.strip().lower()) and word not in (*TRUE_VALUES, *_FALSE_VALUES):
+        on, off = ("/".join(each) for each in (TRUE_VALUES, _FALSE_VALUES))
         raise ValueError(f"it must be {on} or {off}")
-    return word in _TRUE_VALUES
+    return word in TRUE_VALUES
 
 
 def is_empty(value: str | None) -> bool:

@@ -59,7 +59,9 @@ _SCALAR_TYPES = (
 )
 
 
-def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
+def fingerprint_code(
+    machines: Mapping[str, StateMachine], *, includes_packages: bool = True
+) -> str:
     """Return the fingerprint of state machines that are still in their initial state.
 
     The walk may run the user's code, such as a ``__repr__``, and passes on its exceptions.
@@ -72,7 +74,8 @@ def fingerprint_code(machines: Mapping[str, StateMachine]) -> str:
         if type(machine) is not Machine:
             roots += [machine, repr(getattr(machine, "_limits", None))]  # of a built-in one
     walk = _FingerprintWalk(package_of(each) for each in roots if isinstance(each, type))
-    return walk.digest([version(), *roots, _list_installed_packages(tuple(sys.path))])
+    packages = _list_installed_packages(tuple(sys.path)) if includes_packages else ""
+    return walk.digest([version(), *roots, packages])
 
 
 @cache  # a running process keeps the code that it has imported

@@ -68,7 +68,9 @@ from statemachines.typed.sending import describe_outcome as describe_outcome
 from statemachines.typed.sending import queue_errors as queue_errors
 from statemachines.typed.store.repetition import is_trial_run as is_trial_run
 from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
+from statemachines.typed.values.access import allow_long_reads
 from statemachines.typed.values.access import fail_call as fail_call
+from statemachines.typed.values.annotations import alternatives as alternatives
 from statemachines.typed.values.annotations import resolve as resolve
 from statemachines.typed.values.decimal_context import settings_of as settings_of
 from statemachines.typed.values.encoding import Mismatch as Mismatch
@@ -78,6 +80,7 @@ from statemachines.typed.values.encoding import to_bytes as to_bytes
 from statemachines.typed.values.level import level_in_force as level_in_force
 from statemachines.typed.values.names import declared_fields as declared_fields
 from statemachines.typed.values.names import is_record as is_record
+from statemachines.typed.values.names import is_typed_dict as is_typed_dict
 from statemachines.typed.values.nesting import call_with_stack as call_with_stack
 from statemachines.typed.values.records import Decoding as Decoding
 from statemachines.typed.values.state import StateError as StateError
@@ -181,6 +184,21 @@ def defines_timers(machine: Machine[Any]) -> bool:
 def read_state(machine: Machine[Any], function: Callable[[Any], R]) -> R:
     """Call a function with the state. Unlike ``machine.state``, this copies nothing."""
     return machine._store.read(function)
+
+
+def scan_state(machine: Machine[Any], function: Callable[[Any], R]) -> R:
+    """Like ``read_state``. As in a query, the values that it has read do not stay in memory."""
+
+    def scan(state: Any) -> R:
+        allow_long_reads()
+        return function(state)
+
+    return read_state(machine, scan)
+
+
+def drop_enqueued_tasks(machine: Machine[Any]) -> None:
+    """Empty the outbox of a machine that no node runs."""
+    machine._tables.outbox = outbox.Outbox()
 
 
 def answer_as_query(machine: Machine[Any], request: bytes) -> bytes | None:

@@ -122,10 +122,41 @@ def test_migration_runs_once_and_cannot_be_lowered(project, caplog):
     project.seed()
     assert cents(project.orders(*MIGRATION)) == [1800]
     assert cents(project.orders(*MIGRATION)) == [1800]
+    assert cents(project.orders()) == [900]  # the copy from before the migration
+    assert cents(project.orders(*MIGRATION, "*= 2", "*= 3")) == [2700]
+    for each in project.data.glob("aside-*"):
+        shutil.rmtree(each)
     assert project.orders() == []
     assert "was migrated to version 2" in caplog.text
-    shutil.copy(project.data / "aside-1/state.snapshot", project.data)  # from before the migration
-    assert cents(project.orders()) == [900]
+
+
+def test_each_of_two_incompatible_branches_gets_its_own_data_back(project, caplog):
+    branch = (*EDITS["record field"], "cents=900", "cents=1200, note='gift'")
+    project.seed(*branch)
+    project.seed()
+    for _ in range(2):
+        assert cents(project.orders(*branch)) == [1200]
+        assert cents(project.orders()) == [900]
+    assert caplog.text.count("state brought back") == 4
+    assert len(list(project.data.glob("aside-*"))) == 1
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_state_that_fits_again_returns_unless_its_stand_in_was_used(project, is_used):
+    project.seed()
+    required = (CENTS, f"{CENTS}    note: str\n", "cents=900", "cents=1200, note='gift'")
+    with project.run(*required, builtins=True) as (_, _, node):
+        node.client.config.put("started", 1)
+    (project.seed if is_used else project.orders)(*required)
+    assert cents(project.orders(*EDITS["record field"])) == [1200 if is_used else 900]
+
+
+def test_state_aside_on_which_the_code_raises_blocks_no_start(project, caplog):
+    project.seed()
+    project.orders(*EDITS["rename"])
+    assert project.orders(*MIGRATION, "*= 2", "//= 0") == []
+    assert "ZeroDivisionError" in caplog.text
+    assert cents(project.orders(*MIGRATION)) == [1800]
 
 
 def test_migration_from_previous_classes_keeps_a_renamed_field(project):

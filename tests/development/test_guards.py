@@ -2,6 +2,7 @@
 
 import errno
 import socket
+import subprocess
 import traceback
 from dataclasses import replace
 from pathlib import Path
@@ -11,11 +12,13 @@ import trio
 
 import paxos
 import transports
+from paxos import development_defaults
 from paxos.core.config import Member, Part
 from paxos.core.errors import MachineIncompatible
 from paxos.development import directory
 from paxos.formation import probes
 from paxos.formation.messages import Probe
+from tests.cli.replicas import paxos as run_command
 from tests.development.shop_source import EDITS
 
 
@@ -150,3 +153,31 @@ def test_refusal_of_a_node_with_peers_does_not_name_the_mode(project):
     with pytest.raises(MachineIncompatible) as raised:
         project.orders(*EDITS["price"], dev=False, peers=f"unix://{project.directory}/peer")
     assert "PAXOS_DEV" not in str(raised.value)
+
+
+@pytest.fixture
+def defaults(project, monkeypatch):
+    monkeypatch.chdir(project.directory)
+    monkeypatch.setattr(development_defaults, "URL", project.url)
+    return {"data": None, "url": None}
+
+
+def test_mode_needs_no_other_setting_and_git_ignores_its_data(project, defaults, monkeypatch):
+    with project.run(**defaults, builtins=True):
+        with pytest.raises(paxos.ConfigurationInvalid, match="no cluster specified"):
+            paxos.blocking.open_client()
+        monkeypatch.setenv("PAXOS_DEV", "1")
+        with paxos.blocking.open_client() as client:
+            client.config.put("fps", 25)
+        assert run_command("config", "get", "fps").stdout == "25\n"
+    assert Path("dev-data/state.snapshot").exists()
+    subprocess.run(["git", "init", "--quiet"], check=True)
+    assert subprocess.check_output(["git", "status", "--porcelain", "dev-data"]) == b""
+
+
+@pytest.mark.parametrize("variable", ["PAXOS_PEERS", "PAXOS_CONFIG"])
+def test_defaults_are_refused_beside_another_cluster(project, defaults, monkeypatch, variable):
+    monkeypatch.setenv(variable, f"unix://{project.directory}/peer")
+    with pytest.raises(paxos.ConfigurationInvalid, match=f"development mode.*{variable}"):
+        project.orders(**defaults)
+    assert not Path("dev-data").exists()

@@ -18,7 +18,7 @@ import paxos
 from paxos import typed
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.embedding import hosting, shared, workers
-from paxos.runtime import watchdog
+from paxos.runtime import code_fingerprint, watchdog
 from paxos.storage.base import DirectoryInUse, StorageFailed
 from tests.cli.replicas import paxos as run_paxos
 from tests.embedding.flavors import each_flavor
@@ -255,6 +255,36 @@ def test_outdated_code_never_hosts_again_in_development_mode(open_worker, option
             assert submit(child, Double()) == total
         assert not list(options["data"].glob("workers.member.*"))
     assert (parent.failure, parent.is_leader) == (None, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("more", [{"builtins": True}, {"machines": {"m": machine, "n": Fragile}}])
+@pytest.mark.parametrize("has_more", ["server", "script"])
+def test_development_server_outlasts_a_script_with_more_or_fewer_machines(
+    open_worker, more, has_more, caplog
+):
+    server = open_worker(dev=True, **(more if has_more == "server" else {}))
+    with open_worker(dev=True, **(more if has_more == "script" else {})) as script:
+        assert [submit(each, Add()) for each in (script, server)] == [1, 2]
+        wait_until(lambda: (server if has_more == "server" else script).is_leader)
+    assert submit(server, Add()) == 3
+    assert "outdated code" not in caplog.text
+
+
+def test_installed_package_is_no_edit_in_development_mode(open_worker, monkeypatch):
+    server = open_worker(dev=True)
+    monkeypatch.setattr(code_fingerprint, "_list_installed_packages", lambda _: "new-1.0.dist-info")
+    open_worker(dev=True).close()
+    assert submit(server, Add()) == 1
+
+
+def test_test_that_joins_another_development_process_is_told(open_worker, monkeypatch, caplog):
+    with monkeypatch.context() as patch:
+        patch.setattr(workers, "_new_id", lambda: "0-server")
+        open_worker(dev=True)
+    assert "test_uses_development_data" not in caplog.text
+    open_worker(dev=True)
+    assert "test_uses_development_data" in caplog.text
 
 
 def test_outdated_development_host_leaves_before_newer_code_can_start_and_end(

@@ -1,0 +1,15 @@
+"""The default directory and URL of development mode, and its switch. Clients need them too."""
+
+from __future__ import annotations
+
+import os
+
+DATA = "dev-data"
+URL = "tcp://127.0.0.1:7001"
+
+TRUE_VALUES = ("1", "true", "yes", "on")
+
+
+def default_urls() -> list[str]:
+    """Return the URLs for a client whose environment names no cluster."""
+    return [URL] if os.environ.get("PAXOS_DEV", "").strip().lower() in TRUE_VALUES else []
