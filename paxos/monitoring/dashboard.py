@@ -28,6 +28,7 @@ from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES_BY_SEVERITY as SITE_STATES
 from paxos.fleet.sites import SiteStatusReader, site_to_json
 from paxos.monitoring.http import Page
+from paxos.monitoring.machine_summary import summarize_machines
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
@@ -141,6 +142,8 @@ class Dashboard:
         if divergence:
             diagnostics.insert(0, divergence)
         diagnostics += machine_diagnostics
+        own = [n for n, m in self._machines.items() if not isinstance(m, EdgeConfig | TaskLog)]
+        reports = [each.document for each in responses if each.document]
         return {
             **document,
             "asked": self._node.id,
@@ -149,6 +152,7 @@ class Dashboard:
             "findings": [finding._asdict() for finding in diagnostics],
             "writes": _command_time_series(responses),
             **machines,
+            **summarize_machines([] if status["is_edge"] else own, reports),
         }
 
     async def _machines_document(self, diagnostics: list[Diagnostic]) -> dict[str, Any]:

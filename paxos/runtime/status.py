@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import FEATURE, Governing, Part
 from paxos.core.ids import NodeId, Slot
-from paxos.core.messages import SnapshotName
+from paxos.core.messages import SnapshotName, Status
 from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
 from paxos.release import version
 from paxos.runtime.command_errors import difference_fields
@@ -156,6 +156,10 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "without_worker": dict(runtime.without_worker),
         "idempotency_keys": {n: each._asdict() for n, each in runtime.idempotency_keys.items()},
         "writes": runtime.writes,
+        "commands": {
+            "answered": runtime.requests.commands.total(),
+            "rejected": runtime.requests.commands[Status.FAILED],
+        },
         "stalls": dict(runtime.stalls),
         "speed": runtime.speed,
         "dictionaries": dict(runtime.dictionaries),

@@ -9,12 +9,13 @@ import httpx
 import pytest
 import trio
 
-from paxos import OutcomeUnknown
+from paxos import CommandFailed, OutcomeUnknown, typed
 from paxos.errors import RequestForbidden
 from paxos.monitoring import dashboard
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec, task_spec
+from tests.archive import bank
 from tests.browser import Browser, needs_browser
 from tests.monitoring.clusters import DivergentLedger, cluster, document
 
@@ -128,3 +129,31 @@ async def test_browser_renders_the_dashboard_and_escapes_user_text(
     assert ">leader</td>" in table
     assert table.count(HOSTILE.replace("<", "&lt;").replace(">", "&gt;")) == 2
     assert "<img" not in table
+
+
+def half_deployed_bank(node: int) -> dict[str, object]:
+    return {"bank": bank.both_versions() if node == 3 else bank.machine()}
+
+
+@pytest.mark.parametrize(
+    "in_browser", [False, pytest.param(True, marks=[pytest.mark.slow, needs_browser])]
+)
+async def test_dashboard_leads_with_the_users_machines_and_shows_no_values(
+    free_ports: list[int], tmp_path: Path, *, in_browser: bool
+) -> None:
+    async with cluster(free_ports[0], half_deployed_bank) as nodes:
+        client = typed.Client(nodes[0].client, "bank")
+        await client.submit(bank.Add("ann@example.org", 5))
+        with pytest.raises(CommandFailed):
+            await client.submit(bank.Add("ann@example.org", 0))
+        told = await document(free_ports[0], lambda told: len(told["commands"]) == 3)
+        if in_browser:
+            url = f"http://127.0.0.1:{free_ports[0]}/"
+            look = partial(Browser(tmp_path).visit, url, "--dump-dom", "--virtual-time-budget=5000")
+            top = (await trio.to_thread.run_sync(look)).partition('<div id="plots">')[0]
+            for text in (">bank<", "1 (2 is waiting)", "money&nbsp;1", "Mixed code", ">1 of "):
+                assert text in top
+    assert told["machines"] == {"bank": {"version": 1, "newest": 2, "dictionaries": {"money": 1}}}
+    assert list(told["code"].values()) == [[1, 2], [3]]
+    assert sum(each["rejected"] for each in told["commands"].values()) == 1
+    assert "ann@" not in str(told)
