@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 from paxos.archive.coverage import RestorableRange, restorable_ranges
 from paxos.archive.errors import HistoryUnavailable
@@ -39,6 +39,8 @@ from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
 from statemachines.typed.interface import ERROR_CLASS_SEPARATOR, decode_request_result, read_state
+
+T = TypeVar("T")
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -150,19 +152,44 @@ class History:
         """The slots and times that can be restored, if their files are intact."""
         return restorable_ranges(self._timeline.files)
 
-    def state(self, machine: str, until: Point | None = None) -> Any:
+    @overload
+    def state(self, machine: str, until: Point | None = None) -> Any: ...
+    @overload
+    def state(self, machine: type[T], until: Point | None = None) -> T: ...
+    def state(self, machine: str | type[Any], until: Point | None = None) -> Any:
         """Return a copy of a state machine's state.
 
         That is your state class for a typed state machine, a dictionary of keys and values for a
         configuration store, and the instance itself for any other.
+
+        ``machine`` is a name, or the state class of one of the ``machines`` that you have passed.
+        With a class, as in ``history.state(Shop)``, type checkers know the result.
         """
+        if not isinstance(machine, type):
+            return view_state(self._load(machine, until))
+        names = [
+            n for n, make in self._factories.items() if isinstance(view_state(make()), machine)
+        ]
+        if len(names) != 1:
+            raise MachineInvalid(
+                f"{len(names)} of the factories in machines= have the state {machine.__name__}:"
+                " pass exactly one, or ask for the state machine by its name"
+            )
+        if not isinstance(state := self.state(names[0], until), machine):
+            raise HistoryUnavailable(
+                f"{names[0]!r} is at an earlier version there, whose state has another class than"
+                f" this {machine.__name__}: ask for it by its name"
+            )
+        return state
+
+    def _load(self, machine: str, until: Point | None) -> StateMachine:
         source = self._timeline.source
         slot = self._timeline.resolve(until)
         if not source.is_live or slot != self._timeline.last:
-            return _view(self._replay_through(slot, machine, slot).machines[machine])
+            return self._replay_through(slot, machine, slot).machines[machine]
         instance = self._make_machine(machine)
         restore_machine(source.open_snapshot(source.files[0]), machine, instance)
-        return _view(instance)
+        return instance
 
     def commands(
         self, since: Point | None = None, until: Point | None = None
@@ -190,37 +217,46 @@ class History:
         Raises:
             HistoryUnavailable: Also if the predicate is already true before the first command.
         """
-        replay, executor, last = self._start(since, until, machine)
+        replay, _, last = self._start(since, until, machine)
         instance = replay.machines[machine]
         found: list[LoggedCommand] = []
 
         def holds() -> bool:
             if isinstance(instance, typed.Machine):
                 return read_state(instance, lambda state: bool(predicate(state)))
-            return bool(predicate(_view(instance)))
+            return bool(predicate(view_state(instance)))
 
-        def on_batch() -> None:
+        def check(describe: Callable[[], LoggedCommand]) -> None:
             if not found and holds():
-                found.append(LoggedCommand(executor.applied_through, executor.batch_time, machine))
-
-        def on_command(name: str, sender: str, command: bytes, result: Result) -> None:
-            if not found and name == machine and holds():
-                found.append(_describe(executor, name, sender, command, result))
+                found.append(describe())
 
         if holds():
             raise HistoryUnavailable(
                 f"the predicate is already true at {replay.position}, before the first command of"
                 " the range; use another `since`, or a narrower predicate"
             )
-        executor.stepped_machine = machine
-        executor.on_batch = on_batch
-        executor.on_command = on_command
-        for entry in replay.advance(last):
-            if executor.versions.changed_at == entry.slot:
-                on_batch()
+        for _ in _step_through(replay, last, machine, check):
             if found:
                 return found[0]
         return None
+
+    def _changes(
+        self, machine: str, observe: Callable[[StateMachine], T], since: Point, until: Point | None
+    ) -> Iterator[tuple[LoggedCommand, T, T]]:
+        """Yield each command that changes what ``observe`` returns, with the old and new result."""
+        replay, _, last = self._start(since, until, machine)
+        value = observe(replay.machines[machine])
+        changes: list[tuple[LoggedCommand, T, T]] = []
+
+        def check(describe: Callable[[], LoggedCommand]) -> None:
+            nonlocal value
+            before, value = value, observe(replay.machines[machine])
+            if before != value:
+                changes.append((describe(), before, value))
+
+        for _ in _step_through(replay, last, machine, check):
+            yield from changes
+            changes.clear()
 
     def _start(
         self, since: Point | None, until: Point | None, machine: str | None = None
@@ -311,7 +347,34 @@ def open_history(
     return History(Timeline(open_cluster(source, cluster, timeout, tls)), machines or {})
 
 
-def _view(machine: StateMachine) -> Any:
+def _step_through(
+    replay: Replay, last: Slot, machine: str, check: Callable[[Callable[[], LoggedCommand]], None]
+) -> Iterator[Entry]:
+    """Yield each replayed slot. After whatever may have changed ``machine``, call ``check``.
+
+    Its argument is a function that describes the command, timer or migration.
+    """
+    executor = replay.executor
+    assert isinstance(executor, _ObservedExecutor)
+
+    def on_batch() -> None:
+        check(partial(LoggedCommand, executor.applied_through, executor.batch_time, machine))
+
+    def on_command(name: str, sender: str, command: bytes, result: Result) -> None:
+        if name == machine:
+            check(partial(_describe, executor, name, sender, command, result))
+
+    executor.stepped_machine = machine
+    executor.on_batch = on_batch
+    executor.on_command = on_command
+    for entry in replay.advance(last):
+        if executor.versions.changed_at == entry.slot:
+            on_batch()
+        yield entry
+
+
+def view_state(machine: StateMachine) -> Any:
+    """Return what ``History.state`` returns for a state machine."""
     if isinstance(machine, EdgeConfig):
         versions = ((key, decode_version(each)) for key, each in machine._store.latest.items())
         return {

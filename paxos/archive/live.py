@@ -28,7 +28,7 @@ from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.event_loops import run_blocking
 from paxos.exception_groups import unwrap_groups
-from paxos.operations.backups import download_state
+from paxos.operations.backups import ProgressCallback, download_state
 from paxos.operations.live import LiveCluster
 from paxos.security.options import TlsOptions
 from statemachines.common.requests import check_seconds
@@ -54,12 +54,20 @@ def open_cluster(
         return run_blocking(partial(download_source, cluster, file))
 
 
-async def download_source(cluster: LiveCluster, file: ClusterFile | None) -> Source:
+async def download_source(
+    cluster: LiveCluster, file: ClusterFile | None, progress: ProgressCallback | None = None
+) -> Source:
     """Download a state that has every write acknowledged so far. ``file`` may name its classes."""
 
     async def download(cluster_id: str, member: Member, name: SnapshotName) -> Source:
         copy = _SnapshotCopy()
-        await cluster.fetch_snapshot(member.url, name, copy.write)
+
+        def write(data: bytes) -> None:
+            size = copy.append(data)
+            if progress is not None:
+                progress(size, name.size)
+
+        await cluster.fetch_snapshot(member.url, name, write)
         snapshot = snapshot_format.read(name.size, copy.read_at)
         return Source(
             f"the copy of cluster {cluster_id}",
@@ -83,8 +91,10 @@ class _SnapshotCopy:
         self._lock = threading.Lock()
         weakref.finalize(self, self._file.close)
 
-    def write(self, data: bytes) -> None:
+    def append(self, data: bytes) -> int:
+        """Add data, and return the new size."""
         self._file.write(data)
+        return self._file.tell()
 
     def read_at(self, offset: int, length: int) -> bytes:
         with self._lock:

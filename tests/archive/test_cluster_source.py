@@ -44,7 +44,10 @@ async def test_copy_has_every_acknowledged_write_and_stays_at_its_slot(tmp_path,
             history = await in_thread(paxos.open_history, source, MACHINES)
             await users.submit(Delete(number))
             assert history.state("users").emails == {number: "a"}
+            assert history.state(Users) == history.state("users")
             assert history.state("config") == {"a": 1}
+        with pytest.raises(MachineInvalid, match="have the state Accounts"):
+            history.state(Accounts)
         with pytest.raises(TypeError, match="URLs"):
             paxos.open_history(client)
         assert list(temporary.iterdir()) == []
@@ -88,6 +91,9 @@ async def test_classes_of_another_deployment_read_the_state_or_name_the_differen
         first = Users({1: "a"}, 1)
         assert await in_thread(read, nodes.file, lambda: typed.Machine(Users)) == first
         assert await in_thread(read, nodes.file, second_version) == first
+        history = await in_thread(paxos.open_history, nodes.file, {"users": second_version})
+        with pytest.raises(paxos.HistoryUnavailable, match="earlier version"):
+            history.state(Accounts)
         with pytest.raises(paxos.HistoryUnavailable, match="needs version 1"):
             await in_thread(read, nodes.file, only_second_version)
         with pytest.raises(paxos.HistoryUnavailable, match="do not match"):
@@ -111,6 +117,10 @@ async def test_copy_and_purge_need_an_administrator(tmp_path, monkeypatch):
         url, options = nodes.file.urls[1], {"tls_ca": next(tmp_path.rglob("authority.pem"))}
         with pytest.raises(paxos.AdminRefused, match="grant job administer"):
             await in_thread(read, url, **options)
+        words = ("inspect", url, "--state", "config", "--export", str(tmp_path / "config.db"))
+        denied = await in_thread(run_command, *words, env={"PAXOS_TLS_CA": str(options["tls_ca"])})
+        assert (denied.exit_code, list(tmp_path.glob("*config.db*"))) == (1, [])
+        assert "administer" in denied.stderr
         async with paxos.open_client(url, **options) as job:
             with pytest.raises(paxos.RequestForbidden, match="grant job administer"):
                 await job.purge()

@@ -12,6 +12,7 @@ import trio
 import paxos
 from paxos import cluster, typed
 from paxos.archive import intervals
+from paxos.cluster.machines import load_machines
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import task
 from paxos.testing.processes import free_base_port
@@ -200,6 +201,20 @@ def test_recorded_archive_restores_state_keys_and_outbox_from_its_snapshot_and_l
     trio.run(trio.run_process, release.command("restore", str(archive), str(restored), *options))
     recording.made = cluster.load(restored / "cluster.toml")
     recording.run(lambda client: assert_retries_change_nothing(client, recording.contents))
+
+
+def test_recorded_archive_becomes_a_development_copy_without_tasks(
+    recording: Recording, tmp_path: Path
+) -> None:
+    data, url = tmp_path / "copy", f"tcp://127.0.0.1:{free_base_port(1)}"
+    assert run_paxos("restore", str(recording.root / "archive"), str(data), "--dev").exit_code == 0
+    machines = load_machines(recording.made.machines)
+
+    async def take_inventory() -> dict[str, Any]:
+        async with paxos.open_node(data=data, url=url, machines=machines, dev=True) as node:
+            return await hotel.take_inventory(node.client)
+
+    assert trio.run(take_inventory) == recording.contents["state"] | {"outbox": {}, "tasks": []}
 
 
 def test_node_appends_to_the_recorded_archive(

@@ -158,7 +158,13 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     ) -> Any:
         from paxos.operations.bootstrap import loopback_urls
 
-        if sum(map(bool, (replicas, hosts, urls))) != 1:
+        if kwargs.get("dev"):
+            if any((replicas, hosts, urls, transport, storage, http)):
+                raise click.UsageError(
+                    "a development directory records no nodes, addresses or storage: with --dev,"
+                    " give only --until, --machine and --keep-tasks"
+                )
+        elif sum(map(bool, (replicas, hosts, urls))) != 1:
             raise click.UsageError(
                 "with a peer list, give the --url of one peer; the others join it. Otherwise"
                 " give --replicas N, or one --url or --host for each node"

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import base64
-import dataclasses
-import math
 import os
+import shlex
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import date, time
-from enum import Enum
 from functools import partial
 from pathlib import Path
 from typing import Any
-
-import click
 
 from paxos.archive.catalog import ArchivedCluster, ChoiceAmbiguous
 from paxos.archive.coverage import restorable_ranges
@@ -34,17 +29,30 @@ from paxos.archive.sources import open_archive, open_source, split_location
 from paxos.archive.timeline import Timeline
 from paxos.archive.verification import find_corrupt
 from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
-from paxos.cli.data.backup import translate_corruption_errors
+from paxos.cli.data.backup import show_progress, translate_corruption_errors
 from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
+from paxos.cli.data.export import export_fields, require_new_file
+from paxos.cli.data.history_json import command_to_json
+from paxos.cli.data.state_fields import read_fields
+from paxos.cli.data.state_view import Selection, print_changes, print_state
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target, read_cluster_file
-from paxos.cli.output import print_json, print_line, warn
+from paxos.cli.output import format_bytes, print_json, print_line, print_table, warn
 from paxos.cluster.machines import load_machine
 from paxos.core.ids import Slot
-from paxos.core.state_machine import StateMachine
+from paxos.development.directory import STAMP_FILE, STATE_FILE
+from paxos.development.restore import create_directory, require_no_state
 from paxos.input.quantities import timestamp_text
 from paxos.operations.bootstrap import require_empty_directory
 from statemachines.typed.interface import call_with_stack
+
+DEVELOPMENT_BYTES_MAX = 16 * 1024 * 1024
+"""Above this size, saving the whole state makes each write noticeably slow."""
+
+_CLUSTER_VARIABLES = [
+    f"PAXOS_{name}"
+    for name in ("PEERS", "URL", "LISTEN", "CONFIG", "CLUSTER", "ARCHIVE", "RESTORE")
+]
 
 _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
     HistoryCorrupt: Exit.CORRUPT,
@@ -54,9 +62,10 @@ _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
 
 
 @contextmanager
-def _translate_errors(source: str) -> Iterator[None]:
+def _translate_errors(source: str | Target) -> Iterator[None]:
+    name = source if isinstance(source, str) else source.endpoints[0]
     try:
-        with translate_corruption_errors(Path(source)), translate_admin_errors():
+        with translate_corruption_errors(Path(name)), translate_admin_errors():
             yield
     except HistoryUnavailable as error:
         raise CommandError(
@@ -112,26 +121,102 @@ def restore_archive(
     return cluster, slot, timestamp_text(replay.time)
 
 
+def restore_for_development(
+    spec: ClusterSpec, source: str, until: str | None, *, keeps_tasks: bool, as_json: bool
+) -> None:
+    """Create a development directory. The source is only read, and no node is contacted."""
+    with _translate_errors(source):
+        require_no_state(spec.directory)  # before a replay that may take minutes
+        timeline = _open_timeline(source, until)
+        _warn_of_other_clusters(timeline)
+        slot = timeline.resolve(until)
+        if Path(source).is_file():  # without the user's code, which may be edited already
+            snapshot = timeline.source.open_snapshot(timeline.files[0])
+        else:
+            snapshot = (
+                _history(timeline, spec.machines)._replay_through(slot, None, slot).snapshot()
+            )
+        _warn_of_skipped_files(timeline)
+        notes = create_directory(snapshot, spec.directory, keeps_tasks=keeps_tasks)
+        size = (spec.directory / STATE_FILE).stat().st_size
+    if size > DEVELOPMENT_BYTES_MAX:
+        warn(f"writes will be slow: in development mode, each saves all {format_bytes(size)}")
+    data, origin = str(spec.directory), timeline.source.cluster.cluster
+    if as_json:
+        print_json({"data": data, "cluster_id": notes.cluster, "origin": origin, "through": slot})
+        return
+    print_line(f"{data}: a development copy of cluster {origin} at slot {slot}")
+    print_line(
+        "its pending tasks and schedules WILL RUN in your workers"
+        if keeps_tasks
+        else "its tasks and schedules will not run, but timers and commands can enqueue new ones"
+    )
+    print_line(f"start your program with PAXOS_DEV=1 PAXOS_DATA={shlex.quote(data)}")
+    if names := [name for name in _CLUSTER_VARIABLES if os.environ.get(name)]:
+        warn(f"this shell may still point to production. First run `unset {' '.join(names)}`")
+
+
+def _open_timeline(
+    source: str | Target, until: str | None, progress: Callable[[int, int], None] | None = None
+) -> Timeline:
+    if isinstance(source, Target):
+        download = partial(download_source, file=source.file, progress=progress)
+        return Timeline(run_admin_operation(source, download))
+    if (Path(source) / STAMP_FILE).is_file() and (Path(source) / STATE_FILE).is_file():
+        raise HistoryUnavailable(
+            f"{source} is a development directory, which has no log\nTo see its state, start its"
+            " node, and run `PAXOS_DEV=1 paxos inspect --state NAME` without a source."
+        )
+    peers = os.environ.get("PAXOS_PEERS", "").replace(",", " ").split()
+    return Timeline(open_source(source, until, peers))
+
+
+def _history(timeline: Timeline, classes: Mapping[str, str]) -> History:
+    return History(timeline, {name: partial(load_machine, name, classes[name]) for name in classes})
+
+
+def export_state(
+    source: str | Target,
+    until: str | None,
+    name: str,
+    classes: Mapping[str, str],
+    path: Path,
+    as_json: bool,
+) -> None:
+    """Write a state to a new SQLite file."""
+    with _translate_errors(source):
+        require_new_file(path)  # before a download that may take minutes
+        with show_progress("downloading", as_json) as progress:
+            timeline = _open_timeline(source, until, progress)
+        _warn_of_other_clusters(timeline)
+        if sys.stderr.isatty() and not as_json:
+            print_line("loading the state", err=True)
+        slot = timeline.resolve(until)
+        machine = _history(timeline, classes)._load(name, slot)
+        _warn_of_skipped_files(timeline)
+        origin: dict[str, Any] = {"machine": name, "through": slot}
+        with show_progress("exporting", as_json) as progress:
+            sizes = read_fields(machine, partial(export_fields, path, origin, progress))
+    if as_json:
+        print_json({"file": str(path), **origin, "tables": sizes})
+    else:
+        print_line(f"{path}: exported {name} at slot {slot}")
+        print_table(("table", "rows"), [(table, f"{size:,}") for table, size in sizes.items()])
+
+
 def print_history(
     source: str | Target,
     since: str | None,
     until: str | None,
-    state: str | None,
+    state: Selection | None,
     classes: Mapping[str, str],
     as_json: bool,
 ) -> None:
-    """Print a state, the commands in a range, or else the ranges that can be restored."""
-    if state is not None and since is not None:
-        raise click.UsageError("a state has one time: give --until instead of --since")
-    with _translate_errors(source if isinstance(source, str) else source.endpoints[0]):
-        peers = os.environ.get("PAXOS_PEERS", "").replace(",", " ").split()
+    """Print a state or its changes, the commands in a range, or the ranges that can be restored."""
+    with _translate_errors(source):
         is_listing = (state, since, until) == (None, None, None)
         try:
-            timeline = Timeline(
-                open_source(source, until, peers)
-                if isinstance(source, str)
-                else run_admin_operation(source, partial(download_source, file=source.file))
-            )
+            timeline = _open_timeline(source, until)
         except ChoiceAmbiguous as error:
             if classes or not is_listing:
                 raise
@@ -139,14 +224,13 @@ def print_history(
             return
         if not is_listing:
             _warn_of_other_clusters(timeline)
-        history = History(timeline, {n: partial(load_machine, n, classes[n]) for n in classes})
+        history = _history(timeline, classes)
         if classes and is_listing:
             history.state(next(iter(classes)))  # replays every machine, as a restore would
-        if state is not None:
-            value = history.state(state, until)
-            if isinstance(value, StateMachine):
-                raise click.UsageError(f"{state} has no JSON form; use paxos.open_history")
-            call_with_stack(lambda: print_json(_to_json(value)))
+        if state is not None and since is not None:
+            print_changes(history, state, since, until, as_json)
+        elif state is not None:
+            print_state(history._load(state.machine, until), state, as_json)
         elif since is not None or until is not None:
             for command in history.commands(since, until):
                 if as_json:
@@ -224,29 +308,4 @@ def _cluster_fields(cluster: ArchivedCluster) -> dict[str, Any]:
 
 
 def _print_command(logged: LoggedCommand) -> None:
-    name = None if isinstance(logged.command, bytes) else type(logged.command).__name__
-    print_json({**_to_json(logged), "name": name})
-
-
-def _to_json(value: Any) -> Any:
-    """Return a value of a typed state machine as JSON data. The conversion is one way."""
-    if isinstance(value, Enum):
-        return value.name
-    if value is None or isinstance(value, str | int):
-        return value
-    if isinstance(value, float) and math.isfinite(value):  # JSON has no NaN or infinity
-        return value
-    if isinstance(value, bytes):
-        return {"$base64": base64.b64encode(value).decode()}
-    if dataclasses.is_dataclass(value):
-        return {f.name: _to_json(getattr(value, f.name)) for f in dataclasses.fields(value)}
-    if hasattr(type(value), "model_fields"):  # a pydantic model
-        return _to_json(dict(value))
-    if isinstance(value, Mapping):
-        pairs = [(_to_json(key), _to_json(item)) for key, item in value.items()]
-        return dict(pairs) if all(isinstance(key, str) for key, _ in pairs) else pairs
-    if isinstance(value, set | frozenset):
-        return sorted(map(_to_json, value), key=repr)
-    if isinstance(value, list | tuple | deque):
-        return [_to_json(item) for item in value]
-    return value.isoformat() if isinstance(value, date | time) else str(value)
+    print_json(command_to_json(logged))

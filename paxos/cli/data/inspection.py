@@ -55,6 +55,7 @@ EXAMPLES = [
         "paxos inspect ./copy-of-node-1 --replay cluster.toml",
     ),
     ("print the current state of a running cluster", "paxos inspect --state config"),
+    ("export it to SQLite", "paxos inspect --state config --export config.db"),
     ("print JSON", "paxos inspect ./cluster/node-1 --json"),
 ]
 
@@ -64,7 +65,16 @@ EXAMPLES = [
 @click.option("--since", metavar="TIME", help="Print the commands from this time or slot on.")
 @click.option("--until", metavar="TIME", help="Print the commands up to this time or slot.")
 @click.option(
-    "--state", metavar="NAME", help="Instead, print this state machine's state at --until, as JSON."
+    "--state", metavar="NAME", help="Instead, print this state machine's state at --until."
+)
+@click.option("--field", metavar="NAME", help="With --state: print only this field.")
+@click.option("--key", metavar="KEY", help="With --field: print only the record with this key.")
+@click.option(
+    "--export",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="With --state: write the state to this new SQLite file, with a table for each dictionary. "
+    "Values of SecretStr and SecretBytes are masked.",
 )
 @click.option(
     "--replay",
@@ -83,16 +93,21 @@ def inspect(
     since: str | None,
     until: str | None,
     state: str | None,
+    field: str | None,
+    key: str | None,
+    export: Path | None,
     cluster_file: Path | None,
     machines: dict[str, str],
 ) -> None:
     """Look inside stored data, an archive or a running cluster.
 
     Without SOURCE, --state prints the current state of the running cluster, with every write that
-    was acknowledged before the command started. Like a backup, it needs an administrator.
+    was acknowledged before the command started. Like a backup, it needs an administrator. A
+    terminal shows a summary. A pipe, a file and --json get all of it, as JSON.
 
     With --since or --until, the command prints each command with its slot, time, caller and
-    outcome. With --state, it prints a state. A time is written like 2026-11-21T14:02:59+01:00.
+    outcome. With --state, --field, --key and --since, it prints only those that changed that
+    record. A time is written like 2026-11-21T14:02:59+01:00.
 
     Otherwise, it prints the times that an archive can restore, or validates the write-ahead log
     (WAL) of a data directory. It only reads, so it is safe while the node runs, although the latest
@@ -105,6 +120,7 @@ def inspect(
     command can be checked, it exits with status 1.
     """
     as_json = options.json
+    _check_state_options(state, field, key, since, export)
     selected = _select_source(
         source, options, is_current_state=bool(state and not (since or until))
     )
@@ -113,11 +129,15 @@ def inspect(
         or (since, until, state) != (None, None, None)
         or _is_archive_or_backup(selected)
     ):
-        from paxos.cli.data.history import print_history  # lazy: it imports the executor
+        from paxos.cli.data import history, state_view  # lazy: they import the executor
 
         if cluster_file is not None:
             raise click.UsageError("--replay needs a data directory, and no time or --state")
-        print_history(selected, since, until, state, machines, as_json)
+        if state is not None and export is not None:
+            history.export_state(selected, until, state, machines, export, as_json)
+        else:
+            part = None if state is None else state_view.Selection(state, field, key)
+            history.print_history(selected, since, until, part, machines, as_json)
         return
     directory = DataDirectory().convert(selected, None, click.get_current_context())
     if cluster_file is not None or machines:
@@ -145,6 +165,24 @@ def inspect(
                 "again."
             )
         raise CommandError(Exit.CORRUPT, f"{directory}: the log is corrupt", hint)
+
+
+def _check_state_options(
+    state: str | None, field: str | None, key: str | None, since: str | None, export: Path | None
+) -> None:
+    if state is None and (field, key, export) != (None, None, None):
+        raise click.UsageError("--field, --key and --export need --state NAME, a state machine")
+    if export is not None and (field, key, since) != (None, None, None):
+        raise click.UsageError(
+            "--export writes a whole state: leave out --field, --key and --since"
+        )
+    if key is not None and field is None:
+        raise click.UsageError("--key needs --field NAME, the dictionary that has the key")
+    if state is not None and since is not None and field is None:
+        raise click.UsageError(
+            "a state has one time: give --until instead of --since. For the changes of a record,"
+            " add --field and --key"
+        )
 
 
 def _select_source(
