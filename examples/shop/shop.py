@@ -67,7 +67,7 @@ class ReceiptSent(typed.Command[Shop, None]):
 
 @cache
 def shop_client() -> typed.BlockingClient:
-    client = paxos.blocking.open_client()  # connects to PAXOS_PEERS
+    client = paxos.blocking.open_client()  # reads the same variables as open_node
     return typed.BlockingClient(client, "shop")
 
 
@@ -77,5 +77,31 @@ def send_receipt(order_id: UUID, email: str) -> None:
     shop_client().submit(ReceiptSent(order_id), key=current_task().id)
 
 
+@dataclass(frozen=True)
+class Repair(typed.Command[Shop, None]):
+    table: str
+    key: str | UUID
+    old: int | Order | None  # None: the record is absent
+    new: int | Order | None
+
+    def needs(self, shop: Shop) -> list[paxos.RequiredPermission]:
+        return [paxos.RequiredPermission("administer")]
+
+    def apply(self, shop: Shop, at: paxos.Stamp) -> None:
+        match self.table, self.key, self.new:
+            case ("orders", UUID(), Order() | None) | ("stock", str(), int() | None):
+                table = getattr(shop, self.table)
+            case _:
+                raise paxos.CommandFailed("no such table has that type of key and record")
+        if isinstance(self.new, int) and self.new < 0:
+            raise paxos.CommandFailed("the stock cannot be negative")
+        if table.get(self.key) != self.old:
+            raise paxos.CommandFailed("the record has changed: read it again")
+        if self.new is None:
+            table.pop(self.key, None)
+        else:
+            table[self.key] = self.new
+
+
 def machine() -> typed.Machine[Shop]:
-    return typed.Machine(Shop, Restock, Buy, ReceiptSent, Orders, version=2)
+    return typed.Machine(Shop, Restock, Buy, ReceiptSent, Repair, Orders, version=2)
