@@ -128,6 +128,21 @@ async def test_copy_and_purge_need_an_administrator(tmp_path, monkeypatch):
         assert (await in_thread(read, url, **options)).emails == {1: "a"}
 
 
+async def test_acl_is_dropped_for_development_but_not_by_default_settings(tmp_path):
+    backup, data = tmp_path / "backup", str(tmp_path / "copy")
+    async with open_cluster(tmp_path / "c", 1, secure=True) as (nodes, client):
+        await client.access.grant(
+            paxos.Grant((await client.access.get_own_grants()).me, "administer")
+        )
+        words = ("backup", str(backup), "--endpoints", nodes.file.urls[1])
+        await in_thread(run_command, *words, env={"PAXOS_CONFIG": str(nodes.file.path)})
+    assert "--machine config=" in run_command("restore", str(backup), data, "--replicas=1").stderr
+    assert run_command("restore", str(backup), data, "--dev").exit_code == 0
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    async with paxos.open_node(data=data, url=url, machines=MACHINES, dev=True) as node:
+        assert await typed.Client(node.client, "users").submit(Register(1, "a")) == "a"
+
+
 async def test_inspect_prints_the_state_of_a_cluster(tmp_path):
     async with open_cluster(tmp_path, 1) as (nodes, client):
         await typed.Client(client, "users").submit(Register(1, "a"))

@@ -11,6 +11,9 @@ from pathlib import Path
 
 import pytest
 
+import paxos
+from examples.shop import shop
+from paxos import typed
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES
 from tests.docs.consoles import console
 from tests.docs.edits import after_edit, edited_file
@@ -55,6 +58,22 @@ def test_shop_reports_an_applied_command_without_a_result_as_a_success() -> None
     )
     output = subprocess.check_output([sys.executable, "-B", "-c", program], cwd=SHOP, text=True)
     assert output.split() == ["208", "409"]
+
+
+def test_repair_needs_an_administrator_and_rejects_a_stale_or_invalid_record() -> None:
+    machine = shop.machine()
+
+    def repair(*fields: object) -> dict[str, int]:
+        command = typed.request_bytes(shop.Repair(*fields))
+        assert paxos.RequiredPermission("administer") in machine.command_needs(command)
+        machine.apply(command, paxos.Stamp(1, 0, 0))
+        return dict(machine.state.stock)
+
+    assert repair("stock", "lamp", None, 4) == {"lamp": 4}
+    for fields in (("stock", "lamp", 5, 3), ("stock", "lamp", 4, -1), ("orders", "lamp", None, 3)):
+        with pytest.raises(paxos.CommandFailed):
+            repair(*fields)
+    assert repair("stock", "lamp", 4, None) == {}
 
 
 def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() -> None:

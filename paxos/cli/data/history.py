@@ -149,7 +149,7 @@ def restore_for_development(
     print_line(
         "its pending tasks and schedules WILL RUN in your workers"
         if keeps_tasks
-        else "its tasks and schedules will not run, but timers and commands can enqueue new ones"
+        else "its tasks and schedules will not run, but its timers can enqueue new tasks"
     )
     print_line(f"start your program with PAXOS_DEV=1 PAXOS_DATA={shlex.quote(data)}")
     if names := [name for name in _CLUSTER_VARIABLES if os.environ.get(name)]:
