@@ -282,9 +282,9 @@ def test_test_that_joins_another_development_process_is_told(open_worker, monkey
     with monkeypatch.context() as patch:
         patch.setattr(workers, "_new_id", lambda: "0-server")
         open_worker(dev=True)
-    assert "test_uses_development_data" not in caplog.text
+    assert "development_data_in_test" not in caplog.text
     open_worker(dev=True)
-    assert "test_uses_development_data" in caplog.text
+    assert "development_data_in_test" in caplog.text
 
 
 def test_outdated_development_host_leaves_before_newer_code_can_start_and_end(
