@@ -1,5 +1,6 @@
 from dataclasses import dataclass, field
 from functools import cache
+from typing import Literal
 from uuid import UUID
 
 import paxos
@@ -79,7 +80,7 @@ def send_receipt(order_id: UUID, email: str) -> None:
 
 @dataclass(frozen=True)
 class Repair(typed.Command[Shop, None]):
-    table: str
+    table: Literal["stock", "orders"]
     key: str | UUID
     old: int | Order | None  # None: the record is absent
     new: int | Order | None
@@ -92,7 +93,7 @@ class Repair(typed.Command[Shop, None]):
             case ("orders", UUID(), Order() | None) | ("stock", str(), int() | None):
                 table = getattr(shop, self.table)
             case _:
-                raise paxos.CommandFailed("no such table has that type of key and record")
+                raise paxos.CommandFailed("the key or the record has the wrong type")
         if isinstance(self.new, int) and self.new < 0:
             raise paxos.CommandFailed("the stock cannot be negative")
         if table.get(self.key) != self.old:

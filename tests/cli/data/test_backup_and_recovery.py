@@ -49,7 +49,7 @@ def test_backup_never_overwrites_and_verify_reports_a_missing_file(
     assert "none" in missing.stderr
 
 
-def test_restoring_a_backup_taken_via_endpoints_requires_the_like_option(
+def test_restoring_a_backup_taken_via_endpoints_uses_defaults_or_the_like_option(
     tcp_cluster: Replicas, tmp_path: Path
 ) -> None:
     file, new = tmp_path / "b", tmp_path / "new"
@@ -58,9 +58,9 @@ def test_restoring_a_backup_taken_via_endpoints_requires_the_like_option(
     told = paxos("backup", str(file), "--endpoints", tcp_cluster.url(1))
     assert told.exit_code == 0, told.output
     arguments = ["restore", str(file), str(new), "--replicas", "1"]
-    refused = paxos(*arguments)
-    assert refused.exit_code == 2
-    assert "--like FILE" in refused.stderr
+    default = paxos("restore", str(file), str(tmp_path / "default"), "--replicas", "1")
+    assert default.exit_code == 0, default.output
+    assert "--like" in default.stderr
     done = paxos(*arguments, "--like", str(tcp_cluster.config), "--json")
     assert done.exit_code == 0, done.output
     assert json_lines(done)[0]["cluster_id"] != tcp_cluster.founded["cluster_id"]
