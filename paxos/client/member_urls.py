@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from paxos.core.ids import NodeId
-from paxos.net.urls import deduplicate_urls, normalize_url
+from paxos.net.urls import deduplicate_urls, normalize_url, qualify_urls
 
 
 class MemberUrls:
@@ -56,14 +56,17 @@ class MemberUrls:
         """
         self.member_count = len(members)
         configured_urls = {normalize_url(url): url for url in self.configured}
+        qualified = qualify_urls(dialed_url, members.values())
         members = {
-            node: self._proxy_urls.get(node) or configured_urls.get(normalize_url(url), url)
+            node: self._proxy_urls.get(node)
+            or configured_urls.get(normalize_url(url))
+            or qualified.get(url, url)
             for node, url in members.items()
         }
         untried_urls: list[str] = []
         if dialed_url in self._proxy_urls.values():
             untried_urls = [url for url in self.configured if url not in members.values()]
-        self.learned = (*untried_urls, *members.values())
+        self.learned = (*untried_urls, *members.values(), *qualified.keys())
         if untried_urls:
             return {node: url for node, url in members.items() if url in self.configured}
         return members

@@ -6,9 +6,12 @@ Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different ad
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from urllib.parse import urlsplit
+
+_POD_URL = re.compile(r"(\w+)://(?P<pod>[\w-]+-\d+)\.([\w-]+):(\d+)")
+"""The URL of a StatefulSet's pod within its namespace: scheme, pod, Service and port."""
 
 
 def normalize_url(url: str) -> str:
@@ -31,6 +34,24 @@ def deduplicate_urls(urls: Iterable[str]) -> tuple[str, ...]:
     for url in urls:
         unique.setdefault(normalize_url(url), url)
     return tuple(unique.values())
+
+
+def qualify_urls(dialed_url: str, member_urls: Collection[str]) -> dict[str, str]:
+    """Return full URLs for the members whose names are relative to the domain of ``dialed_url``.
+
+    In Kubernetes, ``db-1.db`` resolves only in its own namespace. A client that has reached the
+    cluster as ``db.prod`` or ``db-0.db.prod`` finds that member at ``db-1.db.prod``. The names may
+    match by chance, so callers try the advertised URLs too.
+    """
+    members = [match for url in member_urls if (match := _POD_URL.fullmatch(url))]
+    pods = "|".join(member["pod"] for member in members)
+    qualified = {}
+    for member in members:
+        scheme, pod, service, port = member.groups()
+        pattern = rf"(?:(?:{pods})\.)?{service}(\.[\w.-]+):{port}"
+        if domain := re.fullmatch(pattern, address(dialed_url)):
+            qualified[member[0]] = f"{scheme}://{pod}.{service}{domain[1]}:{port}"
+    return qualified
 
 
 def format_url_errors(reasons: Mapping[str, str]) -> str:

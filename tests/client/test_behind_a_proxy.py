@@ -5,32 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-import trio
 
 import paxos
-import transports
-from paxos.net.poller import Poller
-from paxos.transport import Channel, Transport, TransportError
+from tests.client.proxy_transport import ProxyTransport
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-class ProxyTransport:
-    """Maps one proxy URL to each node. The members' own URLs are unreachable."""
-
-    def __init__(self, inside: dict[int, str]) -> None:
-        self.inside = {f"memory://door-{node}": url for node, url in inside.items()}
-        self.dialled: list[str] = []
-
-    def transport_for(self, _url: str) -> Transport:
-        return self  # type: ignore[return-value]
-
-    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        self.dialled.append(url)
-        if url not in self.inside:
-            raise TransportError(f"{url}: nobody knows the way")
-        inner = self.inside[url]
-        return await transports.transport_for(inner).connect(inner, doorbell, nursery)
 
 
 async def test_client_follows_the_leader_using_only_proxy_urls(

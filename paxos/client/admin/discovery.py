@@ -23,7 +23,7 @@ from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups
-from paxos.net.urls import deduplicate_urls, format_url_errors, normalize_url
+from paxos.net.urls import deduplicate_urls, format_url_errors, normalize_url, qualify_urls
 from paxos.transport import Transport
 
 StatusFetcher = Callable[[str], Awaitable[Mapping[str, Any]]]
@@ -56,8 +56,12 @@ class DiscoveryResult:
         return next((self.documents[url] for url in self._member_urls(member)), None)
 
     def url_of(self, member: Member) -> str:
-        """Return the URL at which ``member`` responded (maybe a tunnel), or its advertised URL."""
-        return next(self._member_urls(member), member.url)
+        """Return the URL at which ``member`` responded (maybe a tunnel), or its advertised URL.
+
+        The advertised URL wins if both work, because a load balancer may pick another node later.
+        """
+        urls = list(self._member_urls(member))
+        return urls[0] if urls and member.url not in urls else member.url
 
     def _member_urls(self, member: Member) -> Iterator[str]:
         for url, document in self.documents.items():
@@ -191,8 +195,21 @@ async def query_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> dict[
             each.url for each in members if each.url and normalize_url(each.url) not in queried_urls
         )
         if not urls:
-            return statuses
+            break
         statuses |= await query_nodes(query_member, urls)
+
+    unresolved = {
+        qualified: url
+        for dialed in statuses
+        for url, qualified in qualify_urls(dialed, [each.url for each in members]).items()
+        if isinstance(statuses.get(url), str)
+    }
+    results = await query_nodes(query_member, (url for url in unresolved if url not in statuses))
+    results |= statuses
+    found = {url: results[url] for url in unresolved if not isinstance(results[url], str)}
+    replaced = {unresolved[url] for url in found}
+    # The pods come before their Service, so that ``url_of`` prefers them.
+    return found | {url: each for url, each in statuses.items() if url not in replaced}
 
 
 async def discover_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> DiscoveryResult:

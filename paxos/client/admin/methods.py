@@ -294,6 +294,11 @@ class AdminMixin(ABC):
         """
         source = url or self.endpoints[0]
         statuses = await query_members(self._status_fetcher(None), self.urls)
+        nodes = {at: each["node"] for at, each in statuses.items() if not isinstance(each, str)}
+        if url is None and source in nodes:
+            # The snapshot and its download need the same node, which a load balancer may not pick.
+            own_urls = (at for at in nodes if at != source and nodes[at] == nodes[source])
+            source = next(own_urls, source)
         required_slot = await backup.required_backup_slot(
             decided_through(statuses.values()), self.read_barrier, has_explicit_node=url is not None
         )

@@ -34,7 +34,7 @@ from paxos.core.messages import (
     TransferLeader,
 )
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.net.urls import deduplicate_urls, format_url_errors
+from paxos.net.urls import deduplicate_urls, format_url_errors, qualify_urls
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
@@ -117,7 +117,8 @@ async def _try_node(
     """Send the request to one node. Return None if that node is not the leader."""
     context = connect_to_node(url, transport_for, cluster=cluster)
     async with context as connection:
-        search.add_urls(connection.members.values())
+        member_urls = connection.members.values()
+        search.add_urls((*qualify_urls(url, member_urls).values(), *member_urls))
         connection.send(request)
         search.was_sent = True
         while True:
