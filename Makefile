@@ -117,6 +117,10 @@ simulate: $(VENV)/.runtime  ## Check the invariants in simulated clusters: make 
 fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
+.PHONY: platforms
+platforms:  ## Run the deployment files under real Docker, systemd and Kubernetes, as root: make platforms ONLY=compose
+	PYTHON=$(PYTHON) tests/deploy/platforms/run.sh $(ONLY)
+
 .PHONY: bench
 bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.

@@ -29,7 +29,7 @@ spec:
   serviceName: paxos
   replicas: 3
   podManagementPolicy: Parallel # the cluster forms only once every pod is running
-  # With Parallel, a rolling update stops a healthy pod even while another is down.
+  # With Parallel, a rolling update stops a healthy pod even while another is down. Use rollout.sh.
   updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: paxos}
@@ -61,6 +61,7 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
             - {name: PAXOS_DATA, value: /data}
+            # A volume remembers its URL, so keep this once the cluster exists.
             - {name: PAXOS_URL, value: "tcp://$(POD).paxos:7001"}
             - {name: PAXOS_LISTEN, value: "tcp://[::]:7001"}
             - {name: PAXOS_HTTP, value: "[::]:9101"}
@@ -92,11 +93,14 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # A new pod has a new address. Until DNS caches have dropped the old one, peers and clients
+            # cannot connect to it, so no other pod may stop. Allow your cache's lifetime plus 10 s.
+            initialDelaySeconds: 40
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
             requests: {cpu: 500m, memory: 512Mi}
-            limits: {memory: 2Gi} # the whole state is in memory
+            limits: {memory: 2Gi} # twice the replica's usual memory, plus 150 MiB
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /tls, readOnly: true}

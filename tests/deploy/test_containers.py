@@ -176,7 +176,7 @@ def test_containers_of_the_compose_file_form_a_cluster(containers):
 
 def unit():
     (line,) = re.findall(r"(?m)^ExecStart=(.+)", (DEPLOY / "paxos.service").read_text())
-    line = line.replace("/opt/paxos/bin/", "").replace("--data /var/lib/paxos", "")
+    line = line.replace("/opt/paxos/bin/", "")
     text = (
         (DEPLOY / "paxos.env")
         .read_text()

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -93,6 +94,7 @@ def test_kubernetes_manifest_has_disruption_budget_and_valid_probes() -> None:
     assert ports == {"paxos": 7001, "http": 9101}
     for probe, path in {"startup": "healthz", "liveness": "healthz", "readiness": "readyz"}.items():
         assert container[f"{probe}Probe"]["httpGet"] == {"path": f"/{path}", "port": "http"}
+    assert container["readinessProbe"]["initialDelaySeconds"] >= 40  # outlasts a DNS cache
     volumes = [*pod["spec"]["volumes"], *(v["metadata"] for v in replicas["volumeClaimTemplates"])]
     mounted = {mount["name"] for mount in container["volumeMounts"]}
     assert mounted == {volume["name"] for volume in volumes}
@@ -126,3 +128,22 @@ def test_kubernetes_pins_the_image_to_this_release() -> None:
     images = re.findall(r"image: (\S+)", (DEPLOY / "kubernetes.yaml").read_text())
     assert images == [f"multipaxos:{version}"]
     assert f"docker build -t {images[0]} " in (DEPLOY / "Dockerfile").read_text()
+
+
+def test_manifest_keeps_the_urls_and_immutable_fields_of_existing_clusters() -> None:
+    def identity(text: bytes) -> list[Any]:
+        *_, replicas = yaml.safe_load_all(text)
+        spec = replicas["spec"]
+        (container,) = spec.pop("template")["spec"]["containers"]
+        variables = {each["name"]: each.get("value") for each in container["env"]}
+        return [replicas, *(variables[f"PAXOS_{name}"] for name in ("DATA", "URL", "PEERS"))]
+
+    with tarfile.open(ROOT / "tests/golden/examples-0.10.0.tar.gz") as examples:
+        released = examples.extractfile("examples/deploy/kubernetes.yaml").read()
+    assert identity((DEPLOY / "kubernetes.yaml").read_bytes()) == identity(released)
+
+
+def test_unit_and_its_environment_file_both_name_the_data_directory() -> None:
+    # `paxos doctor` reads only the file, and an installed file may be older than the unit.
+    assert "\nPAXOS_DATA=/var/lib/paxos\n" in (DEPLOY / "paxos.env").read_text()
+    assert "\nEnvironment=PAXOS_DATA=/var/lib/paxos\n" in (DEPLOY / "paxos.service").read_text()

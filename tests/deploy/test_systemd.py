@@ -57,7 +57,8 @@ echo "$(show Result) $(show ExecMainStatus)"
 
 
 def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_path):
-    section = (ROOT / "docs" / "deploy.md").read_text().split("## systemd")[1].split("##")[0]
+    manual = (ROOT / "docs" / "deploy.md").read_text()
+    section = "".join(re.findall(r"systemd-(?:install|start) -->\n```console([^`]+)", manual))
     page = "\n".join(re.findall(r"^\$ (.+)", section, re.M))
     home, root = tmp_path / "paxos", tmp_path / "root"
     for directory in (home / "bin", root / "usr", root / "etc/systemd/system"):

@@ -1,0 +1,132 @@
+# Three pods of the shop, each with an embedded replica; see docs/deploy.md.
+# Send web requests to this Service. The next one is for the replicas, and includes unready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop-web
+spec:
+  selector: {app: shop}
+  ports:
+    - {name: web, port: 8000}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop
+  labels: {app: shop}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # replicas must find each other before they can be ready
+  selector: {app: shop}
+  ports:
+    - {name: paxos, port: 7001}
+    - {name: http, port: 9101}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: shop}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: shop
+spec:
+  serviceName: shop
+  replicas: 3
+  podManagementPolicy: Parallel # the cluster forms only once every pod is running
+  # With Parallel, a rolling update stops a healthy pod even while another is down. Use rollout.sh.
+  updateStrategy: {type: OnDelete}
+  selector:
+    matchLabels: {app: shop}
+  template:
+    metadata:
+      labels: {app: shop}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9101"
+    spec:
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: shop}
+      containers:
+        - name: shop
+          # Add your registry. Without a fixed tag, any pod restart could change the code.
+          image: shop:1
+          lifecycle:
+            preStop: # keep serving until the Service has stopped sending requests
+              exec: {command: [sleep, "3"]}
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - {name: PAXOS_DATA, value: /data}
+            # A volume remembers its URL, so keep this once the cluster exists.
+            - {name: PAXOS_URL, value: "tcp://$(POD).shop:7001"}
+            - {name: PAXOS_LISTEN, value: "tcp://[::]:7001"}
+            - {name: PAXOS_HTTP, value: "[::]:9101"}
+            - name: PAXOS_PEERS
+              value: tcp://shop-0.shop:7001,tcp://shop-1.shop:7001,tcp://shop-2.shop:7001
+            # After the first start, set the ID from `paxos status --json`:
+            # - {name: PAXOS_CLUSTER, value: ""}
+            # Continuous backup. After the first start, the second line restores it if all volumes are lost:
+            # - {name: PAXOS_ARCHIVE, value: "s3://bucket/shop"}
+            # - {name: PAXOS_RESTORE, value: latest}
+            # Mutual TLS with one bundle:
+            # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
+            # Mutual TLS with cert-manager:
+            # - {name: PAXOS_TLS_CERT, value: /tls/tls.crt}
+            # - {name: PAXOS_TLS_KEY, value: /tls/tls.key}
+            # - {name: PAXOS_TLS_CA, value: /tls/ca.crt}
+            # - {name: PAXOS_TLS_NAMES, value: "*.shop=node any"}
+          ports:
+            - {name: paxos, containerPort: 7001}
+            - {name: http, containerPort: 9101}
+            - {name: web, containerPort: 8000}
+          # The HTTP endpoints start after the replica has read its log. Allow up to 30 minutes.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 5
+            failureThreshold: 360
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 5
+            failureThreshold: 6 # 60 s, which must exceed your longest migration
+          readinessProbe:
+            exec: {command: [python, deploy/ready.py]}
+            # A new pod has a new address. Until DNS caches have dropped the old one, peers and clients
+            # cannot connect to it, so no other pod may stop. Allow your cache's lifetime plus 10 s.
+            initialDelaySeconds: 40
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 500m, memory: 512Mi}
+            limits: {memory: 2Gi} # twice the replica's usual memory, plus 150 MiB
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tls, mountPath: /tls, readOnly: true}
+      volumes:
+        - name: tls
+          secret:
+            secretName: shop-tls
+            optional: true
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 10Gi

@@ -1,0 +1,52 @@
+# Standalone replicas from the manifest of 0.10.0 get today's, while a client in another namespace writes.
+. ./kubelet.sh
+paxos() { kubectl exec paxos-0 -- paxos "$@"; }
+elsewhere() { kubectl --namespace other exec client -- "$@"; }
+identity() { paxos status --json | grep -oE '"(cluster_id|incarnation)": *[^,]+' | sort -u; }
+
+step "build"
+follow image /repository
+image=$(sed -n 's/^ *image: //p' /repository/examples/deploy/kubernetes.yaml)
+mkdir /old
+tar -xf /repository/tests/golden/examples-0.10.0.tar.gz -C /old --no-same-owner
+cp /repository/tests/golden/multipaxos-0.10.0-*.whl /old
+docker build -t multipaxos:0.10.0 -f - /old <<DOCKERFILE
+FROM $image
+USER 0
+COPY *.whl /
+RUN pip install /*.whl
+USER 10001
+DOCKERFILE
+start_kubernetes multipaxos:0.10.0 "$image"
+
+step "start 0.10.0"
+fit_to_sandbox /old/examples/deploy/kubernetes.yaml
+kubectl apply -f /old/examples/deploy/kubernetes.yaml
+kubectl create namespace other
+kubectl --namespace other run client --image "$image" --image-pull-policy Never -- sleep infinity
+wait_for_pods paxos
+retry paxos status --check
+prints '0\.10\.0' paxos --version
+paxos config put fps 25
+before=$(identity)
+elsewhere python -c "$(<"$HERE/counter.py")" tcp://paxos.default:7001 /tmp/stop >&3 2>&3 &
+counter=$!
+
+step "apply today's manifest, and roll it out"
+cd /repository/examples/deploy
+fit_to_sandbox kubernetes.yaml
+kubectl apply -f kubernetes.yaml
+./rollout.sh kubernetes paxos
+for pod in paxos-{0,1,2}; do prints "${image#*:}" kubectl exec $pod -- paxos --version; done
+[[ $(identity) == "$before" ]]
+prints '^25$' paxos config get fps
+elsewhere touch /tmp/stop
+wait $counter
+
+step "commands from another namespace"
+for host in paxos.default{,.svc.cluster.local} paxos-{0,1,2}.paxos.default; do
+    elsewhere paxos config put host $host --endpoints "tcp://$host:7001"
+done
+for command in 'status --check' 'member list' 'transfer-leader --to '{1,2} snapshot 'backup /tmp/backup' upgrade; do
+    elsewhere paxos $command --endpoints tcp://paxos.default:7001
+done
