@@ -1,3 +1,4 @@
+import asyncio
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, Header, Request
@@ -16,6 +17,7 @@ async def lifespan(app: FastAPI):
         shared=True,  # any number of worker processes can use this replica
         exit_on_failure=True,  # if the disk fails, end the process
     ) as node:
+        app.state.node = node
         app.state.shop = typed.Client(node.client, "shop")
         async with node.client.tasks.worker(send_receipt):
             yield
@@ -37,6 +39,12 @@ async def buy(email: str, sku: str, idempotency_key: str | None = Header(None)):
 @app.get("/orders")
 async def orders() -> list[Order]:
     return await app.state.shop.read(Orders())
+
+
+@app.get("/ready")  # for probes: the cluster serves, and this replica has caught up
+async def ready() -> None:
+    async with asyncio.timeout(4):
+        await app.state.node.wait_applied(await app.state.node.client.read_barrier())
 
 
 @app.exception_handler(paxos.PaxosError)
