@@ -26,7 +26,7 @@ OTHER_SUBJECTS = {
         *("paxos/loop_clock.py", "paxos/opener_context.py", "paxos/platforms.py"),
     ),
     "tests/corpus": (),  # none of these rotate
-    "tests/deploy": ("examples/deploy",),
+    "tests/deploy": ("examples/deploy", "examples/shop"),
     "tests/development": (
         "paxos/peer_node.py",
         "paxos/refusals.py",

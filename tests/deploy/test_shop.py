@@ -1,13 +1,14 @@
 """The files in ``examples/shop/deploy``, and the parts of ``make platforms`` that need no root."""
 
 import re
-import runpy
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
+import subprocess
+import sys
 
 import pytest
 import yaml
 
+from paxos.testing.processes import free_base_port
+from tests.cli.replicas import paxos
 from tests.deploy.platforms.customer import find_problem
 from tests.docs.pages import ROOT
 
@@ -23,10 +24,10 @@ def test_manifest_differs_from_the_standalone_one_only_by_the_web_server():
     pod = expected[-1]["spec"]["template"]["spec"]
     pod["terminationGracePeriodSeconds"] = 30
     (container,) = pod["containers"]
-    del container["command"], container["readinessProbe"]["httpGet"]
+    del container["command"]
     container["image"] = "shop:1"
     container["lifecycle"] = {"preStop": {"exec": {"command": ["sleep", "3"]}}}
-    container["readinessProbe"]["exec"] = {"command": ["python", "deploy/ready.py"]}
+    container["readinessProbe"]["httpGet"] = {"path": "/ready", "port": "web"}
     container["ports"].append({"name": "web", "containerPort": 8000})
     assert documents == expected
     ports = [{"name": "web", "port": 8000}]
@@ -47,23 +48,33 @@ def test_image_is_based_on_the_one_that_the_manual_builds():
     assert f"docker build -t {image} " in (ROOT / "docs/deploy.md").read_text()
 
 
-def test_probe_fails_on_a_server_error_or_a_closed_port():
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self):
-            self.wfile.write(f"HTTP/1.0 {self.path[1:]} -\r\n\r\nno leader".encode())
+PROBING_PROGRAM = """
+import asyncio, httpx, paxos, sys
+from app import app
 
-    check = runpy.run_path(str(SHOP / "ready.py"))["check"]
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01]).start()
-        try:
-            check(server.server_port, "/200")
-            check(server.server_port, "/404")
-            with pytest.raises(SystemExit, match="no leader"):
-                check(server.server_port, "/503")
-        finally:
-            server.shutdown()
-    with pytest.raises(SystemExit, match="refused"):
-        check(server.server_port, "/200")
+async def main():
+    file = sys.argv[1]
+    web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop")
+    async with paxos.open_node(file, 1, builtins=True) as app.state.node:
+        async with paxos.open_node(file, 2, builtins=True):
+            await app.state.node.client.read_barrier(timeout=120)
+            print((await web.get("/ready")).status_code)
+        print((await web.get("/ready")).status_code)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_shop_is_ready_with_one_dead_peer_but_not_with_two(tmp_path):
+    assert (
+        paxos(
+            "init", str(tmp_path / "shop"), "--replicas=3", "--base-port", str(free_base_port(3))
+        ).exit_code
+        == 0
+    )
+    command = [sys.executable, "-B", "-c", PROBING_PROGRAM, tmp_path / "shop/cluster.toml"]
+    assert subprocess.check_output(command, cwd=SHOP.parent, text=True).split() == ["200", "503"]
 
 
 def test_scenarios_run_exactly_the_blocks_that_the_manual_marks():

@@ -22,7 +22,6 @@ EXERCISED_ELSEWHERE = {
     "counter_service.py": ("README.md", "<!-- file: examples/counter_service.py -->"),
     "sales.py": ("examples/edge_site.py", "from sales import"),
     "shop/app.py": ("docs/tutorial/http.md", "uvicorn app:app"),
-    "shop/deploy/ready.py": ("tests/deploy/test_shop.py", '"ready.py"'),
     "shop/load.py": ("docs/tutorial/replicate.md", "python load.py"),
     "shop/shop.py": ("examples/shop/test_shop.py", "from shop import"),
     "task_fleet.py": ("tests/cli/test_task_fleet_example.py", '"task_fleet.py"'),

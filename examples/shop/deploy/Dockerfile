@@ -5,7 +5,6 @@ FROM multipaxos:1.0.0
 USER 0
 RUN pip install --no-cache-dir fastapi uvicorn
 WORKDIR /opt/shop
-COPY deploy/ready.py deploy/
 COPY *.py ./
 USER 10001
 CMD ["uvicorn", "app:app", "--host", "0.0.0.0", "--timeout-graceful-shutdown", "15"]

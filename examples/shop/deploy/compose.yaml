@@ -11,8 +11,12 @@ x-replica: &replica
   restart: unless-stopped # on-failure would leave the replicas down after a reboot
   stop_grace_period: 30s
   healthcheck:
-    test: [CMD, python, deploy/ready.py]
-    interval: 5s
+    test:
+      - CMD
+      - python
+      - -c
+      - from urllib.request import urlopen; urlopen("http://127.0.0.1:8000/ready", timeout=5)
+    interval: 10s
     start_period: 60s
 
 services:

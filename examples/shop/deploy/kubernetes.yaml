@@ -105,7 +105,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6 # 60 s, which must exceed your longest migration
           readinessProbe:
-            exec: {command: [python, deploy/ready.py]}
+            # Not the replica's /readyz, which succeeds before the web server listens.
+            httpGet: {path: /ready, port: web}
             # A new pod has a new address. Until DNS caches have dropped the old one, peers and clients
             # cannot connect to it, so no other pod may stop. Allow your cache's lifetime plus 10 s.
             initialDelaySeconds: 40

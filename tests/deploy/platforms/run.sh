@@ -25,7 +25,6 @@ for scenario in ${*:-$all}; do
     rm -rf "$scenario"
     cp -a machine "$scenario"
     cp -a base.tar wheels "$scenario"
-    [[ $scenario != kubernetes* ]] || cp -a conda "$scenario/opt"
     mkdir "$scenario/repository"
     git -C "$repository" ls-files -z | tar -c -C "$repository" --null -T - | tar -x -C "$scenario/repository"
     if "$PYTHON" "$here/sandbox.py" "$scenario" \

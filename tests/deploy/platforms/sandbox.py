@@ -21,7 +21,8 @@ CLONE_NEWUSER = 0x10000000
 TIMEOUT_S = 3600
 
 BOOT = """
-mount --no-canonicalize --bind "$1" "$1"; cd -P "$1"
+mount -c --bind "$1" "$1"  # -c: this user may lack access to the parent directories
+mkdir -p "$1/opt/conda"; mount -c --bind conda "$1/opt/conda"; cd -P "$1"
 mount -c -t proc proc proc; mount -c -t sysfs sys sys
 for each in dev run sys/fs/cgroup; do mount -c -t tmpfs -o mode=755 tmpfs $each; done
 for each in null zero full random urandom tty; do
