@@ -98,7 +98,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
             "use the host's name or address; for an existing cluster: `paxos member update N"
             " --url URL`",
         )
-    if any(urlsplit(entry.url).scheme not in ENCRYPTED for entry in cluster.nodes):
+    if any(urlsplit(cluster.urls[entry.id]).scheme not in ENCRYPTED for entry in cluster.nodes):
         yield Diagnostic(
             "connections between hosts are not encrypted or authenticated",
             "enable mutual TLS; see docs/security.md",
