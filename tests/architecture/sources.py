@@ -7,7 +7,6 @@ expecting none, and on a bad snippet, expecting one.
 from __future__ import annotations
 
 import ast
-import gc
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -38,7 +37,7 @@ def snippet(text: str, module: str = "paxos.core.snippet") -> Source:
 
 def load(*packages: str) -> list[Source]:
     """Return every Python file below the named directories, in a stable order."""
-    return [source for package in packages for source in _load_package(package)]
+    return [_parse(path) for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
 
 
 def load_below(module: str) -> list[Source]:
@@ -49,17 +48,6 @@ def load_below(module: str) -> list[Source]:
 
 
 @cache
-def _load_package(package: str) -> list[Source]:
-    """The trees have millions of objects, which every later garbage collection would visit."""
-    gc.collect()  # the garbage of earlier tests must not be frozen with them
-    gc.disable()
-    try:
-        return [_parse(path) for path in sorted((ROOT / package).rglob("*.py"))]
-    finally:
-        gc.freeze()
-        gc.enable()
-
-
 def _parse(path: Path) -> Source:
     place = path.relative_to(ROOT)
     parts = place.with_suffix("").parts
