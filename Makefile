@@ -150,8 +150,8 @@ dist: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, a
 	.ci/release
 
 .PHONY: release
-release: nightly  ## Run every test, then build dist/ and verify it against every earlier release.
-	.ci/release all
+release: $(VENV)/.wheels  ## Run every test with fixed seeds, and verify dist/ (hours; it resumes): make release JOBS='1 2'
+	WORKERS=$(WORKERS) .ci/release-jobs $(JOBS)
 
 .PHONY: clean
 clean:  ## Remove all build output and the virtual environment.

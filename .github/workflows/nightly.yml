@@ -17,6 +17,6 @@ jobs:
       - uses: ./.github/actions/set-up
         with:
           python: "3.11"
-      - run: .ci/run release # the checks, make nightly, and the distribution
+      - run: .ci/run nightly
         env:
           WORKERS: "4"

@@ -52,12 +52,21 @@ def test_any_combination_of_marks_is_in_exactly_one_nightly_tier():
         assert sum(group in tiers.GROUPS_BY_TIER[tier] for tier in tiers_of("nightly")) == 1
 
 
-def test_a_schedule_and_a_release_run_the_nightly_tests():
+def test_a_schedule_runs_the_nightly_tests():
     workflow = (ROOT / ".github" / "workflows" / "nightly.yml").read_text()
     assert "- cron:" in workflow
-    assert "run: .ci/run release" in workflow
-    assert "run_tests release" in (ROOT / ".ci" / "run").read_text()
-    assert recipes()["release"].split()[0] == "nightly"
+    assert "run: .ci/run nightly" in workflow
+    assert 'run_tests "$1"' in (ROOT / ".ci" / "run").read_text()
+
+
+def test_the_jobs_of_a_release_run_every_collected_test_once(collected):
+    assert ".ci/release-jobs" in recipes()["release"]
+    script = (ROOT / ".ci" / "release-jobs").read_text()
+    assert re.findall(r"--tier=(\w+)", script) == ["alone", "all"]
+    run = tiers.select(collected, "alone")
+    for share in range(1, selection.SHARES + 1):
+        run += tiers.select(collected, "all", share)
+    assert sorted(item.nodeid for item in run) == sorted(item.nodeid for item in collected)
 
 
 def test_no_test_is_in_a_file_that_pytest_does_not_collect():
