@@ -117,7 +117,9 @@ class DirectoryStore:
     def read(self, key: str) -> Iterator[bytes]:
         """See ``Store``."""
         with self._translate_errors(), (self._root / key).open("rb") as file:
-            while chunk := file.read(CHUNK_BYTES):
+            # Once a large buffer was freed, glibc keeps twice as much free memory for each thread.
+            size = min(CHUNK_BYTES, os.fstat(file.fileno()).st_size or CHUNK_BYTES)
+            while chunk := file.read(size):
                 yield chunk
 
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
