@@ -63,7 +63,7 @@ repair_code() { sed -i '$d' "$SHOP/app.py"; }
 is_replaced() { prints $'\n4 +voter' "$@" member list && "$@" status --check; }
 
 start_customer() {
-    python "$HERE/customer.py" "$@" >&3 2>&3 &
+    python -u "$HERE/customer.py" "$@" >&3 2>&3 &
     customer=$!
 }
 

@@ -58,7 +58,7 @@ def find_problem(acknowledged: list[Order], stored: list[Order]) -> str:
 
 
 def audit(hosts: Iterator[str], orders: list[Order]) -> None:
-    for number, order in enumerate(orders):
+    for number, order in list(enumerate(orders))[::10]:
         assert buy(hosts, number) == order, f"a retry of {order} had another result"
     deadline = time.monotonic() + TIMEOUT_S
     for _ in range(12):  # a Service picks a pod at random

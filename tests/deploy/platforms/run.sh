@@ -19,6 +19,7 @@ done
 mkdir -p "$cache" && cd "$cache"
 bash "$here/download.sh" "$repository"
 
+trap 'exit 130' INT TERM # instead of going on with the next scenario
 failed=''
 for scenario in ${*:-$all}; do
     echo "=== $scenario"
