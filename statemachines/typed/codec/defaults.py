@@ -70,16 +70,20 @@ def make_default_resolver(schema: Schema, keep_set_fields: bool = False) -> Conv
 
     def compile_record(fields: _FieldConverters) -> Convert:
         by_name = {name: (convert, default) for name, convert, default in fields}
-        # The keys of the most common request: it has no default to resolve, and nothing nested.
-        is_flat = all(convert is _identity and default is None for _, convert, default in fields)
-        flat_keys = {DEFAULT_VALUE_MARKER, *by_name} if is_flat else None
+        # The most common record has no default to resolve, and only the keys of its fields.
+        usual_keys = frozenset(name for name, _, default in fields if default is None)
+        are_usual = (usual_keys | {DEFAULT_VALUE_MARKER}).issuperset
+        nested = [(name, convert) for name, convert, _ in fields if convert is not _identity]
 
         def resolve(plain: Any) -> Any:
             if type(plain) is not dict:
                 return plain
-            if plain.keys() == flat_keys:
+            if are_usual(plain):
                 resolved = plain.copy()
-                del resolved[DEFAULT_VALUE_MARKER]
+                resolved.pop(DEFAULT_VALUE_MARKER, None)
+                for name, convert in nested:
+                    if name in plain:
+                        resolved[name] = convert(plain[name])
                 return resolved
             resolved = {}
             for key, value in plain.items():

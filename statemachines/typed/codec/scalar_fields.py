@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from inspect import getattr_static
-from operator import attrgetter
 from types import MemberDescriptorType, NoneType
 from typing import Any
 
 from statemachines.typed.codec.arms import Schema, children, schema_content, schema_kind
-from statemachines.typed.values.annotations import alternatives, unwrap_annotation
+from statemachines.typed.codec.function_source import FunctionSource
+from statemachines.typed.codec.serialization import record_fields
+from statemachines.typed.values.annotations import alternatives
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.names import (
-    declared_fields,
     field_names,
     is_pydantic_model,
     is_record,
@@ -33,37 +33,26 @@ def has_only_types(annotation: Any, types: Container[type]) -> bool:
     return all(isinstance(each, type) and each in types for each in alternatives(annotation))
 
 
-def make_scalar_reader(
-    annotation: Any, classes: Iterable[type], schema: Schema
-) -> Callable[[Any], Any] | None:
-    """Return a function whose results are unequal only for records with different encodings.
+def is_passive(classes: Iterable[type], schema: Schema) -> bool:
+    """Whether encoding a decoded value can neither run the user's code nor fail.
 
-    Return None if there is no such field. Also if ``is_same`` could run the user's code or fail,
-    because a replay must then do the same.
-
-    Args:
-        annotation: The annotation of the values.
-        classes: The classes that a value can contain.
-        schema: Its schema.
+    Only then may a command skip the encoding, because every release must give the same result.
     """
-    if schema_kind(schema) != "fields" or _has_checked_keys(schema):
-        return None
-    if not all(map(_is_passive, filter(is_record, classes))):
-        return None
-    record = unwrap_annotation(annotation)
-    return (_make_class_reader if isinstance(record, type) else _make_reader)(record)
+    return not _has_checked_keys(schema) and all(map(_is_passive, filter(is_record, classes)))
 
 
-def _make_reader(record: Any) -> Callable[[Any], Any] | None:
-    names = [
-        each.name
-        for each in declared_fields(record)
-        if has_only_types(each.annotation, _COMPARABLE_TYPES)
-    ]
-    return attrgetter(*names) if names and all(map(str.isidentifier, names)) else None
-
-
-_make_class_reader = cache_by_class(_make_reader)
+def make_scalar_test(annotation: Any) -> Callable[[Any, Any], bool]:
+    """Return a function of two rows, which is true only if their records differ."""
+    code = FunctionSource("has_other_scalars", "old, new", str(annotation))
+    for each in record_fields(annotation):
+        if has_only_types(each.annotation, _COMPARABLE_TYPES):
+            key = code.refer_to(each.wire_name)
+            read = f"[{key}]"
+            if each.default_bytes is not None:
+                read = f".get({key}, {code.refer_to(each.default)})"
+            code.add(f"if old{read} != new{read}: return True")
+    code.add("return False")
+    return code.define()
 
 
 def _has_checked_keys(schema: Schema) -> bool:

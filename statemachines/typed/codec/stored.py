@@ -8,17 +8,18 @@ a snapshot, so a running replica and a restored one cannot tell themselves apart
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
 from operator import attrgetter, methodcaller
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.codec.arms import Schema, is_plain, schema_content, schema_kind
 from statemachines.typed.codec.function_source import FunctionSource
-from statemachines.typed.codec.scalar_fields import has_only_types, make_scalar_reader
+from statemachines.typed.codec.row_code import Matcher, make_matcher
+from statemachines.typed.codec.scalar_fields import has_only_types, is_passive, make_scalar_test
 from statemachines.typed.codec.serialization import classes_in, form_of
 from statemachines.typed.codec.serializers import Convert, Serializer
 from statemachines.typed.values.caching import cache_by_class
@@ -44,6 +45,16 @@ Owners = dict[int, tuple[object, str]]
 """The mutable objects that a commit has stored so far, and their fields, by identity."""
 
 
+class RowTests(NamedTuple):
+    """The shortcuts that use a value's row; see ``row_code``. A type may lack any of them."""
+
+    matches: Matcher | None = None
+    matches_unused: Matcher | None = None
+    """The one that counts references."""
+    has_other_scalars: Callable[[Any, Any], bool] | None = None
+    """See ``scalar_fields``."""
+
+
 class StoredForm:
     """Converts the values of one annotation to and from their stored form.
 
@@ -59,31 +70,39 @@ class StoredForm:
         classes: The classes that a value can contain.
         can_change: Whether code can change a value without replacing it.
         pack_key: Returns the plain data of a committed key, for a snapshot.
-        read_scalars: See ``scalar_fields.make_scalar_reader``.
+        unpack: Returns a new value for a row, which is the plain data of a stored form.
+        is_passive: Whether a command may use ``row_tests``; see ``scalar_fields.is_passive``.
     """
 
     def __init__(self, annotation: Any, *, is_key: bool = False) -> None:
+        self._annotation = annotation
         self.classes = list(classes_in(annotation))
         serializer = form_of(annotation, (), Decoding.STATE)
         if is_key and Real.DATETIME in self.classes:
             serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
         self.serializer = serializer
         self.is_encoded = not is_plain(serializer.schema)
-        self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
+        self.can_change = bool(serializer.mutable) or any(map(may_hide_state, self.classes))
         self.pack_key: Convert = serializer.pack
         if self.can_change and not serializer.mutable:
             # A key outlives its call, and what it has cached since must not fail a snapshot.
             self.pack_key = form_of(annotation, (), Decoding.STORED | Decoding.FIELDS_SET).pack
-        unpack = serializer.unpack
+        self.unpack = unpack = serializer.unpack
         self.load: Convert | None = unpack if serializer.mutable else None
         self.encode: Convert = _make_copier(serializer.schema, serializer)
-        self.read_scalars = None
-        if self.can_change:
-            self.read_scalars = make_scalar_reader(annotation, self.classes, serializer.schema)
+        self.is_passive = self.can_change and is_passive(self.classes, serializer.schema)
         if self.is_encoded:
             pack = serializer.pack
             self.load = lambda data: unpack(from_stored_value(data))
             self.encode = lambda value: to_bytes(pack(value))
+
+    @cached_property
+    def row_tests(self) -> RowTests:
+        """The tests for the values of a top-level dictionary. Its cell asks for them at once."""
+        if not self.can_change:
+            return RowTests()
+        make = _make_class_tests if isinstance(self._annotation, type) else _make_tests
+        return make(self._annotation, level_in_force())
 
     def store(self, value: Any, path: str, owners: Owners) -> Any:
         """Return the stored form of a value of the field ``path``, or raise ``Mismatch``."""
@@ -91,6 +110,11 @@ class StoredForm:
         if self.can_change:
             claim_all(value, path, owners)
         return stored
+
+    def decode(self, data: bytes) -> tuple[Any, Any]:
+        """Return a new value for an encoded stored form, and its row."""
+        row = from_stored_value(data)
+        return self.unpack(row), row
 
     def value_of(self, stored: Any) -> Any:
         """Return the value of a stored form."""
@@ -125,6 +149,19 @@ class StoredForm:
         return bool(old == new or self.encode(self.value_of(old)) == new)
 
 
+def _make_tests(annotation: Any, _level: int) -> RowTests:
+    """Generate the tests. They hold defaults, which are decoded by the level's rules."""
+    is_one_record = schema_kind(form_of(annotation, (), Decoding.STATE).schema) == "fields"
+    return RowTests(
+        make_matcher(annotation, counts_references=False),
+        make_matcher(annotation, counts_references=True),
+        make_scalar_test(annotation) if is_one_record else None,
+    )
+
+
+_make_class_tests = cache_by_class(_make_tests)  # a test creates a machine thousands of times
+
+
 def _pack_key(pack: Convert, key: Any) -> Any:
     plain = pack(key)
     try:
@@ -144,20 +181,26 @@ def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
     return code.define()
 
 
+def inline_test(schema: Schema, variable: str) -> str:
+    """Return a condition that holds only for a valid string, integer or tuple of them."""
+    if schema_kind(schema) != "tuple":
+        return f"type({variable}) is {schema}" if schema in ("str", "int") else "False"
+    parts = schema_content(schema)
+    if any(each not in ("str", "int") for each in parts):
+        return "False"
+    tests = (f" and type({variable}[{i}]) is {kind}" for i, kind in enumerate(parts))
+    return f"type({variable}) is tuple and len({variable}) == {len(parts)}{''.join(tests)}"
+
+
 def inline_copy(schema: Schema, variable: str, function: str) -> str:
     """Return source that calls a copier, or for the most common types does the same itself."""
     is_tuple = schema_kind(schema) == "tuple"
-    call = f"{function}({variable})"
-    parts = schema_content(schema) if is_tuple else [schema]
-    if any(each not in ("str", "int") for each in parts):
-        return call
-    tests = [f"type({variable}) is tuple and len({variable}) == {len(parts)}"] if is_tuple else []
     copies = []
-    for position, kind in enumerate(parts):
+    for position, kind in enumerate(schema_content(schema) if is_tuple else [schema]):
         item = f"{variable}[{position}]" if is_tuple else variable
-        tests.append(f"type({item}) is {kind}")
         copies.append(f"({item} + ' ')[:-1]" if kind == "str" else f"{item} + 0")
-    return f"(({', '.join(copies)}{',' if is_tuple else ''}) if {' and '.join(tests)} else {call})"
+    copy = f"({', '.join(copies)}{',' if is_tuple else ''})"
+    return f"({copy} if {inline_test(schema, variable)} else {function}({variable}))"
 
 
 def claim(value: object, path: str, owners: Owners) -> None:
@@ -175,11 +218,16 @@ def claim(value: object, path: str, owners: Owners) -> None:
 def claim_all(value: Any, path: str, owners: Owners) -> None:
     """Like ``claim``, for each mutable object in a value that matches its annotation."""
     is_mutable, get_children = structure_of(type(value))
-    if is_mutable:
-        claim(value, path, owners)
-    for child in get_children(value):
-        if type(child) not in SCALARS:
-            claim_all(child, path, owners)
+    if is_mutable and owners.setdefault(identity(value), owner := (value, path)) is not owner:
+        claim(value, path, owners)  # raises the error
+    if get_children is not _no_children:
+        for child in get_children(value):
+            if type(child) not in SCALARS:
+                claim_all(child, path, owners)
+
+
+def _no_children(_: object) -> tuple[()]:
+    return ()
 
 
 def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
@@ -195,17 +243,22 @@ def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
         names = [f.name for f in declared_fields(cls) if not has_only_types(f.annotation, SCALARS)]
         if len(names) == 1:  # ``attrgetter`` would not return a tuple
             return not is_frozen(cls), lambda value: (getattr(value, names[0]),)
-        return not is_frozen(cls), attrgetter(*names) if names else lambda _: ()
-    return issubclass(cls, set), lambda _: ()  # the items of a set are immutable
+        return not is_frozen(cls), attrgetter(*names) if names else _no_children
+    return issubclass(cls, set), _no_children  # the items of a set are immutable
 
 
 structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
 
 
-def _may_hide_state(cls: type) -> bool:
-    """Whether a frozen record can have attributes that are not fields, which may be mutable."""
+def may_hide_state(cls: type, ignored: Container[str] = ()) -> bool:
+    """Whether a record has code that sets attributes even if it is frozen. They may be mutable.
+
+    The methods with the names in ``ignored`` do not count.
+    """
+    if not is_record(cls):
+        return False
     bases = [each for each in cls.__mro__ if not each.__module__.startswith("pydantic.")]
-    members = [each for base in bases for each in vars(base).values()] if is_record(cls) else []
+    members = [each for base in bases for name, each in vars(base).items() if name not in ignored]
     functions = [getattr(each, "fget", each) for each in members]
     functions += [getattr(type(each), "__get__", None) for each in members]  # a library's cache
     codes = [getattr(each, "__code__", None) for each in functions]

@@ -20,10 +20,12 @@ from statemachines.typed.codec.serialization import (
     record_fields,
     unwrap_annotation,
 )
+from statemachines.typed.codec.stored import may_hide_state
 from statemachines.typed.values.annotations import alternatives
 from statemachines.typed.values.names import (
     declared_fields,
     field_names,
+    is_frozen,
     is_named_tuple,
     is_ordered,
     is_pydantic_model,
@@ -41,6 +43,7 @@ from statemachines.typed.values.sort_keys import (
 )
 
 _COLLECTION_TYPES = (list, set, frozenset, deque)
+_FROZEN_TYPES = (tuple, frozenset, NoneType)
 
 
 class _Step(NamedTuple):
@@ -62,6 +65,7 @@ class Attribute:
     Attributes:
         path: The constructor argument.
         is_many: Whether a record has a collection of values, and an entry for each.
+        is_frozen: Whether every record and collection on the way is, so the values cannot change.
         read: Returns the value of a record, or the list of its values.
         fields: The classes and the attribute names on the way.
         first_wire_name: That of the record's own field on the way, if the record has one class.
@@ -79,6 +83,7 @@ class Attribute:
         self.path = path
         self.fields: list[tuple[type, str]] = []
         self._steps: list[_Step] = []
+        self.is_frozen = True
         arms = list(alternatives(annotation))
         may_be_none = False
         for name in path.split(".") if path else ():
@@ -116,6 +121,7 @@ class Attribute:
         ):
             if len(dict.fromkeys(kinds)) > 1:
                 break
+            self.is_frozen &= all((get_origin(arm) or arm) in _FROZEN_TYPES for arm in arms)
             is_mapping = kinds[0] is Mapping
             position = -1 if is_mapping and mapping_items is not _iterate else 0
             self._steps.append(
@@ -148,6 +154,7 @@ class Attribute:
                     f" {', '.join(fields)}"
                 )
             self.fields.append((cls, name))
+            self.is_frozen &= _keeps_fields(cls)
             wire_names.append(fields[name].wire_name)
             inner += alternatives(fields[name].annotation)
 
@@ -227,7 +234,7 @@ class IndexSpec:
         self.sort_key: SortKey = sort_key
         self.has_own_order = any(each.has_ordered_records for each in (*self.attributes, self.key))
         self.sorts_parsed_text = any(a.sorts_parsed_text for a in (*self.attributes, self.key))
-        self.decoding_runs_user_code = any(map(intercepts_fields, classes_in(declared.annotation)))
+        self.decoding_runs_user_code = any(map(_intercepts_fields, classes_in(declared.annotation)))
         signatures = [each.signature for each in (*self.attributes, self.key)]
         self.signature = (self.has_own_order, declared.wire_name, *signatures)
         self._level_10 = old = copy(self)
@@ -340,7 +347,7 @@ def _describe_order(arm: Any, subject: str) -> str:
     return repr([schema, members, records, orders])
 
 
-def intercepts_fields(cls: Any) -> bool:
+def _intercepts_fields(cls: Any) -> bool:
     """Whether a record class has code that runs when a field is stored or read."""
     if not is_record(cls) or issubclass(cls, Enum):
         return False
@@ -349,11 +356,25 @@ def intercepts_fields(cls: Any) -> bool:
     if is_named_tuple(cls):  # only a subclass can override anything
         subclasses = takewhile(lambda each: "_fields" not in vars(each), cls.__mro__)
         return any(name in vars(each) for each in subclasses for name in cls._fields)
+    return cls.__new__ is not object.__new__ or _has_descriptors(cls)
+
+
+def _has_descriptors(cls: type) -> bool:
     members = [type(getattr_static(cls, name, None)) for name in field_names(cls)]
-    return cls.__new__ is not object.__new__ or any(
+    return any(
         each is not MemberDescriptorType and (hasattr(each, "__get__") or hasattr(each, "__set__"))
         for each in members
     )
+
+
+def _keeps_fields(cls: type) -> bool:
+    """Whether a class is frozen, and has no method that gets around that after its construction."""
+    if is_typed_dict(cls) or not is_frozen(cls):
+        return False
+    # The guard of ``pending_fields`` is a ``__getattribute__``, which only some replicas have.
+    if may_hide_state(cls, ignored=("__init__", "__post_init__", "__getattribute__")):
+        return False
+    return is_named_tuple(cls) or not _has_descriptors(cls)
 
 
 def _has_custom_order(cls: type) -> bool:

@@ -7,7 +7,7 @@ so a copy shares them, an iteration survives changes, and the garbage collector 
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice
 from operator import itemgetter
@@ -116,6 +116,15 @@ class PackedIndex:
             if entry not in old_entries:
                 self._change(entry, 1)
 
+    def add_all(self, entries: Iterable[bytes]) -> None:
+        """Add entries that are not in the set. Unlike ``replace``, rewrite each page only once."""
+        rest = list(stepwise.sort(dict.fromkeys(entries)))
+        if rest and not self.groups:
+            self._change(rest.pop(), 1)
+        self._starts, self._recent = None, _NO_PAGE
+        for group, added in _distribute(rest, self._last_entries):
+            self._replace_group(group, _add_to_group(self.groups[group], added))
+
     def _change(self, entry: bytes, change: int) -> None:
         """Add an entry if ``change`` is 1, and remove it if that is -1."""
         self._starts, self._recent = None, _NO_PAGE
@@ -179,6 +188,41 @@ def _merge(pieces: list[Piece]) -> Iterator[list[bytes]]:
         end = bisect_left(pool, pieces[-1][0]) if pieces else len(pool)
         yield pool[:end]
         del pool[:end]
+
+
+def _distribute(
+    entries: list[bytes], last_entries: Sequence[bytes]
+) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield the position of each page or group that gets some of the sorted entries, and those.
+
+    The positions fall, so that the caller may split what it has got.
+    """
+    end, limit = len(entries), len(last_entries) - 1
+    while end:
+        position = bisect_left(last_entries, entries[end - 1], 0, limit)
+        start = bisect_right(entries, last_entries[position - 1], 0, end) if position else 0
+        yield position, entries[start:end]
+        end, limit = start, position
+
+
+def _add_to_group(group: Group, entries: list[bytes]) -> list[Group]:
+    """Return the groups that have the entries of one group, and some more, which are sorted."""
+    pages, last_entries, sizes = list(group[0]), list(group[1]), bytearray(group[2])
+    for page, added in _distribute(entries, group[1]):
+        parts = unpackb(pages[page])
+        prefix, size = parts[0], sizes[page] + len(added)
+        has_prefix = added[0].startswith(prefix) and added[-1].startswith(prefix)
+        if has_prefix and size <= PAGE_ENTRIES_MAX:
+            for entry in added:
+                insort(parts, entry[len(prefix) :], 1)
+            pages[page], last_entries[page], sizes[page] = to_bytes(parts), prefix + parts[-1], size
+        else:
+            span = slice(page, page + 1)
+            merged = sorted([prefix + each for each in parts[1:]] + added)
+            pages[span], last_entries[span], sizes[span] = _make_group(merged)
+    count = -(-len(pages) // GROUP_PAGES_MAX)  # rounds up
+    spans = [slice(len(pages) * i // count, len(pages) * (i + 1) // count) for i in range(count)]
+    return [(tuple(pages[s]), tuple(last_entries[s]), bytes(sizes[s])) for s in spans]
 
 
 def _make_group(entries: Sequence[bytes]) -> Group:

@@ -27,7 +27,9 @@ from statemachines.typed.values import stepwise
 Trees = dict[Any, PackedIndex]
 """The entries of each index, by its signature."""
 
+_OMITTED = object()
 _BATCH_ITEMS = 100  # decoded at a time; more would start the garbage collector
+_BULK_ENTRIES_MIN = 8  # fewer are added faster one by one
 
 
 class IndexEntries:
@@ -53,6 +55,8 @@ class IndexEntries:
         # By position in ``_distinct``, the stored fields that an index reads, if those are known.
         self._read_fields = list(map(_find_read_fields, self._distinct))
         self._compared_fields = dict.fromkeys(n for each in self._read_fields for n in each or ())
+        # By key, a new stored form that has the entries of the committed one. A commit empties it.
+        self._with_same_entries: dict[Any, bytes] = {}
         missing = [each for each in self._distinct if each.spec.signature not in trees]
         trees = _build(missing, stored) | trees
         # The entries of each index, by signature. They match the committed items, except for the
@@ -82,31 +86,46 @@ class IndexEntries:
         while self._uncommitted:
             self._uncommitted.popitem()[1].undo()
 
+    def compare_rows(
+        self, key: Any, stored: bytes, old: dict[str, Any], new: dict[str, Any]
+    ) -> None:
+        """Let ``commit`` skip a record that it gets as ``stored``, if no indexed field differs.
+
+        Otherwise it would parse both stored forms to get these rows again.
+        """
+        for name in self._compared_fields:
+            if old.get(name, _OMITTED) is not new.get(name, _OMITTED):
+                return
+        if None not in self._read_fields:
+            self._with_same_entries[key] = stored
+
     def commit(
         self, stored: Mapping[Any, Any], changes: Mapping[Any, Any], removed: Collection[Any]
     ) -> None:
         """Follow a commit, before it changes ``stored``; see ``Table._commit``."""
         self.undo()
-        deleted = {find_stored_key(stored, key): stored[key] for key in removed}
-        added, old, new = {}, {}, {}
+        deleted = {find_stored_key(stored, key): stored[key] for key in removed} if removed else {}
+        added: dict[Any, Any] = {}
+        updated: dict[Any, Any] = {}
         for key, value in changes.items():
-            if key in stored and key not in removed:
-                key = find_stored_key(stored, key)
-                old[key], new[key] = stored[key], value
-            else:
+            if key not in stored or key in removed:
                 added[key] = value
+            elif self._with_same_entries.get(key, _OMITTED) is not value:
+                updated[key] = value
+        self._with_same_entries.clear()
         if deleted or added:
             self._replace(self._distinct, deleted, added)
-        if old and (affected := self._find_affected(old.values(), new.values())):
-            self._replace(affected, old, new)
+        if updated and (affected := self._find_affected(stored, updated)):
+            new = {find_stored_key(stored, key): value for key, value in updated.items()}
+            self._replace(affected, {key: stored[key] for key in new}, new)
 
-    def _find_affected(self, old: Iterable[Any], new: Iterable[Any]) -> list[StoredIndex]:
+    def _find_affected(self, old: Mapping[Any, Any], new: Mapping[Any, Any]) -> list[StoredIndex]:
         """Return the indexes whose entries may differ between two versions of some records."""
         unchanged = self._compared_fields.copy()
-        for before, after in zip(old, new, strict=True):
+        for key, after in new.items():
             if not unchanged:
                 break
-            for name in find_changed_fields(before, after, unchanged):
+            for name in find_changed_fields(old[key], after, unchanged):
                 del unchanged[name]
         return [
             index
@@ -119,7 +138,9 @@ class IndexEntries:
     ) -> None:
         before, after = _make_entries(indexes, old), _make_entries(indexes, new)
         for index, old_entries, new_entries in zip(indexes, before, after, strict=True):
-            if old_entries != new_entries:
+            if not old_entries and len(new_entries) >= _BULK_ENTRIES_MIN:
+                self._trees[index.spec.signature].add_all(new_entries)
+            elif old_entries != new_entries:
                 self._trees[index.spec.signature].replace(old_entries, new_entries)
 
 

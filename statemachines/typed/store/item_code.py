@@ -14,18 +14,18 @@ from zlib import crc32
 
 from statemachines.typed.codec.function_source import FunctionSource
 from statemachines.typed.codec.serializers import UNEQUAL_KEY_TEXT, Convert
-from statemachines.typed.codec.stored import Owners, claim_all, inline_copy
+from statemachines.typed.codec.stored import Owners, claim_all, inline_copy, inline_test
 from statemachines.typed.codec.stored_keys import pack_stored_key
 from statemachines.typed.store.effects import EXACT_TYPES, is_unchanged
 from statemachines.typed.store.layout import StateField
 from statemachines.typed.store.table import Table
-from statemachines.typed.values.encoding import Mismatch, to_bytes
+from statemachines.typed.values.encoding import Mismatch, record_to_bytes, to_bytes
 from statemachines.typed.values.state import StateError
 
 EncodeChanges = Callable[[Table, Owners], tuple[dict[Any, Any], int]]
 """Returns the stored form of a table's added and changed items, and the checksum of its changes.
 
-It changes nothing. The checksum equals that of ``effects.dict_checksum``.
+It stores nothing. The checksum equals that of ``effects.dict_checksum``.
 """
 
 _TEMPLATE = """\
@@ -33,7 +33,8 @@ old, removed = table._stored, table._removed
 changes, checksum, added_count = {{}}, 0, 0
 try:
     for key, is_assigned in table._touched.items():
-        if key not in old or key in removed:
+        before = old.get(key, MISSING)
+        if before is MISSING or (removed and key in removed):
             stored_key, is_assigned = {copy_key}, True
             position = added_count = added_count + 1
             if stored_key != key:
@@ -42,18 +43,31 @@ try:
             stored_key, position = key, 0
         value = peek(table, key)
         if {can_change}:
-            stored = encode(value)
+            row = MISSING if is_assigned else table._rows.get(key, MISSING)
+            if {has_matcher} and row is not MISSING and matches(value, row):
+                stored = before
+            elif {has_scalar_test}:
+                stored = record_to_bytes(new_row := pack(value))
+                if row is not MISSING:
+                    is_assigned = has_other_scalars(row, new_row)
+            else:
+                stored = encode(value)
             claim_all(value, path, owners)
-            check_size(stored, "one of its values")
-            if not (is_assigned or {has_other_scalars}) and is_same(old[key], stored):
+            if not {is_encoded} or len(stored) > SMALL_BYTES:
+                check_size(stored, "one of its values")
+            if not is_assigned and (stored is before or is_same(before, stored)):
                 continue
+            if {has_scalar_test} and row is not MISSING and table._index_entries is not None:
+                table._index_entries.compare_rows(key, stored, row, new_row)
         elif is_assigned:
             stored = {encode}
         else:
             continue
         changes[stored_key] = stored
-        if position or old[key] != stored or not is_unchanged(old[key], stored):
-            plain = stored_key if type(stored_key) in EXACT_TYPES else pack_key(old, stored_key)
+        if position or before != stored or not is_unchanged(before, stored):
+            plain = stored_key
+            if type(plain) not in EXACT_TYPES and (table._has_bool_keys or not ({is_exact_key})):
+                plain = pack_key(old, plain)
             checksum += crc32(to_bytes((plain, stored, position)), seed) ** 2
 except Mismatch as error:
     raise StateError(f"{{path}}[{{key!r}}]: {{error}}") from None
@@ -65,11 +79,9 @@ if len(old) - len(removed) + added_count != len(table):
 return changes, checksum
 """
 
-_HAS_OTHER_SCALARS = "key in table._scalars and table._scalars[key] != read_scalars(value)"
-
 
 def generate_encode_changes(
-    field: StateField, copy_key: Convert, check_size: Callable[[Any, str], None]
+    field: StateField, copy_key: Convert, check_size: Callable[[Any, str], None], small_bytes: int
 ) -> EncodeChanges:
     """Return the function for one dictionary field.
 
@@ -77,9 +89,11 @@ def generate_encode_changes(
         field: The field.
         copy_key: Validates a new key, and returns it as it is stored.
         check_size: Warns if the stored form of a mutable value is large.
+        small_bytes: The size of an encoded value up to which it never does.
     """
     keys = field.key_form
     values = field.value_form
+    tests = values.row_tests
     code = FunctionSource(
         "encode_changes",
         "table, owners",
@@ -90,23 +104,31 @@ def generate_encode_changes(
         pack_key=partial(pack_stored_key, keys.pack_key),
         claim_all=claim_all,
         check_size=check_size,
-        read_scalars=values.read_scalars,
+        matches=tests.matches,
+        has_other_scalars=tests.has_other_scalars,
+        pack=values.serializer.pack,
         encode=values.encode,
         is_same=values.is_same,
         peek=dict.get,  # does not decode a value
         is_unchanged=is_unchanged,
         to_bytes=to_bytes,
+        record_to_bytes=record_to_bytes,
         crc32=crc32,
         Mismatch=Mismatch,
         StateError=StateError,
+        MISSING=object(),
+        SMALL_BYTES=small_bytes,
         EXACT_TYPES=EXACT_TYPES,
         UNEQUAL_KEY_TEXT=UNEQUAL_KEY_TEXT,
     )
     source = _TEMPLATE.format(
         copy_key=inline_copy(keys.serializer.schema, "key", "copy_key"),
         encode=inline_copy(values.serializer.schema, "value", "encode"),
+        is_exact_key=inline_test(keys.serializer.schema, "plain"),
         can_change=values.can_change,
-        has_other_scalars=values.read_scalars is not None and _HAS_OTHER_SCALARS,
+        is_encoded=values.is_encoded,
+        has_matcher=values.is_passive and tests.matches is not None,
+        has_scalar_test=values.is_passive and tests.has_other_scalars is not None,
     )
     code.add(*source.splitlines())
     return code.define()

@@ -3,6 +3,9 @@
 Nothing reports such a change, so each lookup compares the indexed fields of the records in use with
 those that it saw last. That takes time for each of them. Skipping the records that the command no
 longer refers to would need reference counts, on which a replicated result must not depend.
+
+From feature level 12 on, a frozen field is not compared, even if its record also has a list. Below
+that level, a lookup sees what ``object.__setattr__`` has done to such a field, as a replay needs.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from itertools import compress
 from operator import is_not
 from typing import Any
 
+from paxos.core.config import FEATURE_FROZEN_LOOKUPS
 from statemachines.typed.indexes.index_spec import Attribute, IndexSpec
 from statemachines.typed.store.table import Table
 
@@ -23,9 +27,12 @@ class WatchedRecords:
     def __init__(self, spec: IndexSpec, table: Table) -> None:
         self._table = table
         self._peek = partial(dict.get, table)  # unlike ``table[key]``, it logs nothing
+        skips_frozen = table._access.level >= FEATURE_FROZEN_LOOKUPS
         # The keys of the records. Each attribute has their values, with the keys in this order.
         self._keys: dict[Any, None] = {}
-        self._values: dict[Attribute, dict[Any, Any]] = {each: {} for each in spec.attributes}
+        self._values: dict[Attribute, dict[Any, Any]] = {
+            each: {} for each in spec.attributes if not (skips_frozen and each.is_frozen)
+        }
 
     def find_changed(self) -> Iterator[Any]:
         """Yield the keys of the records with other values. ``forget`` deleted ones first."""

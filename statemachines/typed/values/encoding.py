@@ -59,6 +59,7 @@ class Secret:
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
 # this list, so threads never share one.
 _idle_packers: list[Callable[[Any], bytes]] = []
+_idle_strict_packers: list[Callable[[Any], bytes]] = []
 _DECODING_ERRORS = (
     UnpackException,
     ValueError,
@@ -88,6 +89,24 @@ def to_bytes(plain: Any) -> bytes:
     data = pack(plain)
     if len(data) <= _PACKER_REUSE_BYTES_MAX:
         _idle_packers.append(pack)
+    return data
+
+
+def record_to_bytes(plain: Any) -> bytes:
+    """Like ``to_bytes``, but faster for many strings, such as the names of fields.
+
+    A string that is not ASCII then keeps a copy in UTF-8, so this is for short-lived values.
+    """
+    try:
+        pack = _idle_strict_packers.pop()
+    except IndexError:
+        pack = Packer(default=_pack_extension).pack
+    try:
+        data = pack(plain)
+    except UnicodeEncodeError:  # a lone surrogate
+        return to_bytes(plain)
+    if len(data) <= _PACKER_REUSE_BYTES_MAX:
+        _idle_strict_packers.append(pack)
     return data
 
 

@@ -58,7 +58,7 @@ def is_stored(machine, source):
     machine.apply(typed.request_bytes(Edit(source)), Stamp(1, 0, 0))
     has_changed = list(machine.snapshot()) != before
     assert bool(machine._paxos_take_effect()) == has_changed
-    assert not machine._store._cells["accounts"].table._scalars
+    assert not machine._store._cells["accounts"].table._rows
     return has_changed
 
 
@@ -123,4 +123,4 @@ class WithFloatKeys:
 
 @pytest.mark.parametrize("cls", [WithDescriptor, WithConstructor, WithFloatKeys])
 def test_record_whose_second_encoding_may_run_code_or_fail_is_always_compared_in_full(cls):
-    assert StoredForm(cls).read_scalars is None
+    assert not StoredForm(cls).is_passive

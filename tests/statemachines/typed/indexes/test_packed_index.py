@@ -22,13 +22,17 @@ entries = st.lists(st.sampled_from(b"\0a\xff"), max_size=4).map(bytes)
 @given(
     before=st.lists(entries, unique=True, max_size=60),
     changes=st.lists(st.tuples(st.sets(entries, max_size=25), entries, entries), max_size=12),
+    is_bulk=st.booleans(),
 )
-def test_packed_index_has_positions_and_leaves_copies_and_iterators_unchanged(before, changes):
+def test_packed_index_has_positions_and_leaves_copies_and_iterators_unchanged(
+    before, changes, is_bulk
+):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(packed_index, "PAGE_ENTRIES_MAX", 3)
         patch.setattr(packed_index, "GROUP_PAGES_MAX", 4)
         patch.setattr(packed_index, "_PIECE_ENTRIES", 2)
         patch.setattr(stepwise, "RUN_ITEMS", 4)
+        patch.setattr(stepwise, "_SAMPLE_DISTANCE", 2)
         pieces = [each for start in range(3) for each in sort_into_pieces(before[start::3])]
         index, twin, earlier = PackedIndex.from_pieces(pieces), set(before), []
         for toggled, *window in changes:
@@ -37,7 +41,11 @@ def test_packed_index_has_positions_and_leaves_copies_and_iterators_unchanged(be
             assert [first, end] == sorted(bisect_left(keys, each) for each in window)
             assert list(index.between(first, end, reverse=True)) == keys[first:end][::-1]
             earlier += [(index.between(first, end), keys[first:end], index.copy(), keys)]
-            index.replace([*(twin & toggled), *keys[:1]], [*(toggled - twin), *keys[:1]])
+            if is_bulk:
+                index.add_all(toggled - twin)
+            added = () if is_bulk else toggled - twin
+            index.replace([*(twin & toggled), *keys[:1]], [*added, *keys[:1]])
+            assert all(0 < len(sizes) <= 4 and max(sizes) <= 3 for *_, sizes in index.groups)
             twin = (twin ^ toggled) | set(keys[:1])
     assert list(index.between(0, len(index))) == sorted(twin)
     for iterator, span, copy, keys in earlier:

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos import typed
+from statemachines.typed.indexes.index_spec import Attribute
 from statemachines.typed.store import index_entries
 from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
 from tests.statemachines.typed.store.test_objects import Replica
@@ -94,3 +95,82 @@ def test_lookup_sees_a_change_to_a_record_from_long_before(keep, change, index):
         return getattr(state, index).find_keys("new")
 
     assert Replica(Imports).write(command) == "[0]"
+
+
+@dataclass(frozen=True)
+class User:
+    email: str
+    tags: list[str]
+    aliases: tuple[str, ...] = ()
+    address: Address | None = None
+
+    def __post_init__(self):
+        object.__setattr__(self, "email", self.email.lower())
+
+
+@dataclass(frozen=True)
+class Renamable(User):
+    def rename(self, email):
+        object.__setattr__(self, "email", email)
+
+
+@dataclass
+class Site(typed.State):
+    users: dict[int, User] = field(default_factory=dict)
+    by_email = typed.Index("users", "email")
+    by_email_and_tag = typed.Index("users", "email", "tags")
+
+
+@pytest.mark.parametrize(
+    ("record", "path", "is_frozen"),
+    [
+        (User, "email", True),
+        (User | None, "aliases", True),
+        (User, "tags", False),
+        (User, "address.city", False),
+        (list[User], "email", False),
+        (User | Order, "email", False),
+        (Renamable, "email", False),
+    ],
+)
+def test_attribute_is_frozen_only_if_nothing_on_its_path_can_change(record, path, is_frozen):
+    assert Attribute(record, path).is_frozen is is_frozen
+
+
+def test_import_that_checks_a_frozen_field_reads_each_record_twice_at_most(monkeypatch):
+    def command(site):
+        for key in range(100):
+            if not site.by_email.count(f"u{key % 50}"):
+                site.users[key] = User(f"u{key}", [])
+        return len(site.users)
+
+    replica, reads = Replica(Site), []
+    (email,) = Site.by_email._spec_for(Site).attributes
+    monkeypatch.setattr(email, "read", lambda user: reads.append(user) or user.email)
+    assert replica.write(command) == "50"
+    assert 50 <= len(reads) <= 100
+
+
+def test_lookup_sees_a_change_to_the_list_of_a_frozen_record():
+    def command(site):
+        site.users[1] = user = User("a", [])
+        before = site.by_email_and_tag.count("a", "new")
+        user.tags.append("new")
+        return before, site.by_email_and_tag.count("a", "new")
+
+    assert Replica(Site).write(command) == "(0, 1)"
+
+
+@pytest.mark.parametrize(("level", "seen"), [(11, "1"), (12, "0")])
+def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, seen):
+    def command(site):
+        site.users[1] = user = User("a", [])
+        site.by_email.count("a")
+        object.__setattr__(user, "email", "b")
+        return site.by_email.count("b")
+
+    replica = Replica(Site)
+    machine = replica.machine
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+    assert replica.write(command) == seen
+    assert replica.read(lambda site: site.by_email.counts()) == "{'b': 1}"

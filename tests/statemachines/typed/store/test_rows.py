@@ -1,5 +1,6 @@
-"""A long query encodes no record that it has only read, and is refused for any change."""
+"""A call encodes no record that it has only read, and no change of one goes unnoticed."""
 
+import weakref
 from dataclasses import dataclass, field
 
 import pytest
@@ -25,6 +26,7 @@ class Item:
     parts: list[Part] = field(default_factory=lambda: [Part()])
     named_parts: dict[str, Part] = field(default_factory=lambda: {"a": Part()})
     spare: Part | None = None
+    fixed_parts: tuple[Part, ...] = ()
 
 
 @dataclass
@@ -49,12 +51,15 @@ def scan_and_run(source, position):
     return query
 
 
-@pytest.mark.parametrize("position", [0, 50, 299])
-@pytest.mark.parametrize(
+each_change = pytest.mark.parametrize(
     "source",
     [
         "item.name = 'b'",
+        "item.count = True",
         "item.other = 1",
+        "del item.name; item.other = 'a'",
+        "item.tags = tuple(item.tags)",
+        "item.fans.clear(); item.fans.add(True)",
         "item.tags.reverse()",
         "item.more_tags.append(item.tags.pop())",
         "item.tags = iter(int, 1)",
@@ -69,6 +74,20 @@ def scan_and_run(source, position):
         "item.spare = Part()",
     ],
 )
+
+
+@each_change
+def test_row_does_not_match_after_a_change_of_any_part(source):
+    form = StoredForm(Item)
+    item, row = form.decode(form.encode(Item()))
+    assert form.row_tests.matches(item, row)
+    exec(source, {"item": item, "Part": Part})
+    assert not form.row_tests.matches(item, row)
+    assert not form.row_tests.matches_unused(item, row)
+
+
+@each_change
+@pytest.mark.parametrize("position", [0, 50, 299])
 def test_long_querys_change_of_any_part_is_discarded(replica, source, position):
     replica.read(scan_and_run(source, position))
     assert replica.read(lambda state: vars(state.items[position]) == vars(Item())) == "True"
@@ -88,3 +107,23 @@ def test_long_query_that_changes_nothing_encodes_no_record(replica, monkeypatch)
     monkeypatch.setattr(StoredForm, "encode_many", lambda *_: pytest.fail("encoded"))
     assert replica.read(scan_and_run("", 0)) == "None"
     assert replica.read(lambda s: sum(each.count for each in s.items.values())) == "300"
+
+
+@pytest.mark.parametrize(
+    "get_part",
+    [vars, lambda i: i.tags, lambda i: i.fans, lambda i: i.parts[0], lambda i: i.named_parts["a"]],
+)
+def test_long_query_keeps_only_the_record_of_which_it_holds_a_part(replica, get_part, monkeypatch):
+    def query(state):
+        references = [weakref.ref(state.items[key]) for key in range(50)]
+        part = get_part(state.items[30])
+        sum(each.count for each in state.items.values())
+        return get_part(state.items[30]) is part, references[31]()
+
+    monkeypatch.setattr(StoredForm, "encode_many", lambda *_: pytest.fail("encoded"))
+    assert replica.read(query) == "(True, None)"
+
+
+def test_command_that_only_makes_two_records_share_an_equal_part_is_refused(replica):
+    with pytest.raises(typed.StateError, match="also stored"):
+        replica.write(lambda s: setattr(s.items[1], "more_tags", s.items[2].more_tags))
