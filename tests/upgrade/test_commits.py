@@ -1,4 +1,4 @@
-"""Typed commands store, return and checksum exactly the bytes that release 0.9.0 does."""
+"""Typed commands store, return and checksum exactly the bytes that earlier releases do."""
 
 import os
 import subprocess
@@ -11,9 +11,9 @@ from tests.golden import release
 from tests.selection import ROOT
 
 
-def run(library, seeds):
+def run(library, program, *arguments):
     output = subprocess.check_output(
-        [sys.executable, "-m", "tests.upgrade.commit_program", str(seeds)],
+        [sys.executable, "-m", f"tests.upgrade.{program}", *map(str, arguments)],
         env=release.environment(library) | {"PYTHONPATH": f"{library}{os.pathsep}{ROOT}"},
         cwd=library,
         text=True,
@@ -21,6 +21,14 @@ def run(library, seeds):
     path, *lines = output.splitlines()
     assert Path(path).is_relative_to(library)
     return lines
+
+
+def compare(library, *command):
+    """Assert that a program prints the same with a release as with this tree, and return that."""
+    old, new = run(library, *command), run(ROOT, *command)
+    for expected, actual in zip(old, new, strict=True):
+        assert actual == expected
+    return new
 
 
 @pytest.mark.parametrize(
@@ -31,7 +39,23 @@ def run(library, seeds):
     ],
 )
 def test_random_programs_and_tpcc_at_level_10_match_the_release(unpacked, seeds):
-    old, new = run(unpacked(release.V0_9), seeds), run(ROOT, seeds)
-    assert len(old) > seeds
-    for expected, actual in zip(old, new, strict=True):
-        assert actual == expected
+    assert len(compare(unpacked(release.V0_9), "commit_program", seeds)) > seeds
+
+
+@pytest.mark.parametrize(
+    "programs",
+    [
+        pytest.param(300, marks=[pytest.mark.slow, pytest.mark.gate]),
+        pytest.param(12_000, marks=pytest.mark.nightly),
+    ],
+)
+def test_changes_of_records_and_migrations_match_the_release_at_each_level(unpacked, programs):
+    lines = compare(unpacked(release.V0_10), "record_program", programs, 8, 9, 10, 11)
+    assert len(lines) == 4 * programs
+    assert len(lines) / 20 < sum("Error(" in line for line in lines) < len(lines) / 2
+
+
+@pytest.mark.slow
+@pytest.mark.gate
+def test_loads_and_lookups_overflow_the_stack_at_the_depth_of_the_release(unpacked):
+    assert compare(unpacked(release.V0_10), "depth_program", 9, 10, 11)
