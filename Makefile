@@ -39,8 +39,8 @@ OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
 find_tests = $(sort $(foreach name,$(2),$(shell find $(1) -name 'test_$(name)*.py')))
 INTERPRETER_TESTS = \
 	$(call find_tests,tests/statemachines/typed,code_walk constants decimal_context definitions \
-		determinism freezegun handlers index_updates legacy objects operators outlines pending_fields \
-		read_without_memory reports schema sets sharing stopping table_texts types) \
+		determinism freezegun handlers index_updates legacy objects operators pending_fields \
+		read_without_memory reports rows schema sets sharing stopping table_texts types) \
 	$(call find_tests,tests/embedding,bad_requests host_ process_lifetime shared_objects slow_code) \
 	$(call find_tests,tests/runtime,background code_fingerprint stalls standby) \
 	tests/cluster/test_findings.py tests/core/serving/test_recursion.py tests/tasks/test_origin.py
@@ -130,6 +130,7 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.embedded --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.conduit --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.tpcc --page || status=$$?; \
+		$(BENCHED)/bin/python -m benchmarks.web --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.restarts --page \
 			--release "$$(ls tests/golden/multipaxos-*.whl | sort -V | tail -n 1)" || status=$$?; \

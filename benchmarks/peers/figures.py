@@ -13,6 +13,7 @@ LEVELS = (1, 16, 64, 256, 1024)
 """Numbers of writes in flight."""
 
 EMBEDDED_LEVELS = (1, 16, 64, 1024)
+WEB_CONNECTIONS = (3, 48)
 CONNECTIONS = 8
 DELAY_MS = 1
 DELAY = f"{DELAY_MS} ms network delay"
@@ -23,6 +24,7 @@ FLOOR = "floor"
 SQLITE = "SQLite"
 PYSYNCOBJ = ("PySyncObj, batched", "PySyncObj, unbatched")
 POSTGRESQL = ("PostgreSQL, prepared statements", "PostgreSQL, stored functions")
+WEB_PEERS = SQLALCHEMY, ASYNCPG = ("PostgreSQL, SQLAlchemy", "PostgreSQL, asyncpg")
 
 
 def rate(operation: str, in_flight: int) -> str:
@@ -34,6 +36,11 @@ def rate(operation: str, in_flight: int) -> str:
 def embedded_rate(in_flight: int) -> str:
     """Return the name of a row in the comparison with PySyncObj, whose writes are not durable."""
     return f"writes/s, {in_flight:,} in flight"
+
+
+def web_rate(connections: int) -> str:
+    """Return the name of a row with the throughput of the web service."""
+    return f"requests/s, {connections} connections"
 
 
 class Load(NamedTuple):

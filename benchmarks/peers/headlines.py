@@ -15,12 +15,15 @@ from benchmarks.peers.figures import (
     RESTART,
     SEQUENTIAL_P50,
     SQLITE,
+    WEB_CONNECTIONS,
+    WEB_PEERS,
     WIDE_AREA,
     Samples,
     SiteLoad,
     embedded_rate,
     figure,
     rate,
+    web_rate,
 )
 
 
@@ -50,6 +53,17 @@ class Headline(NamedTuple):
 _STORES = {name: name for name in PEERS}
 
 HEADLINES = (
+    *(
+        Headline(
+            f"FastAPI service: {web_rate(connections)}, against {kind}",
+            "web",
+            web_rate(connections),
+            {peer: peer},
+            higher_is_better=True,
+        )
+        for kind, peer in zip(("an ORM", "plain SQL"), WEB_PEERS, strict=True)
+        for connections in WEB_CONNECTIONS
+    ),
     *(
         Headline(
             f"library: commands/s, {in_flight} in flight",

@@ -24,6 +24,7 @@ from benchmarks.peers.figures import (
     RATES,
     ROWS,
     TARGETS,
+    WEB_PEERS,
     WIDE_AREA,
     WIDE_AREA_DELAYS_MS,
     WIDE_AREA_LOADS,
@@ -100,16 +101,26 @@ def embedded_section(record: Record) -> str:
 
 def tpcc_section(record: Record) -> str:
     """Return the table that compares TPC-C with PostgreSQL, with its conditions."""
-    samples, systems = record["samples"], (OURS, *POSTGRESQL)
+    return _postgresql_section(record, "unofficial TPC-C", POSTGRESQL)
+
+
+def web_section(record: Record) -> str:
+    """Return the table that compares the web service with PostgreSQL, with its conditions."""
+    return _postgresql_section(record, "90 % reads", WEB_PEERS)
+
+
+def _postgresql_section(record: Record, corner: str, peers: Sequence[str]) -> str:
+    samples = record["samples"]
+    systems = [*(each for each in samples if each not in peers), *peers]
     cells = [
         [
             row,
             *(number(figure(samples, each, row)) for each in systems),
-            *(times(ratio(samples, row, [each])) for each in POSTGRESQL),
+            *(times(ratio(samples, row, [each])) for each in peers),
         ]
         for row in dict.fromkeys(row for figures in samples.values() for row in figures)
     ]
-    heads = ["unofficial TPC-C", *systems, "ratio to statements", "ratio to functions"]
+    heads = [corner, *systems, *(f"ratio to {each.split()[-1]}" for each in peers)]
     return f"{measured_on(record)}\n\n{table(heads, cells)}"
 
 
@@ -306,6 +317,7 @@ SECTIONS = {
     "peers": section,
     "restarts": conduit_section,
     "tpcc": tpcc_section,
+    "web": web_section,
     WIDE_AREA: wide_area_section,
 }
 """The function that renders each benchmark's part of the performance page."""

@@ -6,6 +6,8 @@ import os
 import platform
 import resource
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from benchmarks.support.children import ClusterFailed
@@ -17,6 +19,17 @@ def cpu_s(pid: int) -> float:
     """Return the CPU seconds a process and its ended children have used so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return sum(map(int, fields[11:15])) / TICKS_PER_S
+
+
+def cpu_with_children_s(pids: Iterable[int]) -> float:
+    """Sum ``cpu_s`` with that of running children. PostgreSQL has one for each connection."""
+    total = 0.0
+    for pid in pids:
+        total += cpu_s(pid)
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                total += cpu_s(int(child))
+    return total
 
 
 def rss_mib(pid: int, *, peak: bool = False) -> float:

@@ -16,7 +16,7 @@ from typing import Any
 import paxos
 from benchmarks.peers.rounds import Results
 from benchmarks.support.children import Children, ClusterFailed, children, free_ports
-from benchmarks.support.machine import cpu_s
+from benchmarks.support.machine import cpu_with_children_s
 from benchmarks.tpcc import company, postgres
 from benchmarks.tpcc.schema import Tables, find_violations, open_sqlite, tables_of, tables_of_state
 from benchmarks.tpcc.statements import REJECTED, Statements
@@ -109,15 +109,9 @@ class Deployment:
         return {f"{name}, {load}": value for name, value in figures.items()}
 
     def _cpu_s_at(self, when: float) -> float:
-        """Wait, and return the CPU time so far. PostgreSQL has a process for each connection."""
+        """Wait, and return the CPU time so far."""
         time.sleep(max(0.0, when - time.monotonic()))
-        total = 0.0
-        for pid in self._owned.pids:
-            total += cpu_s(pid)
-            for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-                with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
-                    total += cpu_s(int(child))
-        return total
+        return cpu_with_children_s(self._owned.pids)
 
     def check(self, db: Any) -> None:
         """Raise ``ClusterFailed`` unless the final rows are consistent and complete."""

@@ -1,0 +1,46 @@
+"""The web benchmark writes its tables, and its check of the rows can fail."""
+
+import asyncio
+
+import pytest
+
+from benchmarks.peers import page
+from benchmarks.peers.figures import OURS, WEB_PEERS, web_rate
+from benchmarks.support.children import ClusterFailed, children
+from benchmarks.tpcc import postgres
+from benchmarks.web.__main__ import PACKAGES, main, start_service
+
+
+def test_page_and_readme_compare_with_both_peers():
+    rates = zip((OURS, *WEB_PEERS), (300.0, 200.0, 600.0), strict=True)
+    samples = {name: {web_rate(48): [rate]} for name, rate in rates}
+    record = page.read_records()["embedded"] | {"samples": samples}
+    text = page.SECTIONS["web"](record)
+    assert f"| {web_rate(48)} | 300 | 200 | 600 | 1.50 | 0.50 |" in text
+    assert text in page.replaced((page.ROOT / page.PAGE_NAME).read_text("utf-8"), "web", text)
+    readme = page.headlines({"web": record})
+    assert "| 300 | 200 (PostgreSQL, SQLAlchemy) | 1.5 times better |" in readme
+    assert "| 300 | 600 (PostgreSQL, asyncpg) | 2.0 times worse |" in readme
+
+
+@pytest.mark.slow
+def test_check_passes_after_a_load_and_notices_a_lost_update(tmp_path):
+    with children("web", tmp_path) as owned:
+        load = start_service(owned, OURS, page.ROOT)
+        while not load.likes:
+            asyncio.run(load.run(3, 0.2))
+        asyncio.run(load.check())
+        load.likes[3] += 1
+        with pytest.raises(ClusterFailed, match="owner 3 "):
+            asyncio.run(load.check())
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(postgres.find_programs() is None, reason="PostgreSQL is not installed")
+def test_tiny_run_measures_and_checks_every_system(capsys):
+    for name in PACKAGES:
+        pytest.importorskip(name, reason="it is part of the extra `bench`")
+    main(["--rounds=1", "--seconds=1"])
+    table = capsys.readouterr().out
+    assert f"| {web_rate(48)} |" in table
+    assert "not measured" not in table
