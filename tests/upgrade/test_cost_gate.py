@@ -1,4 +1,4 @@
-"""The cost gate: the bytecodes of an embedded typed write, compared with the latest release's.
+"""The cost gate: the bytecodes of embedded typed requests, compared with the latest release's.
 
 Both run on this interpreter with the same dependencies, so there is no figure to update.
 """
@@ -29,32 +29,37 @@ ALLOWANCES = {"0.10.0": 0.003}
 
 SLOWDOWN = """
 def _apply_slowly(*arguments, apply=Machine.apply):
-    for _ in range(15):
+    for _ in range(100 if b"Insert" in arguments[1] else 15):
         pass
     return apply(*arguments)
 
-Machine.apply = _apply_slowly
+def _query_slowly(*arguments, query=Machine.query):
+    for _ in range(100):
+        pass
+    return query(*arguments)
+
+Machine.apply, Machine.query = _apply_slowly, _query_slowly
 """
 
 
 def measure(source, mode):
-    """Return the bytecodes per write of the code in a directory, by writes in flight and module."""
+    """Return the bytecodes per request of the code in a directory, by load and module."""
     variables = {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
     with tempfile.TemporaryDirectory() as directory:  # short enough for Unix sockets
         output = subprocess.check_output(
-            [sys.executable, "-m", "tests.upgrade.write_cost_program", mode],
+            [sys.executable, "-m", "tests.upgrade.cost_program", *mode.split()],
             cwd=directory,
             env=release.environment(source) | variables,
         )
     report = json.loads(output)
     assert Path(report["source"]).parents[1] == source
-    return {int(writers): Counter(modules) for writers, modules in report["costs"].items()}
+    return {load: Counter(modules) for load, modules in report["costs"].items()}
 
 
-def describe(writers, before, after):
+def describe(load, before, after):
     grown = ", ".join(f"{module} +{count:.0f}" for module, count in (after - before).most_common(8))
     return (
-        f"{writers} in flight: {after.total():.0f} bytecodes per write, against"
+        f"{load}: {after.total():.0f} bytecodes per request, against"
         f" {before.total():.0f} in {release.LATEST.version}"
         f" ({after.total() / before.total() - 1:+.2%}). Grown most: {grown or 'nothing'}"
     )
@@ -62,15 +67,15 @@ def describe(writers, before, after):
 
 def find_regressions(released, costs, allowance=0):
     return [
-        describe(writers, before, costs[writers])
-        for writers, before in released.items()
-        if costs[writers].total() > before.total() * (1 + NOISE + allowance)
+        describe(load, before, costs[load])
+        for load, before in released.items()
+        if costs[load].total() > before.total() * (1 + NOISE + allowance)
     ]
 
 
-@pytest.fixture(scope="module", params=["always", "deployments"])
+@pytest.fixture(scope="module", params=["always orders", "deployments orders", "always catalog"])
 def mode(request):
-    """The confirmation of both clusters, whose defaults may differ."""
+    """The confirmation of both clusters, whose defaults may differ, and their machine."""
     return request.param
 
 
@@ -80,10 +85,10 @@ def released(unpacked, mode):
 
 
 @pytest.mark.gate
-def test_embedded_typed_write_costs_no_more_than_in_the_latest_release(released, mode):
+def test_embedded_typed_requests_cost_no_more_than_in_the_latest_release(released, mode):
     costs = measure(ROOT, mode)
-    for writers, before in released.items():
-        print(f"{mode},", describe(writers, before, costs[writers]))
+    for load, before in released.items():
+        print(f"{mode},", describe(load, before, costs[load]))
     assert not find_regressions(released, costs, ALLOWANCES.get(release.LATEST.version, 0))
 
 
@@ -92,8 +97,8 @@ def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, m
     with (source / "statemachines" / "typed" / "machine.py").open("a") as file:
         file.write(SLOWDOWN)
     costs = measure(source, mode)
-    assert len(find_regressions(released, costs)) == len(released) == 2
-    for writers, before in released.items():
-        changes = (costs[writers] - before) + (before - costs[writers])
+    assert len(find_regressions(released, costs)) == len(released) == (2 if "orders" in mode else 6)
+    for load, before in released.items():
+        changes = (costs[load] - before) + (before - costs[load])
         del changes["statemachines.typed.machine"]
         assert changes.total() < before.total() * NOISE
