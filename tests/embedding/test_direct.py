@@ -296,3 +296,13 @@ async def test_writes_across_failovers_are_applied_exactly_once(secure, found, a
             is_done = True
         await cluster.caught_up()
         assert sorted(cluster.ledgers[2].commands) == sorted(acknowledged.commands)
+
+
+def test_read_from_another_thread_does_not_wake_the_writing_client(found, monkeypatch):
+    with paxos.blocking.open_node(found(), 1) as node:
+        slot = node.client.submit(NAME, b"a").slot
+        connector, wakes = node.client._client_thread().client._connector, []
+        wake = connector.wake
+        monkeypatch.setattr(connector, "wake", lambda: (wakes.append(1), wake()))
+        assert node.client.read(NAME, b"").slot >= slot
+        assert not wakes
