@@ -7,10 +7,10 @@ identity() { paxos status --json | grep -oE '"(cluster_id|incarnation)": *[^,]+'
 step "build"
 follow image /repository
 image=$(sed -n 's/^ *image: //p' /repository/examples/deploy/kubernetes.yaml)
-mkdir /old
-tar -xf /repository/tests/golden/examples-0.10.0.tar.gz -C /old --no-same-owner
-cp /repository/tests/golden/multipaxos-0.10.0-*.whl /old
-docker build -t multipaxos:0.10.0 -f - /old <<DOCKERFILE
+mkdir /released
+tar -xf /repository/tests/golden/examples-0.10.0.tar.gz -C /released --no-same-owner
+cp /repository/tests/golden/multipaxos-0.10.0-*.whl /released
+docker build -t multipaxos:0.10.0 -f - /released <<DOCKERFILE
 FROM $image
 USER 0
 COPY *.whl /
@@ -20,8 +20,8 @@ DOCKERFILE
 start_kubernetes multipaxos:0.10.0 "$image"
 
 step "start 0.10.0"
-fit_to_sandbox /old/examples/deploy/kubernetes.yaml
-kubectl apply -f /old/examples/deploy/kubernetes.yaml
+fit_to_sandbox /released/examples/deploy/kubernetes.yaml
+kubectl apply -f /released/examples/deploy/kubernetes.yaml
 kubectl create namespace other
 kubectl --namespace other run client --image "$image" --image-pull-policy Never -- sleep infinity
 wait_for_pods paxos
