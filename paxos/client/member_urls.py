@@ -59,8 +59,8 @@ class MemberUrls:
         qualified = qualify_urls(dialed_url, members.values())
         members = {
             node: self._proxy_urls.get(node)
-            or configured_urls.get(normalize_url(url))
-            or qualified.get(url, url)
+            or qualified.get(url)
+            or configured_urls.get(normalize_url(url), url)
             for node, url in members.items()
         }
         untried_urls: list[str] = []

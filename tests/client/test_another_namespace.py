@@ -57,6 +57,18 @@ async def test_discovery_lists_each_member_at_its_own_name(autojump_clock):
     assert all(each["reachable"] for each in statuses.values())
 
 
+@pytest.mark.parametrize("domain", [".prod", ""])
+async def test_client_that_also_lists_the_advertised_urls_finds_the_leader(autojump_clock, domain):
+    network = ProxyTransport({})
+    async with pods(domain, network) as (nodes, operator):
+        # As `paxos backup` does after its discovery.
+        urls = [*await operator.members_status(), *PODS.values()]
+        for number in nodes:
+            await operator.transfer_leader(number)
+            async with paxos.open_client(urls, transport_for=network.transport_for) as client:
+                assert await client.counter("writes").add() == number
+
+
 class BalancingTransport(ProxyTransport):
     async def connect(self, url, *arguments):
         self.inside[SERVICE] = PODS[self.dialled.count(SERVICE) % 3 + 1]
