@@ -382,11 +382,26 @@ class _Run:
                 for node in self._stateful:
                     self._deploy(node, code)
             cluster.wait(8)
-        self._require("service resumes", self._agrees)
+        self._require("service resumes", self._agrees, self._give_up_unverifiable_answers)
         session, _ = cluster.replicas[cluster.leader].executor.session(cluster.session)
         assert session is not None
         if applied := self._refused & session.results.keys():
             raise Violation("refusals", f"requests {sorted(applied)} were refused and applied")
+
+    def _give_up_unverifiable_answers(self) -> bool:
+        """Discard the state that an outvoted node keeps for its operator, as replacing it would.
+
+        It has answered without confirmation, and the leader's digests no longer reach that slot.
+        """
+        cluster = self._cluster
+        for node, status in cluster.statuses().items() if cluster.leader else ():
+            slot = status.answered_through
+            is_known = cluster.replicas[cluster.leader].executor.results_digest_at(slot) is not None
+            if status.standing == "outvoted" and slot > status.through and not is_known:
+                self._note("unverifiable answers given up", node)
+                cluster.replicas[node].confirmation.votes.answered_through = 0
+                return True
+        return False
 
     def lose_minority(self) -> None:
         """Require service with only a write quorum."""
@@ -425,8 +440,12 @@ class _Run:
     def _eventually(self, condition: Callable[[], bool], heartbeats: int) -> bool:
         return any(condition() for _ in range(heartbeats))
 
-    def _require(self, name: str, condition: Callable[[], bool]) -> None:
-        if not self._eventually(condition, PATIENCE_HEARTBEATS):
+    def _require(
+        self, name: str, condition: Callable[[], bool], remedy: Callable[[], bool] = bool
+    ) -> None:
+        while not self._eventually(condition, PATIENCE_HEARTBEATS):
+            if remedy():
+                continue
             cluster = self._cluster
             nodes = [
                 f"node {n} runs {cluster.codes[n]!r} and is {s.standing} at slot {s.position.slot},"
