@@ -3,9 +3,6 @@
 Nothing reports such a change, so each lookup compares the indexed fields of the records in use with
 those that it saw last. That takes time for each of them. Skipping the records that the command no
 longer refers to would need reference counts, on which a replicated result must not depend.
-
-From feature level 12 on, a frozen field is not compared, even if its record also has a list. Below
-that level, a lookup sees what ``object.__setattr__`` has done to such a field, as a replay needs.
 """
 
 from __future__ import annotations
@@ -20,6 +17,12 @@ from paxos.core.config import FEATURE_FROZEN_LOOKUPS
 from statemachines.typed.indexes.index_spec import Attribute, IndexSpec
 from statemachines.typed.store.table import Table
 
+FROZEN_RECORDS_MAX = 1000
+"""From feature level 12 on, frozen fields are compared only up to this many records.
+
+Only ``object.__setattr__`` can change them, and a large import would take quadratic time.
+"""
+
 
 class WatchedRecords:
     """The mutable records of one table that the running command may change, for one index."""
@@ -27,12 +30,9 @@ class WatchedRecords:
     def __init__(self, spec: IndexSpec, table: Table) -> None:
         self._table = table
         self._peek = partial(dict.get, table)  # unlike ``table[key]``, it logs nothing
-        skips_frozen = table._access.level >= FEATURE_FROZEN_LOOKUPS
         # The keys of the records. Each attribute has their values, with the keys in this order.
         self._keys: dict[Any, None] = {}
-        self._values: dict[Attribute, dict[Any, Any]] = {
-            each: {} for each in spec.attributes if not (skips_frozen and each.is_frozen)
-        }
+        self._values: dict[Attribute, dict[Any, Any]] = {each: {} for each in spec.attributes}
 
     def find_changed(self) -> Iterator[Any]:
         """Yield the keys of the records with other values. ``forget`` deleted ones first."""
@@ -53,6 +53,11 @@ class WatchedRecords:
             self._keys[key] = None
             for attribute, seen in self._values.items():
                 seen[key] = attribute.read(self._peek(key))
+        if (
+            len(self._keys) > FROZEN_RECORDS_MAX
+            and self._table._access.level >= FEATURE_FROZEN_LOOKUPS
+        ):
+            self._values = {each: seen for each, seen in self._values.items() if not each.is_frozen}
 
 
 def _items_differ(new: list[Any], old: list[Any]) -> bool:

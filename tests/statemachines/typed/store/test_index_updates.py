@@ -9,7 +9,7 @@ import pytest
 
 from paxos import typed
 from statemachines.typed.indexes.index_spec import Attribute
-from statemachines.typed.store import index_entries
+from statemachines.typed.store import index_entries, watched_records
 from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
 from tests.statemachines.typed.store.test_objects import Replica
 
@@ -138,6 +138,8 @@ def test_attribute_is_frozen_only_if_nothing_on_its_path_can_change(record, path
 
 
 def test_import_that_checks_a_frozen_field_reads_each_record_twice_at_most(monkeypatch):
+    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", 0)
+
     def command(site):
         for key in range(100):
             if not site.by_email.count(f"u{key % 50}"):
@@ -161,8 +163,10 @@ def test_lookup_sees_a_change_to_the_list_of_a_frozen_record():
     assert Replica(Site).write(command) == "(0, 1)"
 
 
-@pytest.mark.parametrize(("level", "seen"), [(11, "1"), (12, "0")])
-def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, seen):
+@pytest.mark.parametrize(("level", "limit", "seen"), [(11, 0, "1"), (12, 1, "1"), (12, 0, "0")])
+def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, limit, seen, monkeypatch):
+    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", limit)
+
     def command(site):
         site.users[1] = user = User("a", [])
         site.by_email.count("a")
