@@ -115,8 +115,10 @@ async def _try_node(
     search: _LeaderSearch,
 ) -> AdminDone | None:
     """Send the request to one node. Return None if that node is not the leader."""
-    context = connect_to_node(url, transport_for, cluster=cluster)
+    context = connect_to_node(url, transport_for, cluster=cluster or search.cluster)
     async with context as connection:
+        # In another namespace, a member's short name can lead to another cluster.
+        search.cluster = connection.welcome.cluster
         member_urls = connection.members.values()
         search.add_urls((*qualify_urls(url, member_urls).values(), *member_urls))
         connection.send(request)
@@ -142,6 +144,8 @@ class _LeaderSearch:
         self._errors: dict[str, str] = {}
         self.hint: str | None = None
         """The leader's URL according to the last redirect."""
+        self.cluster = ""
+        """The ID of the cluster that responded first."""
         self.was_sent = False
         """Whether the request was sent at least once."""
 
