@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -146,6 +147,12 @@ def target_from_environment(cluster: str) -> tuple[Target, str]:
     cluster = cluster or os.environ.get("PAXOS_CLUSTER", "").strip()
     listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = listed.replace(",", " ").split()
+    if default_urls() and (len(set(map(address, urls))) > 1 or os.environ.get("PAXOS_CONFIG")):
+        # Not an exception, because released programs may mean that cluster.
+        logging.getLogger("paxos").error(
+            "PAXOS_DEV is set, but this client uses the cluster in PAXOS_PEERS or PAXOS_CONFIG,"
+            " which may be production: unset that variable to use the development node"
+        )
     if path := os.environ.get("PAXOS_CONFIG"):
         # ``open_node`` follows the peers and ``paxos worker`` the file, so neither may win.
         file = cluster_file.load(path)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 DATA = "dev-data"
-URL = "tcp://127.0.0.1:7001"
+URL = "tcp://127.0.0.1:7101"  # not 7001, which may be a real cluster or a port forwarded to one
 
 TRUE_VALUES = ("1", "true", "yes", "on")
 

@@ -293,7 +293,7 @@ class History:
         if not (location := self._timeline.source.cluster.machines.get(name)):
             raise MachineInvalid(
                 f"the classes of state machine {name!r} are unknown: pass its factory in machines=,"
-                f" or give --machine {name}=MODULE:CLASS"
+                f" or give --machine {name}=MODULE:FUNCTION"
             )
         return load_machines({name: location})[name]
 

@@ -65,6 +65,7 @@ class StateKeeper:
         state = self._choose(machines, code)
         migrated_to = {**state.notes.migrated_to, **last_migrations(machines)}
         self._was_migrated = any(migrated_to[n] > old for n, old in state.notes.migrated_to.items())
+        self._has_same_code = state.notes.code == code
         state = replace(state, notes=replace(state.notes, migrated_to=migrated_to, code=code))
         used = {*SYSTEM_SECTIONS, ROSTER_NAME, *machines}
         self.state = state.select(used)
@@ -148,7 +149,7 @@ class StateKeeper:
         directory.write_state(encode_state(state))
         # These are errors, because a program that has not configured logging prints nothing less.
         if has_returned:
-            if not self._was_migrated:
+            if self._has_same_code and not self._was_migrated:  # other code may drop data
                 directory.remove_aside(self._origin)
             log.error(
                 "state brought back",

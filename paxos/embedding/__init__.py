@@ -124,7 +124,7 @@ async def open_node(
             here ``PAXOS_ELECTION_TIMEOUT_S``, which overrides ``cluster.toml``.
         dev: Development mode, for a cluster of one whose code changes with every save. None reads
             ``PAXOS_DEV``. In it, ``data`` defaults to ``dev-data``, and ``url`` to
-            ``tcp://127.0.0.1:7001``.
+            ``tcp://127.0.0.1:7101``.
         shared: Let the processes that open the same ``data`` share one replica, as the workers
             of a web server do. One of them runs it, and another takes over when that one ends. It
             needs a peer list, and factories in ``machines``.

@@ -13,6 +13,7 @@ import trio
 import paxos
 import transports
 from paxos import development_defaults
+from paxos.connect import target_from_environment
 from paxos.core.config import Member, Part
 from paxos.core.errors import MachineIncompatible
 from paxos.development import directory
@@ -181,3 +182,11 @@ def test_defaults_are_refused_beside_another_cluster(project, defaults, monkeypa
     with pytest.raises(paxos.ConfigurationInvalid, match=f"development mode.*{variable}"):
         project.orders(**defaults)
     assert not Path("dev-data").exists()
+
+
+@pytest.mark.parametrize(("peers", "is_reported"), [("", False), ("tcp://127.0.0.1:2", True)])
+def test_client_reports_peers_beside_the_development_node(peers, is_reported, monkeypatch, caplog):
+    for name, value in {"DEV": "1", "URL": "tcp://127.0.0.1:1", "PEERS": peers}.items():
+        monkeypatch.setenv(f"PAXOS_{name}", value)
+    target_from_environment("")
+    assert ("may be production" in caplog.text) == is_reported
