@@ -38,7 +38,7 @@ systemd)
     is_ready() { ssh "$1" systemctl is-active paxos; }
     # Not a shell's `.`, which parses the file differently.
     check() { ssh "$1" systemd-run --quiet --pipe --collect -p EnvironmentFile=/etc/paxos/paxos.env /opt/paxos/bin/paxos status --check; }
-    restart() { ssh "$1" "$command"; }
+    restart() { timeout --foreground "$TIMEOUT" ssh "$1" "$command"; }
     log_command="ssh %s journalctl -u paxos"
     ;;
 *) usage ;;
@@ -70,6 +70,8 @@ ready='' unready=''
 for replica in $replicas; do
     if is_ready "$replica" >/dev/null 2>&1; then
         ready+=" $replica"
+    elif (($? == 255)); then
+        stop "ssh cannot reach $replica, so nothing was restarted."
     elif [[ $unready ]]; then
         stop "neither $unready nor $replica is ready, so nothing was restarted. Read their logs."
     else
