@@ -96,6 +96,8 @@ class Repair(typed.Command[Shop, None]):
                 raise paxos.CommandFailed("the key or the record has the wrong type")
         if isinstance(self.new, int) and self.new < 0:
             raise paxos.CommandFailed("the stock cannot be negative")
+        if isinstance(self.new, Order) and self.new.id != self.key:
+            raise paxos.CommandFailed("the order has another ID")
         if table.get(self.key) != self.old:
             raise paxos.CommandFailed("the record has changed: read it again")
         if self.new is None:
