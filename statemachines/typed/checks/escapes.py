@@ -61,10 +61,11 @@ class Use(NamedTuple):
 
 def find_escapes(use: Use, methods: Sequence[FunctionType] = ()) -> Iterable[Any]:
     """Return the outermost parts of a value that escape. ``self`` may have any of ``methods``."""
-    flow = _Flow(use.function, methods, count())
+    value, function, name, span = use
+    flow = _Flow(function, methods, count())
     # If a deployment has replaced the source file, the position no longer matches.
-    node = flow.find(use.name, use.span)
-    return flow.from_expression(node, [use.value]) if node else [use.value]
+    node = flow.find(name, span)
+    return flow.from_expression(node, [value]) if node else [value]
 
 
 def find_read_values(use: Use) -> list[Any] | None:
@@ -149,7 +150,7 @@ class _Flow:
                 return self._from_target(target, [i for each in tables for i in tuple(each)])
             case ast.Starred() | ast.BinOp() | ast.keyword(None):
                 return _items_of(tables)
-            case ast.Dict(keys, items) if (None, node) in zip(keys, items, strict=True):
+            case ast.Dict(keys, items) if node in items and keys[items.index(node)] is None:
                 return _items_of(tables)  # ``{**table}``
         return tables
 
