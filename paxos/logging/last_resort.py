@@ -25,6 +25,9 @@ INTERVAL_S = 60.0
 
 _CODE_PATTERN = re.compile(r" code=(\w+)$", re.MULTILINE)
 
+_SHORT_CALL_PATTERN = re.compile(r" (for_s=0|more=).* code=slow_(command|query)$")
+"""A call of under a second, or a count of repeats. A starting program's imports cause those."""
+
 _counts: dict[str, tuple[float, int]] = {}  # by code, the start of the interval and the count
 
 
@@ -35,6 +38,8 @@ def should_emit(record: logging.LogRecord) -> bool:
     match = _CODE_PATTERN.search(str(record.msg))
     if match is None or match[1] == "waiting":  # these limit their own repeats
         return True
+    if _SHORT_CALL_PATTERN.search(match.string):
+        return False
     code, now = match[1], monotonic()
     start, count = _counts.get(code, (now, 0))
     if now - start >= INTERVAL_S:

@@ -8,6 +8,7 @@ import pytest
 from tests.docs.pages import ROOT
 
 SSH = """#!/bin/sh
+test ! -e "down-ssh-$1" || exit 255
 case $2 in
 systemctl) test ! -e "down-$1" ;;
 systemd-run) ! ls down-* 2>/dev/null ;;
@@ -23,6 +24,7 @@ GOOD_RELEASE = "rm -f down-$host"
         ("", GOOD_RELEASE, "a b c", ""),
         ("c", GOOD_RELEASE, "c a b", ""),
         ("b c", GOOD_RELEASE, "", "neither b nor c is ready"),
+        ("ssh-a", GOOD_RELEASE, "", "ssh cannot reach a"),
         ("archive", GOOD_RELEASE, "", "down-archive"),
         ("", "touch down-$host", "a", "for a to be ready"),
         ("", "touch down-c", "a", "for a healthy cluster"),

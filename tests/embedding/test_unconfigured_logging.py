@@ -32,13 +32,15 @@ for minute in range(2):
     for n in range(20):
         logger(node=1).warning("timer fails", code="timer_failed", why=n)
         logger(node=1).warning("cannot connect to peer", code="peer_unreachable")
+for seconds in (0.1, 1.5):
+    logger(node=1).warning(f"slow for {seconds}", code="slow_command", for_s=seconds)
 logging.getLogger("paxos").warning("a guess")
 """
 
 
 def test_warnings_appear_with_limited_repeats_and_without_those_of_a_failover(tmp_path):
     events = [line.partition(":")[0] for line in stderr_of(WARNINGS, tmp_path).splitlines()]
-    assert events == ["timer fails"] * 10 + ["a guess"]
+    assert events == ["timer fails"] * 10 + ["slow for 1.5", "a guess"]
 
 
 @pytest.mark.parametrize("name", ["statemachines.py", "transports/__init__.py"])
