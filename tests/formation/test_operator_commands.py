@@ -55,8 +55,11 @@ def test_restoring_an_embedded_nodes_backup_requires_the_machine_option(hosts: D
         hosts.run("a", "backup", hosts.root / "without-file", "--endpoints", hosts.urls["a"])
     for backup, name in (("with-file", "b"), ("without-file", "c")):
         words = ("restore", hosts.root / backup, hosts.root / name, "--url", hosts.urls[name])
-        assert "--machine config=" in hosts.run(name, *words, status=2)
-        hosts.run(name, *words, "--machine", MACHINE)
+        if backup == "with-file":  # it records that the program made this machine
+            assert "--machine config=" in hosts.run(name, *words, status=2)
+            hosts.run(name, *words, "--machine", MACHINE)
+        else:
+            assert "using default settings" in hosts.run(name, *words)
         with open_node(name) as node:
             assert node.client.config.get("key").value == "kept"
 
