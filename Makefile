@@ -122,7 +122,7 @@ platforms:  ## Run the deployment files under real Docker, systemd and Kubernete
 	PYTHON=$(PYTHON) tests/deploy/platforms/run.sh $(ONLY)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/performance.md (one to two hours).
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/internals/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.
 	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
 		status=$$?; PATH="$(abspath $(BENCHED))/bin:$$PATH" \

@@ -1,6 +1,7 @@
 """The export of a large Conduit blog from three running nodes, compared with only loading it.
 
-``python -m benchmarks.export [--articles N ...]``. The method is in ``docs/performance.md``.
+``python -m benchmarks.export [--articles N ...]``. The method is in
+``docs/internals/performance.md``.
 """
 
 from __future__ import annotations

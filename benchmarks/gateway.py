@@ -1,7 +1,7 @@
 """etcd's Go client against the gateway and against etcd: ``python -m benchmarks.gateway``.
 
 The two systems run in turns, each time with new servers. The output is the Markdown table of
-``docs/performance.md``, which also describes the method.
+``docs/internals/performance.md``, which also describes the method.
 """
 
 from __future__ import annotations
@@ -168,7 +168,7 @@ def main() -> None:
     if options.rounds < 1 or not options.seconds > 0:
         parser.error("--rounds and --seconds must be positive")
     if missing := Etcd.missing():
-        parser.error(f"not installed: {' '.join(missing)}; see docs/performance.md")
+        parser.error(f"not installed: {' '.join(missing)}; see benchmarks/README.md")
     go_load.program("etcd")
     began, busy, own = time.monotonic(), busy_s(), own_s()
     try:

@@ -1,7 +1,7 @@
 """Memory, restart, catch-up and write pauses with a large state, compared with etcd.
 
 ``python -m benchmarks.large_state [--entries N ...] [--systems NAME ...] [--page]``. The method is
-in ``docs/performance.md``.
+in ``docs/internals/performance.md``.
 """
 
 from __future__ import annotations

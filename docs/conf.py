@@ -10,7 +10,7 @@ gc.set_threshold(200_000)  # a build creates millions of long-lived objects
 project = "multipaxos"
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**"]
-extensions = ["myst_parser", "sphinx.ext.autodoc", "docs.api_reference"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "docs.api_reference", "docs.sidebar"]
 
 myst_heading_anchors = 4
 autodoc_member_order = "bysource"

@@ -1,4 +1,4 @@
-"""Accounts with two accidents to undo; see docs/backup.md.
+"""Accounts with two accidents to undo; see docs/operate/backup.md.
 
 It uses the cluster in ``PAXOS_PEERS``, which must serve ``--machine bank=accounts:machine``.
 Without that variable, it uses one in memory.

@@ -1,4 +1,4 @@
-"""Worked examples of task placement (docs/task-log.md), with a brute-force check of optimality."""
+"""Worked examples of task placement, with a brute-force check of optimality."""
 
 from collections.abc import Sequence
 from itertools import product

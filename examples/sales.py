@@ -1,4 +1,4 @@
-"""A state machine that counts the sales of many sites; see docs/send.md."""
+"""A state machine that counts the sales of many sites; see docs/edge/send.md."""
 
 from dataclasses import dataclass, field
 from datetime import datetime

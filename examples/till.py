@@ -1,4 +1,4 @@
-"""A site's till, which records sales whether or not the cluster is reachable; see docs/send.md.
+"""A site's till, which records sales even while the cluster is unreachable; see docs/edge/send.md.
 
 Usage: python till.py EDGE_URL ITEM...
 """

@@ -40,7 +40,7 @@ OTHER_SUBJECTS = {
         "paxos/typed.py",
         "paxos/_name_clash.py",
     ),
-    "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/evolution.md"),
+    "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/reference/code-checks.md"),
     "tests/formation": ("paxos/peer_node.py", "jepsen_like/formation_sim"),
     "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),
     "tests/gateway": ("statemachines/edge_config",),

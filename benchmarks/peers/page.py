@@ -7,6 +7,7 @@ records again without measuring.
 from __future__ import annotations
 
 import json
+import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[2]
 RECORDS_NAME = "benchmarks/results"
-PAGE_NAME = "docs/performance.md"
+PAGE_NAME = "docs/internals/performance.md"
 README_NAME = "README.md"
 PLOT_NAME = "docs/plots/throughput.svg"
 WIDE_AREA_PLOT_NAME = "docs/plots/wide-area.svg"
@@ -74,7 +75,7 @@ def section(record: Record) -> str:
         ]
         for row in ROWS
     ]
-    plot = PLOT_NAME.removeprefix("docs/")
+    plot = PLOT_NAME.replace("docs/", "../")
     return "\n\n".join(
         [
             measured_on(record),
@@ -167,7 +168,7 @@ def wide_area_section(record: Record) -> str:
         for load in WIDE_AREA_LOADS
     ]
     latencies = table(["p50 ms", *COLORS, "ratio to the best peer"], cells)
-    plot = WIDE_AREA_PLOT_NAME.removeprefix("docs/")
+    plot = WIDE_AREA_PLOT_NAME.replace("docs/", "../")
     return f"{measured_on(record)}\n\n{latencies}\n\n![Latency of one write at each site]({plot})"
 
 
@@ -179,8 +180,8 @@ def headlines(records: Mapping[str, Record]) -> str:
     cores = dict.fromkeys(str(record["machine"]["cores"]) for _, record in shown)
     return (
         f"{table(['', OURS, 'best other system', f'{OURS} is'], cells)}\n\n"
-        f"Measured with {OURS} {' and '.join(versions)}."
-        f" All processes of a run share one machine with {' or '.join(cores)} cores."
+        f"Measured with {OURS} {' and '.join(versions)}.\n"
+        f"All processes of a run share one machine with {' or '.join(cores)} cores."
     )
 
 
@@ -209,7 +210,12 @@ def measured_on(record: Record) -> str:
         f"Other processes used {record['other_cores']:g} cores.",
         f"Versions: {', '.join(versions)}.",
     ]
-    return " ".join([*sentences, *failures])
+    return wrapped(" ".join([*sentences, *failures]))
+
+
+def wrapped(paragraph: str) -> str:
+    """Wrap a paragraph like the manual's other prose."""
+    return textwrap.fill(paragraph, 120, break_long_words=False, break_on_hyphens=False)
 
 
 def missed(samples: Samples) -> str:

@@ -1,7 +1,7 @@
 """Restarts, a join and a migration of a large Conduit blog on three nodes.
 
 ``python -m benchmarks.restarts [--articles N ...] [--release WHEEL] [--page]``. The method is in
-``docs/performance.md``.
+``docs/internals/performance.md``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Three replicas in Kubernetes. They form the cluster by themselves; see docs/deploy.md.
+# Three replicas in Kubernetes. They form the cluster by themselves; see docs/operate/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:

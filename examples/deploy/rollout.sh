@@ -1,5 +1,5 @@
 #!/bin/bash
-# Restarts the replicas one at a time, each only while the cluster can spare it; see docs/deploy.md.
+# Restarts the replicas one at a time, each only while the cluster can spare it; see docs/operate/deploy.md.
 set -euo pipefail
 TIMEOUT=${TIMEOUT:-300}
 

@@ -22,7 +22,7 @@ nodes. The properties are:
 A copy that starts at its original's URL before it was marked as a copy is a data directory
 rollback. For example, B's directory is copied to D, and the two are then swapped. Only the peer
 handshake can detect that, so the model assumes that it does at once, and the node replaces itself.
-``docs/recovery.md`` lists the rollbacks that real nodes can miss.
+``docs/operate/recovery.md`` lists the rollbacks that real nodes can miss.
 
 A quarter of the seeds have an archive, with the production code of its writer and of the choice
 among its clusters. All disks are lost, the bucket fails, old disks return, and a staging cluster

@@ -1,7 +1,7 @@
 """The properties that a replicated state machine must satisfy, and helpers to report violations.
 
 Each constant is the one-line name of a property, as it appears in failure reports. The invariants
-of the Paxos protocol itself are listed separately, in docs/invariants.md.
+of the Paxos protocol itself are listed separately, in docs/internals/verification.md.
 """
 
 from __future__ import annotations

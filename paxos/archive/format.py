@@ -1,4 +1,4 @@
-"""The names and contents of archive files; see "The archive" in docs/storage.md.
+"""The names and contents of archive files; see "The archive" in docs/internals/storage.md.
 
 A name holds the file's slots and times, so a listing alone shows what can be restored. A file
 repeats its name and its cluster's ID, so one that was renamed or copied in is detected.

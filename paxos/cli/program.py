@@ -114,7 +114,7 @@ COMMAND_GROUPS = {
         ),
         "upgrade": (
             "paxos.cli.cluster.upgrade:upgrade",
-            "Show node releases and raise the feature level.",
+            "Finish a library upgrade, or hold your own new versions.",
         ),
         "init": (
             "paxos.cli.cluster.init:init",
@@ -141,7 +141,10 @@ COMMAND_GROUPS = {
             "paxos.cli.worker.command:worker",
             "Run a worker for Python functions or for a program.",
         ),
-        "node": ("paxos.cli.task.node:node", "List and drain worker nodes."),
+        "node": (
+            "paxos.cli.task.node:node",
+            "List and drain task workers (for replicas, see member).",
+        ),
     },
     "Fleet": {
         "fleet": ("paxos.cli.fleet.table:fleet", "Show the health and sync status of every site."),
@@ -209,15 +212,15 @@ COMMAND_GROUPS = {
         ),
         "policy": (
             "paxos.cli.cluster.policy:policy",
-            "Show or change the protection that the cluster remembers.",
+            "Show or change the archive, revocations and confirmation.",
         ),
         "snapshot": (
             "paxos.cli.cluster.snapshot:snapshot",
-            "Take a snapshot now and compact the log.",
+            "Compact the log, erase deleted data, or end a disagreement.",
         ),
         "inspect": (
             "paxos.cli.data.inspection:inspect",
-            "Look inside stored data, an archive or a running cluster.",
+            "Show or export data and its history, or check new code.",
         ),
         "scrub": ("paxos.cli.data.scrub:scrub", "Check a node's log and snapshots for corruption."),
     },

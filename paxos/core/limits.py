@@ -13,7 +13,7 @@ from paxos.core.settings import setting
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Size and count limits. Sizes are in bytes. ``docs/configuration.md`` describes each."""
+    """Size and count limits. Sizes are in bytes. ``docs/reference/settings.md`` describes each."""
 
     command_bytes_max: int = setting(
         2 * 1024 * 1024,
@@ -57,8 +57,8 @@ class Limits:
     snapshot_log_bytes: int = setting(
         8 * 1024 * 1024,
         "bytes",
-        "minimum log growth between [snapshots](storage.md#snapshots). It should be equal on all"
-        " nodes",
+        "minimum log growth between [snapshots](../internals/storage.md#snapshots). It should be"
+        " equal on all nodes",
     )
     snapshot_entries: int = setting(
         100_000, "count", "like `snapshot_log_bytes`, but in slots. It should be equal on all nodes"
@@ -87,7 +87,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Timeouts and intervals, in seconds. ``docs/configuration.md`` describes each."""
+    """Timeouts and intervals, in seconds. ``docs/reference/settings.md`` describes each."""
 
     heartbeat_interval_s: float = setting(
         0.1,

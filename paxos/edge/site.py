@@ -247,7 +247,7 @@ def _edge_corruption_errors(data: Path) -> Iterator[None]:
             f"{data} is corrupt, and an edge has no peer to repair it from."
             f" `paxos inspect {data / data_directory.NODE_DIRECTORY_NAME}` shows the damage."
             f" `paxos recover {data}.new --from {data} --replicas 1` saves the pending writes and"
-            " sent commands that precede it; see docs/edge.md"
+            " sent commands that precede it; see docs/edge/sites.md"
         ) from error
 
 

@@ -282,7 +282,7 @@ class CandidateRules(Survey[None]):
             return Wait(
                 f"cluster {record.cluster} was restored, and {voters[0].url} does not serve it yet"
                 f" ({reason}). A large state takes a while to load; see that node's log."
-                " If its disk is lost, restore again as in docs/recovery.md"
+                " If its disk is lost, restore again as in docs/operate/recovery.md"
             )
         if leader is None:
             return self._wait_for_leader(latest, _RESTORE_FIX if self._archive.restore else "")

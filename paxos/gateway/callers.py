@@ -136,7 +136,8 @@ def _warn_about_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
                 "NOT AUTHENTICATED: the gateway's port bypasses the file permissions of a socket",
                 code="not_authenticated",
                 url=url,
-                advice="every user who can reach the port can use the socket; see docs/etcd.md",
+                advice="every user who can reach the port can use the socket;"
+                " see docs/operate/etcd.md",
             )
 
 

@@ -88,8 +88,8 @@ _MULTILINE_FIELDS = frozenset({"exception", "stack"})
 class NodeLog:
     """A logger that does not raise when its output cannot be written.
 
-    Every event above debug level has a ``code``, which ``docs/log-events.md`` lists. Users' alerts
-    match the code or the text, so neither changes after a release.
+    Every event above debug level has a ``code``, which ``docs/reference/log-events.md`` lists.
+    Users' alerts match the code or the text, so neither changes after a release.
 
     Args:
         bound_logger: The underlying structlog logger.

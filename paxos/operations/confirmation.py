@@ -12,7 +12,8 @@ from paxos.operations.preflight import PreflightResult
 
 SMALL_QUORUM_NOTE = (
     "the results of your state machines still wait for a majority, although the write quorum is"
-    " smaller. `paxos policy --confirm deployments` ends that wait; see docs/deployments.md"
+    " smaller. `paxos policy --confirm deployments` ends that wait;"
+    " see docs/operate/disagreements.md"
 )
 
 _FINGERPRINT_CHARS = 8
@@ -33,7 +34,8 @@ def check_confirmation(documents: Sequence[Mapping[str, Any]]) -> Iterator[Prefl
         yield PreflightResult(
             "confirmation",
             "only around deployments, so nondeterministic code can return a result that later"
-            " changes. `paxos policy --confirm always` prevents that; see docs/deployments.md",
+            " changes. `paxos policy --confirm always` prevents that;"
+            " see docs/operate/disagreements.md",
         )
 
 

@@ -46,7 +46,7 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
         if losses := list(_find_unconfirmed_answers({n: statuses[n] for n in outvoted}, ())):
             return "; ".join(facts + losses), (
                 "The majority serves. Keep a copy of that node's directory, which has the only"
-                " record of those results, and replace the node; see docs/deployments.md."
+                " record of those results, and replace the node; see docs/operate/disagreements.md."
             )
         if len(codes := {n.get("code") for n in nodes if n["node"] in statuses}) == 1 and all(
             codes
@@ -65,7 +65,7 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
         facts.append("a node that became a voter after the disputed command cannot break the tie")
     configuration = configuration_from_fields(document["configuration"]).configuration
     step = _describe_next_step(configuration, read_statuses(nodes), outvoted, abstaining)
-    return "; ".join(facts), f"{step}; see docs/deployments.md."
+    return "; ".join(facts), f"{step}; see docs/operate/disagreements.md."
 
 
 def _describe_next_step(

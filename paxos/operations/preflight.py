@@ -101,7 +101,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
     if any(urlsplit(cluster.urls[entry.id]).scheme not in ENCRYPTED for entry in cluster.nodes):
         yield Diagnostic(
             "connections between hosts are not encrypted or authenticated",
-            "enable mutual TLS; see docs/security.md",
+            "enable mutual TLS; see docs/operate/tls.md",
         )
 
 

@@ -31,8 +31,8 @@ from statemachines.typed.interface import find_unfilled_fields
 
 FIX_HINT = (
     "Restore the previous code, or make the change in a new version of the state machine"
-    " (docs/evolution.md). If the code has not changed, a query or watch changes the state, or the"
-    " code is not deterministic"
+    " (docs/develop/changing-code.md). If the code has not changed, a query or watch changes the"
+    " state, or the code is not deterministic"
 )
 
 

@@ -235,7 +235,7 @@ class ResultsRecorder:
                 code="replay_mismatch",
                 slot=self._diverged_slot,
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
-                " command; see docs/evolution.md",
+                " command; see docs/develop/changing-code.md",
             )
         trusted, through = (
             self._compute_trusted_slots(replica, now),

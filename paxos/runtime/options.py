@@ -19,7 +19,7 @@ HttpValues = Literal["auto", "show", "hide"]
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """The local settings of one node. ``docs/configuration.md`` describes each."""
+    """The local settings of one node. ``docs/reference/settings.md`` describes each."""
 
     sync: SyncMode = setting(
         "inline",
@@ -91,22 +91,22 @@ class NodeOptions:
     http: str = setting(
         "",
         "address",
-        'host and port of the [monitoring endpoints](monitoring.md), such as `"127.0.0.1:9101"`'
-        ' or `"[::1]:9101"`. Empty disables them',
+        "host and port of the [monitoring endpoints](../operate/monitoring.md), such as"
+        ' `"127.0.0.1:9101"` or `"[::1]:9101"`. Empty disables them',
         omit_default=True,
     )
     forwarded_by: tuple[str, ...] = setting(
         (),
         "networks",
-        "addresses of [reverse proxies](proxies.md#reverse-proxies) whose `X-Forwarded-For`"
+        "addresses of [reverse proxies](../operate/tls.md#reverse-proxies) whose `X-Forwarded-For`"
         ' header is trusted, such as `["10.0.0.5", "10.0.1.0/24"]`',
         omit_default=True,
     )
     connect_proxy: str = setting(
         "",
         "proxy",
-        "[HTTP proxy](proxies.md#outbound-proxy) for this machine's outbound connections, such as"
-        ' `"http://user:password@host:port"`',
+        "[HTTP proxy](../operate/tls.md#outbound-proxy) for this machine's outbound connections,"
+        ' such as `"http://user:password@host:port"`',
         omit_default=True,
         secret=True,
     )
@@ -114,7 +114,7 @@ class NodeOptions:
         "auto",
         get_args(HttpValues),
         'whether the monitoring endpoints `"show"` or `"hide"` [stored'
-        ' values](monitoring.md#stored-values). `"auto"` hides them if the cluster uses TLS or'
-        " ACLs",
+        ' values](../operate/monitoring.md#stored-values). `"auto"` hides them if the cluster'
+        " uses TLS or ACLs",
         omit_default=True,
     )

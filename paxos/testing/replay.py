@@ -1,7 +1,7 @@
 """The replay check: runs the current code over a copy of a node's data directory.
 
 It finds changes to a state machine that would alter what the cluster has already acknowledged.
-See docs/evolution.md.
+See docs/develop/changing-code.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``docs/host-process.md`` lists every use of a process-wide or private part of the interpreter."""
+"""The manual lists every use of a process-wide or private part of the interpreter."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.architecture.sources import PRODUCT, ROOT, dotted_name, load, snippet
 
-PAGE = "docs/host-process.md"
+PAGE = "docs/reference/host-process.md"
 INTERFACE_PATTERN = re.compile(
     r"(_?ctypes|dis|opcode|(sys|trio)\._[a-z]\w*|sys\.(set\w+|getrefcount|addaudithook|meta_path)"
     r"|gc\.(set_\w+|disable|freeze|get_refer\w+)|os\.(_exit|register_at_fork|chdir|umask)"

@@ -73,7 +73,7 @@ def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monk
         row("bulk-2", "TCP", 4, link_ratio=0.8),
         row("bulk-2", "etcd", 30, link_ratio=0.0, incidents=Incidents(15, 3)),
     ]
-    (tmp_path / "docs").mkdir()
+    (tmp_path / page.PAGE_NAME).parent.mkdir(parents=True)
     for name in (page.PAGE_NAME, page.README_NAME):
         shutil.copy(page.ROOT / name, tmp_path / name)
     page.write("overload", report.record(rows, tmp_path, 0.0), tmp_path)

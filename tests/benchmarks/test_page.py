@@ -23,6 +23,7 @@ from benchmarks.peers.figures import (
     measured,
     rate,
 )
+from tests.docs.wrapping import wrap
 
 WRITES = rate("write", 64)
 TWICE = Target(WRITES, 2.0, ("etcd", "NATS"))
@@ -66,7 +67,7 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     tmp_path: Path,
 ) -> None:
     written = tmp_path / page.PAGE_NAME
-    written.parent.mkdir()
+    written.parent.mkdir(parents=True)
     for name in (page.PAGE_NAME, page.README_NAME):
         (tmp_path / name).write_bytes((page.ROOT / name).read_bytes())
     one, many = embedded_rate(1), embedded_rate(64)
@@ -92,7 +93,7 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
 @pytest.mark.slow
 def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_path: Path) -> None:
     write, read = SiteLoad(25, "write", "follower", 1).row, SiteLoad(25, "read", "leader", 16).row
-    (tmp_path / "docs").mkdir()
+    (tmp_path / page.PAGE_NAME).parent.mkdir(parents=True)
     for name in (page.PAGE_NAME, page.README_NAME):
         (tmp_path / name).write_bytes((page.ROOT / name).read_bytes())
     samples = {name: {write: [100.0], read: [1.0]} for name in ("ZooKeeper", "NATS")}
@@ -110,7 +111,7 @@ def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_
 @pytest.mark.slow
 def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Path) -> None:
     written = tmp_path / page.PAGE_NAME
-    written.parent.mkdir()
+    written.parent.mkdir(parents=True)
     (tmp_path / page.README_NAME).write_bytes((page.ROOT / page.README_NAME).read_bytes())
     written.write_text(f"by hand\n\n{BEGIN}\n\nof last year\n\n{END}\n\nby hand too\n")
     record = run_record(
@@ -123,7 +124,8 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     assert text.endswith("\n\nby hand too\n")
     assert "of last year" not in text
     assert f"| {WRITES} | 10,000 | 5,000 | not measured | not measured |" in text
-    assert "**NATS: not installed: nats-server.**" in text
+    assert "**NATS: not installed: nats-server.**" in text.replace("\n", " ")
+    assert wrap(text) == text
     summary = page.missed(record["samples"])
     assert summary == f"0 of {len(TARGETS)} were met, 0 missed, {len(TARGETS)} not measured."
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")

@@ -1,6 +1,6 @@
 """The correct programs that a release ran, and this tree does not.
 
-Each breaks the promise in ``docs/compatibility.md``, which lists them for users.
+Each breaks the promise in ``docs/reference/compatibility.md``, which lists them for users.
 """
 
 from typing import NamedTuple

@@ -45,7 +45,7 @@ def test_compose_file_has_the_settings_and_volumes_of_the_standalone_one():
 def test_image_is_based_on_the_one_that_the_manual_builds():
     (image,) = re.findall(r"image: (\S+)", (STANDALONE / "kubernetes.yaml").read_text())
     assert f"\nFROM {image}\n" in (SHOP / "Dockerfile").read_text()
-    assert f"docker build -t {image} " in (ROOT / "docs/deploy.md").read_text()
+    assert f"docker build -t {image} " in (ROOT / "docs/operate/deploy.md").read_text()
 
 
 PROBING_PROGRAM = """
@@ -80,7 +80,9 @@ def test_shop_is_ready_with_one_dead_peer_but_not_with_two(tmp_path):
 def test_scenarios_run_exactly_the_blocks_that_the_manual_marks():
     scenarios = (ROOT / "tests/deploy/platforms/scenarios").iterdir()
     scripts = "".join(path.read_text() for path in scenarios)
-    marked = re.findall(r"make platforms runs it as (\S+)", (ROOT / "docs/deploy.md").read_text())
+    marked = re.findall(
+        r"make platforms runs it as (\S+)", (ROOT / "docs/operate/deploy.md").read_text()
+    )
     assert set(re.findall(r"(?:follow|\(manual) ([\w-]+)", scripts)) == set(marked)
 
 

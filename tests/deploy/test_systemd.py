@@ -1,4 +1,4 @@
-"""The unit under a real systemd, set up by the lines of ``docs/deploy.md``.
+"""The unit under a real systemd, set up by the lines of ``docs/operate/deploy.md``.
 
 It runs in a container with a private network and a read-only view of the host's /usr. Where no
 container can boot, the tests of the deployment files still verify the unit.
@@ -57,7 +57,7 @@ echo "$(show Result) $(show ExecMainStatus)"
 
 
 def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_path):
-    manual = (ROOT / "docs" / "deploy.md").read_text()
+    manual = (ROOT / "docs/operate/deploy.md").read_text()
     section = "".join(re.findall(r"systemd-(?:install|start) -->\n```console([^`]+)", manual))
     page = "\n".join(re.findall(r"^\$ (.+)", section, re.M))
     home, root = tmp_path / "paxos", tmp_path / "root"

@@ -16,7 +16,7 @@ import pytest
 
 from tests.docs.pages import ROOT, Command
 
-CLEAN_INSTALL_PAGES = ("README.md", "docs/quickstart.md", "docs/tutorial.md")
+CLEAN_INSTALL_PAGES = ("README.md", "docs/start/quickstart.md", "docs/start/tutorial.md")
 PACKAGE = "multipaxos"
 
 WHEELS = Path(sys.prefix) / "wheels"

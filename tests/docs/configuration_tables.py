@@ -1,4 +1,4 @@
-"""The tables of tuning keys in docs/configuration.md, generated from their declarations.
+"""The tables of tuning keys in docs/reference/settings.md, generated from their declarations.
 
 ``python -m tests.docs.configuration_tables`` rewrites them.
 """
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from paxos.cluster.model import TUNING_TABLES
 
-PAGE_PATH = Path(__file__).parents[2] / "docs" / "configuration.md"
+PAGE_PATH = Path(__file__).parents[2] / "docs/reference/settings.md"
 
 
 def format_row(declaration) -> str:

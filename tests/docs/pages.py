@@ -20,14 +20,15 @@ ROOT = Path(__file__).resolve().parents[2]
 GUARANTEE_TESTS = ROOT / "tests" / "guarantees.md"
 
 CHAPTERS = (
-    ROOT / "docs" / "tutorial.md",
+    ROOT / "docs/start/tutorial.md",
     *(
-        ROOT / "docs" / "tutorial" / f"{name}.md"
+        ROOT / "docs/start/tutorial" / f"{name}.md"
         for name in ("test", "http", "tasks", "replicate", "upgrade", "restore")
     ),
 )
 """The tutorial's pages, which run in this order in one session."""
 
+FENCED = re.compile(r"^( *)(```+).*?^\1\2$", re.MULTILINE | re.DOTALL)
 _FENCE = re.compile(r"^(?P<indent> *)(?P<fence>`{3,})(?P<language>[\w+-]*)\s*$")
 _COMMENT = re.compile(r"^ *<!-- (?P<key>[a-z ]+): (?P<value>.+) -->$")
 _KEYS = frozenset({"edit", "file", "insert", "not run", "save", "setup"})
@@ -67,6 +68,12 @@ def pages() -> list[Path]:
     """Return every page whose blocks are run, README first."""
     top = [ROOT / name for name in ("README.md", "CONTRIBUTING.md")]
     return [*top, *sorted((ROOT / "docs").rglob("*.md"))]
+
+
+def markdown_files() -> list[Path]:
+    """Return the pages, and the repository's other Markdown files."""
+    patterns = ("*.md", "benchmarks/*.md", "examples/*/*.md", "tests/*.md")
+    return sorted({*pages(), *(path for each in patterns for path in ROOT.glob(each))})
 
 
 def blocks_of(text: str) -> list[Block]:

@@ -1,4 +1,4 @@
-"""docs/configuration.md lists exactly the keys and defaults that the code has."""
+"""docs/reference/settings.md lists exactly the keys and defaults that the code has."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos import cluster
 from tests.docs.configuration_tables import with_current_tables
 from tests.docs.pages import ROOT
 
-PAGE = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/settings.md").read_text(encoding="utf-8")
 ROW = re.compile(r"^\| `(?P<key>\w+)` \| (?P<default>[^|]*) \|", re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""Every log call passes a code, and docs/log-events.md lists exactly those codes."""
+"""Every log call passes a code, and docs/reference/log-events.md lists exactly those codes."""
 
 import ast
 import re
@@ -16,7 +16,7 @@ MAY_LOG = re.compile(r"paxos\.logging\b|log\.(info|warning|error)\(|\.(warn|log)
 
 
 def documented_codes() -> set[str]:
-    page = (ROOT / "docs" / "log-events.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/log-events.md").read_text(encoding="utf-8")
     first_column = "".join(re.findall(r"^\|([^|]+)", page, re.MULTILINE))
     return set(re.findall(r"`([^`]+)`", first_column))
 

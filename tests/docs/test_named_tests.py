@@ -1,8 +1,8 @@
 """Every test that the manual names exists, and every section of the guarantees has a test.
 
 A page names a test in backticks, as ``tests/area/file.py::test_name`` or by the name alone. Each
-section of ``docs/guarantees.md``, except those under "Not promised", needs a section with the same
-title in ``tests/guarantees.md`` that names a test.
+section of ``docs/start/guarantees.md``, except those under "Not promised", needs a section with the
+same title in ``tests/guarantees.md`` that names a test.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 
 from tests.docs.pages import GUARANTEE_TESTS, ROOT, pages
 
-GUARANTEES = ROOT / "docs" / "guarantees.md"
+GUARANTEES = ROOT / "docs/start/guarantees.md"
 _DEFINED = re.compile(r"^ *(?:async )?def (test_\w+)", re.MULTILINE)
 _NAMED = re.compile(r"`(?:(?P<file>[\w./-]+\.py)::)?(?P<test>test_\w+)(?:\[[^`]*\])?`")
 

@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import GUARANTEE_TESTS, ROOT, pages
+from tests.docs.pages import FENCED, ROOT, markdown_files
 
 LINK = re.compile(r"\]\((?!https?:)(?P<path>[^)#\s]*)(?:#(?P<heading>[^)\s]+))?\)")
-FENCED = re.compile(r"^( *)(```+).*?^\1\2$", re.MULTILINE | re.DOTALL)
 
 
 def headings(text: str) -> set[str]:
@@ -31,9 +30,7 @@ def dead_links(text: str, page: Path) -> list[str]:
     return dead
 
 
-@pytest.mark.parametrize(
-    "page", [*pages(), GUARANTEE_TESTS], ids=lambda page: str(page.relative_to(ROOT))
-)
+@pytest.mark.parametrize("page", markdown_files(), ids=lambda page: str(page.relative_to(ROOT)))
 def test_page_has_no_broken_links(page: Path) -> None:
     assert dead_links(page.read_text(encoding="utf-8"), page) == []
 

@@ -27,7 +27,7 @@ from tests.docs.pages import (
 )
 from tests.docs.terminals import Terminal, terminal
 
-READ_FIRST = ("README.md", "docs/tutorial.md")
+READ_FIRST = ("README.md", "docs/start/tutorial.md")
 SHOWN_ONLY = frozenset({"text", "diff"})
 """Languages of diagrams and listings, which are not run."""
 
@@ -183,7 +183,7 @@ def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_p
         "$ paxos inspect undone --state bank",
         '{"money":{"ann":42,"bob":5}}',
     )
-    page = (ROOT / "docs" / "backup.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operate/backup.md").read_text(encoding="utf-8")
     run_page(f"{install_wheel()}\n{page}\n{undo}", tmp_path, from_nothing=True)
 
 

@@ -93,7 +93,7 @@ def test_node_supports_exactly_its_declared_interface():
 
 
 def test_reference_shows_each_section_of_the_list_once():
-    text = "".join(page.read_text("utf-8") for page in (ROOT / "docs/reference").glob("*.rst"))
+    text = "".join(page.read_text("utf-8") for page in (ROOT / "docs/api").glob("*.rst"))
     shown = re.findall(r"^\.\. supported:: (.*)", text, re.MULTILINE)
     assert sorted(shown) == sorted({each.section for each in entries() if each.section})
     assert ".. auto" not in text

@@ -1,4 +1,4 @@
-"""Every message that docs/troubleshooting.md quotes still occurs in the source.
+"""Every message that docs/operate/troubleshooting.md quotes still occurs in the source.
 
 A quotation is a code span in the first column of a table. Its ``...`` matches any text, such as
 the fields of an f-string. The rest must be in one string, in that order.
@@ -43,7 +43,7 @@ def missing_messages(page: str, sources: list[str]) -> list[str]:
 
 
 def test_every_quoted_message_occurs_in_the_source() -> None:
-    page = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operate/troubleshooting.md").read_text(encoding="utf-8")
     files = [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
     assert "is catching up with the leader" in quoted_messages(page)
     assert missing_messages(page, [path.read_text(encoding="utf-8") for path in files]) == []

@@ -80,7 +80,7 @@ def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() ->
     overview, *later = CHAPTERS
     linked = re.findall(r"^\| \d\. \[.*\]\((.*)\)", overview.read_text("utf-8"), re.MULTILINE)
     assert [overview.parent / link for link in linked] == later
-    assert set(later) == set((ROOT / "docs" / "tutorial").glob("*.md"))
+    assert set(later) == set((ROOT / "docs/start/tutorial").glob("*.md"))
 
 
 @pytest.mark.parametrize("page", sorted({*CHAPTERS, *map(ROOT.joinpath, CLEAN_INSTALL_PAGES)}))

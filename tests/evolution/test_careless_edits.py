@@ -29,7 +29,7 @@ from tests.evolution.rollout import (
 
 
 class Edit(NamedTuple):
-    """A row of the table in docs/evolution.md. ``message`` is empty if the edit works."""
+    """A row of the table in the manual. ``message`` is empty if the edit works."""
 
     title: str
     scenario: Callable[[Rollout, Edit], Awaitable[None]]
@@ -302,7 +302,7 @@ def test_code_change_rolled_out_under_load_keeps_every_acknowledged_write(
 
 
 def test_manual_lists_each_code_change_with_its_outcome() -> None:
-    page = (ROOT / "docs" / "evolution.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/code-checks.md").read_text(encoding="utf-8")
     section = page.partition("\n## What each edit does\n")[2].partition("\n## ")[0]
     rows = [line.split(" | ")[:2] for line in section.splitlines() if line.startswith("| ")]
     assert rows[1:] == [

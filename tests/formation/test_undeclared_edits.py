@@ -1,6 +1,7 @@
 """An edit without a new version is deployed under load, and one affected command arrives.
 
-Each test follows docs/deployments.md. ``under_load`` ends by comparing all nodes with the ledger.
+Each test follows docs/operate/disagreements.md. ``under_load`` ends by comparing all nodes with the
+ledger.
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ async def test_alerts_grafana_dashboard_and_manual_use_only_existing_metrics(
 ) -> None:
     known = await names_of_metrics(short_lived_path, monkeypatch)
     files = [
-        ROOT / "docs" / "monitoring.md",
+        ROOT / "docs/operate/monitoring.md",
         DEPLOY / "alerts.yaml",
         DEPLOY / "grafana-dashboard.json",
     ]
@@ -188,5 +188,5 @@ async def test_alerts_grafana_dashboard_and_manual_use_only_existing_metrics(
 def test_manual_documents_every_alert() -> None:
     rules = yaml.safe_load((DEPLOY / "alerts.yaml").read_text())
     alerts = [rule["alert"] for rule in rules["groups"][0]["rules"]]
-    page = (ROOT / "docs" / "monitoring.md").read_text()
+    page = (ROOT / "docs/operate/monitoring.md").read_text()
     assert re.findall(r"^\| `\w+` \| `(\w+)` \|", page, re.MULTILINE) == alerts

@@ -68,9 +68,10 @@ def test_list_has_every_argument_flag_and_variable():
 
 
 def test_manual_says_what_each_loss_does():
-    page = (ROOT / "docs/policy.md").read_text()
+    page = (ROOT / "docs/reference/settings.md").read_text()
+    section = page.partition("\n## What a lost setting does\n")[2].partition("\n## ")[0]
     names = SETTINGS.keys() - VARIABLE_KEYS | {"http_values"}  # the other keys share one row
-    assert [name for name in names if f"`{name}`" not in page] == []
+    assert [name for name in names if f"`{name}`" not in section] == []
 
 
 class Site:

@@ -102,7 +102,7 @@ def test_shares_hold_each_test_once():
         ("tests/archive/clusters.py", "tests/archive/test_store.py", True),
         ("tests/cli/replicas.py", "tests/cli/task/test_command.py", True),
         ("tests/guarantees.md", "tests/cli/task/test_command.py", False),
-        ("docs/edge.md", "tests/docs/test_pages.py", False),
+        ("docs/edge/sites.md", "tests/docs/test_pages.py", False),
     ],
 )
 def test_subject_is_the_source_folder_the_test_and_its_support(path, test_file, expected):
@@ -110,7 +110,9 @@ def test_subject_is_the_source_folder_the_test_and_its_support(path, test_file, 
 
 
 def test_page_is_the_subject_of_its_own_case():
-    assert selection.is_subject("docs/edge.md", "tests/docs/test_pages.py", ("docs/edge.md",))
+    assert selection.is_subject(
+        "docs/edge/sites.md", "tests/docs/test_pages.py", ("docs/edge/sites.md",)
+    )
 
 
 def test_every_folder_of_tests_has_a_subject_that_exists():

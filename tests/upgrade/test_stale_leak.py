@@ -1,4 +1,4 @@
-"""The ways out for a directory that 0.10.0 itself refuses; see docs/compatibility.md.
+"""The ways out for a directory that 0.10.0 itself refuses; see docs/reference/compatibility.md.
 
 A rejected item has leaked into a constant. A snapshot does not hold it, but later results do.
 """
@@ -38,7 +38,9 @@ def test_refused_directory_opens_with_every_cart_and_leaks_no_more(tmp_path, mon
             replica_processes(serve_command(made.path), tmp_path) as processes,
             paxos.open_client(made, timeout=HANG_GUARD_S) as client,
         ):
-            with pytest.raises(ReplicaProcessFailed, match=r"(?s)piano.*docs/compatibility.md"):
+            with pytest.raises(
+                ReplicaProcessFailed, match=r"(?s)piano.*docs/reference/compatibility.md"
+            ):
                 await processes.start(1)
             if way == "restore the leak":
                 made.path.write_text(settings.replace("tests.golden.carts:", "with_leak:"))

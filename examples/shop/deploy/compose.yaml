@@ -1,4 +1,4 @@
-# Three containers of the shop on one machine, on the ports 8001 to 8003; see docs/deploy.md.
+# Three containers of the shop on one machine, on the ports 8001 to 8003; see docs/operate/deploy.md.
 name: shop
 
 x-settings: &settings

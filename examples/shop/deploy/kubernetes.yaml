@@ -1,4 +1,4 @@
-# Three pods of the shop, each with an embedded replica; see docs/deploy.md.
+# Three pods of the shop, each with an embedded replica; see docs/operate/deploy.md.
 # Send web requests to this Service. The next one is for the replicas, and includes unready pods.
 apiVersion: v1
 kind: Service

@@ -180,8 +180,8 @@ def roll_back_disk(fault: ActiveFault) -> HealCallback | None:
     """Copy a node's data directory now, and roll the node back to the copy later.
 
     The rollback happens only if a running peer has seen the node's log reach a position beyond the
-    copy. Otherwise the rollback would be undetectable (``docs/guarantees.md``). The node is given
-    that position at startup, and must stop before it sends anything.
+    copy. Otherwise the rollback would be undetectable (``docs/start/guarantees.md``). The node is
+    given that position at startup, and must stop before it sends anything.
     """
     context = fault.context
     node = fault.rng.choice(context.nodes)

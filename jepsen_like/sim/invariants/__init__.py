@@ -1,9 +1,9 @@
 """Invariant checkers that observe the cluster after every simulation step.
 
-Each module's first line names the invariants of docs/invariants.md that it checks. The checkers use
-observed facts (durable records, messages, applied commands and client responses) and inspect a
-replica's internal state only when there is no alternative. ``InvariantMonitor`` dispatches each
-observation to the relevant checkers.
+Each module's first line names the invariants of docs/internals/verification.md that it checks. The
+checkers use observed facts (durable records, messages, applied commands and client responses) and
+inspect a replica's internal state only when there is no alternative. ``InvariantMonitor``
+dispatches each observation to the relevant checkers.
 """
 
 from jepsen_like.sim.invariants.checkers import InvariantMonitor

@@ -46,7 +46,7 @@ class Violation(Abort):
     machine into a result, and some checkers run inside a state machine wrapper.
 
     Attributes:
-        number: The invariant's number in docs/invariants.md.
+        number: The invariant's number in docs/internals/verification.md.
         text: A description of the violation.
     """
 

@@ -114,7 +114,7 @@ def init(*, ca: _CaContext) -> None:
     Otherwise, use this on a cluster that `paxos init` created without --secure. It issues
     certificates for every node and one administrator, and adds them to cluster.toml. Nodes still
     accept plaintext connections until you remove `plain = true` from cluster.toml. See
-    docs/cluster-files.md for how to migrate a running cluster one node at a time.
+    docs/reference/startup.md for how to migrate a running cluster one node at a time.
     """
     authority, cluster = ca
     if cluster is None:

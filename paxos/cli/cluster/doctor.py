@@ -147,7 +147,7 @@ def _check_shared_replica(directory: Path) -> Iterator[PreflightResult]:
         text = f"process {pids} hosts the replica, so the code of a later server has no effect"
         warn(
             text,
-            hint="If that code is newer, restart this process; see docs/web-servers.md.",
+            hint="If that code is newer, restart this process; see docs/develop/embedding.md.",
         )
         yield PreflightResult("note", text)
 
@@ -330,7 +330,7 @@ def _check_archive(document: dict[str, Any]) -> Iterator[PreflightResult]:
     elif not any(node["is_edge"] for node in document["nodes"]):
         warn(
             "this cluster has no archive, so a wrong command destroys data on every replica",
-            hint="Set PAXOS_ARCHIVE on every node; see docs/backup.md.",
+            hint="Set PAXOS_ARCHIVE on every node; see docs/operate/backup.md.",
         )
         yield PreflightResult("archive", "none")
 

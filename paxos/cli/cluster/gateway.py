@@ -174,5 +174,5 @@ def _warn_if_exposed(url: str) -> None:
             "NOT ENCRYPTED: any client that reaches this port can read and change every key",
             code="not_encrypted",
             url=url,
-            advice="listen on loopback, or enable TLS on the cluster; see docs/etcd.md",
+            advice="listen on loopback, or enable TLS on the cluster; see docs/operate/etcd.md",
         )

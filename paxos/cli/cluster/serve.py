@@ -192,7 +192,7 @@ def _parse_assignments(_context: object, _option: object, texts: tuple[str, ...]
     multiple=True,
     callback=_parse_assignments,
     help="Override a tuning key of cluster.toml, such as election_timeout_s=2. Repeatable. "
-    "Default: its variable, such as $PAXOS_ELECTION_TIMEOUT_S. See docs/configuration.md.",
+    "Default: its variable, such as $PAXOS_ELECTION_TIMEOUT_S. See docs/reference/settings.md.",
 )
 @machines_option("Add a state machine to the built-in ones. Repeatable.")
 @config_option(required=False)
@@ -366,7 +366,7 @@ def warn_if_exposed(url: str) -> None:
             code="not_encrypted",
             url=url,
             advice="use `paxos cert init --shared` or `paxos init --secure` for a new cluster, or "
-            "`paxos cert init` to add certificates to this one; see docs/cluster-files.md",
+            "`paxos cert init` to add certificates to this one; see docs/reference/startup.md",
         )
 
 
@@ -407,7 +407,7 @@ def translate_node_errors(corruption_hint: str, data_loss_hint: str) -> Iterator
         raise CommandError(
             Exit.REFUSED,
             f"the node stopped because its state diverged from the other replicas: {error}",
-            "`paxos inspect DATA_DIR` shows its data; see docs/operations.md for the next steps.",
+            "`paxos inspect DATA_DIR` shows its data; see docs/operate/disagreements.md.",
         ) from error
     except InvariantBroken as error:
         raise CommandError(

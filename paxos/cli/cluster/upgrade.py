@@ -47,7 +47,7 @@ EXAMPLES = [
 )
 @admin_options
 def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) -> None:
-    """Show node releases and raise the feature level.
+    """Finish a library upgrade, or hold your own new versions.
 
     For a rolling upgrade, install the new release on one machine at a time. Restart its node, and
     wait until `paxos status` shows it healthy. Old and new releases can run side by side, and a

@@ -1,4 +1,4 @@
-"""``paxos inspect --export``: a state as an SQLite file. ``docs/your-data.md`` has the format."""
+"""``paxos inspect --export``: a state as an SQLite file; see ``docs/develop/your-data.md``."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def inspect(
     cluster_file: Path | None,
     machines: dict[str, str],
 ) -> None:
-    """Look inside stored data, an archive or a running cluster.
+    """Show or export data and its history, or check new code.
 
     Without SOURCE, --state prints the current state of the running cluster, with every write that
     was acknowledged before the command started. Like a backup, it needs an administrator. A

@@ -92,7 +92,7 @@ def recover(
     Creates the cluster in DIR from the surviving data directories. --config is the old cluster's
     cluster.toml, unless a --from directory has one. If a quorum still exists, use `paxos member
     replace` instead. Embedded nodes need --machine for each of your state machines. For the whole
-    procedure, see docs/recovery.md.
+    procedure, see docs/operate/recovery.md.
 
     Acknowledged writes may be lost. The command first prints what the directories contain and what
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old

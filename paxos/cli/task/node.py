@@ -37,7 +37,7 @@ EXAMPLES = [
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def node() -> None:
-    """List and drain worker nodes.
+    """List and drain task workers (for replicas, see member).
 
     Each `paxos worker` registers a cloud or edge node with a capacity, a speed, a price and labels.
     Worker nodes are not replicas; to manage replicas, use `paxos member`.

@@ -2,9 +2,9 @@
 
 Heartbeats share their thread with user code, and their connection with bulk data. So a node that
 misses them may still be working, and a node that sends them may still be a bad leader. Every rule
-that weighs such evidence is here, and is a row of the table "When a leader stays" in
-``docs/protocol.md``. ``vote_timer`` and ``link_probe`` only measure, ``busy`` carries the evidence
-between nodes, and ``elector`` acts on the verdicts.
+that weighs such evidence is here, and is summarized under "When a leader stays" in
+``docs/consensus/protocol.md``. ``vote_timer`` and ``link_probe`` only measure, ``busy`` carries the
+evidence between nodes, and ``elector`` acts on the verdicts.
 
 An excuse is never a pre-vote, and never confirms a read, so this module affects only liveness.
 Times are in monotonic seconds, and each ``_FACTOR`` of a timeout counts election timeouts.

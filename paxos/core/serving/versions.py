@@ -47,7 +47,8 @@ ACTIVATION_BATCH_PREFIX = b"\x92"
 """The first byte of a batch that holds an activation with a digest."""
 
 SKIPPED_MIGRATION_HINT = (
-    "raise version=, move that migration to the new version, and deploy; see docs/evolution.md"
+    "raise version=, move that migration to the new version, and deploy;"
+    " see docs/develop/changing-code.md"
 )
 
 _SAME_CODE_HINT = "That version is already in force: deploy the code that the cluster migrated with"

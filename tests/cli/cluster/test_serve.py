@@ -84,7 +84,7 @@ def test_stop_signal_sets_an_alarm_that_exits_0_within_5_seconds(
             handlers[signal.SIGALRM](signal.SIGALRM, None)
 
     trio.run(stop)
-    assert 0 < timers[signal.ITIMER_REAL] < 5  # the limit in docs/cli.md
+    assert 0 < timers[signal.ITIMER_REAL] < 5  # the limit in docs/reference/cli.md
     assert exits == [0]
 
 

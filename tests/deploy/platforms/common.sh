@@ -33,9 +33,9 @@ prints() {
     ((status == 0)) && [[ $output =~ $1 ]]
 }
 
-# manual NAME: print the commands of the block in docs/deploy.md whose comment ends with this name
+# manual NAME: print the commands of the block in docs/operate/deploy.md whose comment ends with this name
 manual() {
-    sed -n "/make platforms runs it as $1 -->/,/^\`\`\`\$/s/^\\$ //p" /repository/docs/deploy.md | grep .
+    sed -n "/make platforms runs it as $1 -->/,/^\`\`\`\$/s/^\\$ //p" /repository/docs/operate/deploy.md | grep .
 }
 
 # follow NAME DIRECTORY: run those commands

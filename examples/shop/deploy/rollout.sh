@@ -1,0 +1,1 @@
+../../deploy/rollout.sh
