@@ -2,7 +2,8 @@
 
 The history format is described in ``task_records``. Tokens and revisions reveal the order of
 operations, so almost all rules are checked in near-linear time. Only the last rule needs a search,
-and it covers one task at a time. The rules are:
+and it covers one task at a time. A search over the whole queue would not finish, because any lease
+may expire at any time. The rules are:
 
 - Tokens and revisions are unique and increase over time, and reads are not stale.
 - A claimed task was submitted, and all its dependencies are done.

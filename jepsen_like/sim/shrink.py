@@ -3,7 +3,8 @@
 A run is a function of (seed, plan, schedule), and removing a fault or an operation changes no other
 random choice. The search removes scheduled faults (delta debugging), disables background faults,
 and reduces nodes, clients, keys and operations. A candidate is kept only if it violates the same
-rule of the same invariant, because a different rule may indicate a different bug.
+rule of the same invariant, because a different rule may indicate a different bug. This is much
+faster than shrinking with Hypothesis alone.
 
 See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input" (2002).
 """

@@ -12,6 +12,9 @@ Members tell each other their keys. So a failover needs no handover, and a node 
 gets the key from its peers. A new key is stored and announced before the record names it, so no
 crash locks the cluster out. A leader that no peer hears steps down long before that rotation is
 due. Only a cluster that moves as a whole needs an operator.
+
+A lease in place of the key would admit a copy whenever the original is stopped, and would delay
+uploads after every failover.
 """
 
 from __future__ import annotations

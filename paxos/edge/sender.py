@@ -7,6 +7,10 @@ command did not succeed. The mark says how far the cluster got, and has the outc
 were lost.
 
 The sender does not reconnect. The follower runs it while the cluster is reachable.
+
+The edge compares the results of a resend, one round trip at a time. If the replicas compared them,
+a resend could use batches. But a restore can return a cluster to a feature level that lacks that
+rule, and resends are rare.
 """
 
 from __future__ import annotations

@@ -4,6 +4,12 @@ Two clusters never share a disk, because a disk stores one record for good, and 
 only after the disks at all its URLs have stored its record. Silence never counts as an answer. A
 node without a log never votes under an old identity: it has a new incarnation, and enters through
 membership changes that need a quorum.
+
+A former member rejoins only if some member has its URL. That shows that it was replaced. Otherwise
+an operator removed it, and rejoining would undo that.
+
+A node listens for 0.7 s before it forms a cluster. Its peer list may be out of date, and omit the
+running members. Those try to connect to a lost peer twice a second.
 """
 
 from __future__ import annotations

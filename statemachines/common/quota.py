@@ -7,6 +7,8 @@ feature level ``FEATURE_QUOTAS`` on, a state machine discards its oldest history
 
     QUOTA, state_bytes or nil, history_bytes or nil  (command: nil keeps the limit)  -> usage
     QUOTA                                            (query)                         -> usage
+
+The state can exceed its limit by one command, so that the check of a write is a single comparison.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The payload goes to standard input, and the result comes from standard output. A program that
 exceeds a limit or is cancelled is terminated together with its child processes.
+
+Arguments would expose payloads in process listings, and have a length limit. A long-lived program
+would save the startup cost, but would need a protocol, and one task's leaks would affect the next.
 """
 
 from __future__ import annotations

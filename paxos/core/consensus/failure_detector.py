@@ -8,6 +8,15 @@ evidence between nodes, and ``elector`` acts on the verdicts.
 
 An excuse is never a pre-vote, and never confirms a read, so this module affects only liveness.
 Times are in monotonic seconds, and each ``_FACTOR`` of a timeout counts election timeouts.
+
+Progress on writes and on reads is tracked separately. A leader with a hung disk decides nothing but
+can still confirm reads. If confirmed reads counted as progress, a single reader would keep that
+leader in place forever.
+
+When too many disks are full, the leader serves reads only. It announces that it cannot lead, so any
+node that can decide slots takes over. Counting full disks as available voters would keep this
+leader in place even when other nodes could make progress. If this leader dies, no successor is
+elected until a phase-1 quorum has disk space for its promises.
 """
 
 from __future__ import annotations

@@ -8,7 +8,9 @@ This state is local to the leader. If it is lost, the administrator retries, whi
 ``Configurations`` determines which configuration is in effect, from the log alone.
 
 Based on Lamport, Malkhi and Zhou, "Reconfiguring a State Machine" (2010), and on etcd's learners: a
-node becomes a voter only after it is known to be reachable and caught up.
+node becomes a voter only after it is known to be reachable and caught up. Otherwise one mistyped
+address could cost a small cluster its quorum. A follower always lags under load, so it counts as
+caught up within alpha slots of where the leader was one heartbeat earlier.
 """
 
 from __future__ import annotations

@@ -14,6 +14,8 @@ which its peers would then have to record.
 
 The positions are not replicated state and are not in snapshots, so they are all rewritten after log
 compaction.
+
+Counting restarts would be simpler, but an old copy would reach the same count once restarted.
 """
 
 from __future__ import annotations

@@ -4,6 +4,13 @@ A follower subscribes while its clients wait for decisions, and only if a peer i
 network, the extra messages would cost more than the wait for the leader's watermark. Subscriptions
 are soft state: they are renewed with each heartbeat, and expire after an election timeout. They
 affect only latency, because ``Agreement`` is safe with any set of subscribers.
+
+One fast heartbeat marks a peer as near until it reconnects, so that load cannot make follower
+learning oscillate. A peer that connects under load may count as distant until the load eases.
+
+A follower stays subscribed while its client is idle. A subscription that began with a write would
+reach the leader no sooner than that write, so occasional writes would take two round trips. The
+cost is one small message per slot and subscribed follower, between distant nodes only.
 """
 
 from __future__ import annotations

@@ -10,6 +10,15 @@ succeed later does not: one that the code does not know yet, or one whose tasks 
 
 The mark keeps the outcomes that the edge has not acknowledged, because their replies may be lost.
 Marks never expire: without its mark, a site would conclude that the cluster was restored.
+
+The cluster remembers which process of an edge sent which commands. A digest shows that two copies
+of an edge's directory differ, but not from which command on. A copy always continues in a new
+process, so the list of processes shows which commands both copies have. The operator then need not
+choose between losing commands and repeating them.
+
+The cluster keeps the reasons for recent rejections, but replicas do not compare them. The reply may
+be lost, and the site must still learn why. New code may reword an error during a rollout, so those
+texts are in snapshot chunks that digests leave out.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The buffer covers roughly the log between two snapshots. It is read only when replicas' results
 differ.
+
+Running the command again would not do: if it uses a clock or randomness, it gives a third result.
 """
 
 from __future__ import annotations
