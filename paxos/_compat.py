@@ -30,6 +30,7 @@ ALIASES = {
     "paxos.operations.plans": "paxos.operations.membership_plans",
     "paxos.runtime.admin": "paxos.client.admin.requests",
     "paxos.runtime.client": "paxos.client._legacy",
+    "paxos.runtime.first_execution": "paxos.runtime.user_code.first_execution",
     "paxos.security.revoked": "paxos.security.revocation",
     "paxos.storage.past": "paxos.storage.rollback_detection",
     "paxos.testing.storage_benches": "paxos.testing.storage_fixtures",

@@ -22,9 +22,9 @@ from paxos.cluster.machines import MachineFactory
 from paxos.connect import target_from_environment
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
-from paxos.refusals import ShortRefusals
 from paxos.security.options import TlsOptions
 from paxos.service import StartOptions
+from paxos.support.refusals import ShortRefusals
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile

@@ -26,11 +26,11 @@ from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
-from paxos.development_defaults import default_urls
-from paxos.event_loops import asyncio_compatible
-from paxos.event_loops import in_trio as in_trio
 from paxos.net.urls import address
 from paxos.security.options import TlsOptions, read_options
+from paxos.support.development_defaults import default_urls
+from paxos.support.event_loops import asyncio_compatible
+from paxos.support.event_loops import in_trio as in_trio
 from paxos.transport import Transport, TransportError
 from statemachines.common.requests import check_seconds
 from transports.tls_only import enforce_tls, is_encrypted

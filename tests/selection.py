@@ -13,24 +13,33 @@ SHARES = 20
 COMMITS_MAX = 50
 
 TASKS = ("paxos/tasks", "statemachines/task_log", "statemachines/worker", "statemachines/placement")
-DURABILITY = ("paxos/storage", "paxos/runtime", "paxos/directory_pin.py", "paxos/forks.py")
+DURABILITY = (
+    "paxos/storage",
+    "paxos/runtime",
+    "paxos/support/directory_pin.py",
+    "paxos/support/forks.py",
+)
 
 OTHER_SUBJECTS = {
     "tests/architecture": (),  # none of these rotate
     "tests/archive": ("paxos/storage", "paxos/cli/data"),
-    "tests/cli/cluster": (*DURABILITY, "paxos/cluster", "paxos/service.py", "paxos/release.py"),
+    "tests/cli/cluster": (
+        *DURABILITY,
+        "paxos/cluster",
+        "paxos/service.py",
+        "paxos/support/release.py",
+    ),
     "tests/cli/task": TASKS,
     "tests/client": (
         *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
-        *("paxos/event_loops.py", "paxos/exception_groups.py", "statemachines/common"),
-        *("paxos/loop_clock.py", "paxos/opener_context.py", "paxos/platforms.py"),
+        *("paxos/support", "statemachines/common"),
     ),
     "tests/corpus": (),  # none of these rotate
     "tests/deploy": ("examples/deploy", "examples/shop"),
     "tests/development": (
         "paxos/peer_node.py",
-        "paxos/refusals.py",
-        "paxos/development_defaults.py",
+        "paxos/support/refusals.py",
+        "paxos/support/development_defaults.py",
     ),
     "tests/docs": (),  # each case has its page or example as a parameter
     "tests/edge": ("statemachines/edge_config", "statemachines/config_copy"),
@@ -38,7 +47,7 @@ OTHER_SUBJECTS = {
         "paxos/service.py",
         "paxos/blocking.py",
         "paxos/typed.py",
-        "paxos/_name_clash.py",
+        "paxos/support/name_clash.py",
     ),
     "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/reference/code-checks.md"),
     "tests/formation": ("paxos/peer_node.py", "jepsen_like/formation_sim"),
@@ -46,14 +55,14 @@ OTHER_SUBJECTS = {
     "tests/gateway": ("statemachines/edge_config",),
     "tests/golden": ("paxos/codec", "paxos/storage"),
     "tests/jepsen_like/explore": ("paxos/core/consensus", "paxos/core/serving/reads"),
-    "tests/jepsen_like/live": ("paxos/runtime", "paxos/clocks.py"),
+    "tests/jepsen_like/live": ("paxos/runtime", "paxos/support/clocks.py"),
     "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
     "tests/mutation": ("tests/mutants",),
     "tests/operations": (*DURABILITY, "paxos/cli/data"),
     "tests/paper": ("paxos/core/consensus",),
     "tests/policy": ("paxos/formation/variables.py", "paxos/cli/cluster/policy.py"),
     "tests/replay": ("paxos/core/serving", "statemachines/typed"),
-    "tests/runtime": ("paxos/core", "paxos/net"),
+    "tests/runtime": ("paxos/core", "paxos/net", "paxos/runtime"),  # most tests run whole nodes
     "tests/statemachines/typed": ("statemachines/typed",),  # most tests run through all layers
     "tests/suite": ("tests/forks.py", "tests/fork_server.py", "tests/namespace.py"),
     "tests/tasks": TASKS,

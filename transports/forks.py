@@ -1,4 +1,4 @@
-"""Listening sockets that a forked child does not keep open; see ``paxos.forks``."""
+"""Listening sockets that a forked child does not keep open; see ``paxos.support.forks``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import contextlib
 import socket
 from collections.abc import Iterator
 
-from paxos.forks import close_on_fork
+from paxos.support.forks import close_on_fork
 
 
 @contextlib.contextmanager

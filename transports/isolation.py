@@ -15,7 +15,7 @@ from typing import NoReturn
 
 import trio
 
-from paxos.forks import close_on_fork
+from paxos.support.forks import close_on_fork
 from transports.address import remote_address
 from transports.forks import shutdown_on_exit
 

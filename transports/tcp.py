@@ -16,7 +16,7 @@ from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from paxos.forks import close_on_fork
+from paxos.support.forks import close_on_fork
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
 from transports.forks import shutdown_on_exit

@@ -31,7 +31,11 @@ from paxos.core.serving.policy import Policy
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.net.poller import Poller
-from paxos.runtime.connections import (
+from paxos.runtime.disk.disk_space import RESERVE_INTERVAL_BYTES
+from paxos.runtime.disk.recovery import recover
+from paxos.runtime.disk.snapshots.store import EmitEvent
+from paxos.runtime.disk.snapshots.tasks import SnapshotTasks
+from paxos.runtime.network.connections import (
     ClientUp,
     ConnectionEvent,
     ConnectionManager,
@@ -39,11 +43,7 @@ from paxos.runtime.connections import (
     PeerUp,
     ReceivedFrames,
 )
-from paxos.runtime.disk_space import RESERVE_INTERVAL_BYTES
 from paxos.runtime.node import Node, NodeSetup
-from paxos.runtime.recovery import recover
-from paxos.runtime.snapshots.store import EmitEvent
-from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.storage.base import Identity, Storage
 from paxos.storage.memory import MemoryStorage
 from paxos.transport import Channel

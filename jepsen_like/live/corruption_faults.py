@@ -36,10 +36,10 @@ from jepsen_like.live.member_faults import (
 )
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable
-from paxos.exception_groups import unwrap_groups
 from paxos.operations.join_directory import load_directory
 from paxos.storage.base import DataDamaged
 from paxos.storage.scrub import scrub
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed
 
 POLL_INTERVAL_S = 0.05

@@ -22,7 +22,7 @@ from paxos.cluster import ClusterFile
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS, RelayProxy
 from paxos.errors import RequestRefused
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 from statemachines.config_copy.requests import decode_status, status_query
 from statemachines.edge_config.client import EdgeConfigClient

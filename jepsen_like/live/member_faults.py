@@ -21,11 +21,11 @@ from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Configuration, Member
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.exception_groups import unwrap_groups
 from paxos.operations import live as live_ops
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest
 from paxos.operations.join_directory import NewNode
 from paxos.operations.membership_plans import PlanRefused
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 
 Step = Literal["add", "remove", "replace", "replace-wiped"]

@@ -30,7 +30,7 @@ from jepsen_like.live.fault_catalog import (
 from jepsen_like.live.injected_faults import set_faults
 from jepsen_like.report.facts import Band
 from paxos.core.ids import NodeId
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 
 LEADER_TIMEOUT_S = 1.0
 """Maximum wait for a leader between faults. Another active fault may prevent an election."""

@@ -22,10 +22,10 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.core.errors import PaxosError
-from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
+from paxos.support.exception_groups import unwrap_groups
 
 SEGMENT_BYTES = 256 * 1024
 """A node notices a full disk only when it needs a new segment, so segments are small here."""

@@ -38,7 +38,7 @@ from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
 from paxos import service
 from paxos.client.client import Client
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed
 
 PRE_FAULT_PHASE = "calm"

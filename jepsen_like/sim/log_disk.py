@@ -20,7 +20,7 @@ from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
-from paxos.runtime.log_writer import CONFIG_CHANGE_BYTES_MAX, WRITE_OVERHEAD_BYTES, LogWriter
+from paxos.runtime.disk.log_writer import CONFIG_CHANGE_BYTES_MAX, WRITE_OVERHEAD_BYTES, LogWriter
 from paxos.storage.base import (
     DataDamaged,
     DirectoryInUse,

@@ -662,7 +662,7 @@ class SimNode(SimHost):
             for send in (*deferred, busy):
                 self._buffer_message(send)
             outgoing[busy.to] = self._peer_outboxes.pop(busy.to)
-        # A leader inside commands holds all its clients; see ``paxos.runtime.held_clients``.
+        # A leader inside commands holds all its clients; see the runtime's ``HeldClients``.
         clients = list(self._client_links) if self.leading and not client else [client]
         return partial(self._announce, outgoing, clients)
 

@@ -26,11 +26,11 @@ from paxos.core.serving.roster import ROSTER_NAME, decode_roster
 from paxos.core.serving.versions import VERSIONS_SECTION, VersionRegistry
 from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.event_loops import run_blocking
-from paxos.exception_groups import unwrap_groups
 from paxos.operations.backups import ProgressCallback, download_state
 from paxos.operations.live import LiveCluster
 from paxos.security.options import TlsOptions
+from paxos.support.event_loops import run_blocking
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.common.requests import check_seconds
 
 _LEADING_SECTIONS = (SESSIONS_SECTION, ACCESS, VERSIONS_SECTION)

@@ -12,12 +12,12 @@ from typing import Protocol
 
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.settings import S3_PREFIX
-from paxos.forks import hold_flock
 from paxos.storage.disk import (
     fsync_directory,
     unique_temp_name,
     write_atomically,
 )
+from paxos.support.forks import hold_flock
 
 CHUNK_BYTES = 8 * 1024 * 1024
 """The size of one read, and of one part of a multipart upload."""

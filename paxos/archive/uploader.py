@@ -32,12 +32,12 @@ from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
 from paxos.codec.snapshot import read_stream
 from paxos.core.ids import Slot
 from paxos.core.messages import Archived, SnapshotName
-from paxos.exception_groups import unwrap_groups
 from paxos.logging.setup import logger
 from paxos.net.urls import address
 from paxos.replay.recorder import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
 from paxos.storage.directory import IDENTITY_FILE_NAME
 from paxos.storage.disk import unique_temp_name, write_atomically
+from paxos.support.exception_groups import unwrap_groups
 
 if TYPE_CHECKING:
     from paxos.runtime.node import Node

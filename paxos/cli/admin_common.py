@@ -17,11 +17,11 @@ from paxos.client.admin.discovery import ConfigurationUnknown
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.errors import ConfigurationInvalid
 from paxos.errors import OutcomeUnknown
-from paxos.exception_groups import unwrap_groups
 from paxos.operations.changes import CatchUpTimeout
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import DirectoryTaken, PlanRefused
 from paxos.storage.base import StorageError
+from paxos.support.exception_groups import unwrap_groups
 
 T = TypeVar("T")
 

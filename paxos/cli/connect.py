@@ -31,8 +31,8 @@ from paxos.errors import (
     RequestForbidden,
     RequestRefused,
 )
-from paxos.exception_groups import unwrap_groups
 from paxos.operations.live import STATUS_TIMEOUT_S, LiveCluster
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import TransportError
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 

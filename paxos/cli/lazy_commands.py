@@ -26,7 +26,7 @@ def load_command(location: str) -> click.Command:
 
 def _explain_unsupported_system() -> None:
     from paxos.cli.exits import CommandError, Exit
-    from paxos.platforms import PlatformUnsupported, check_operating_system
+    from paxos.support.platforms import PlatformUnsupported, check_operating_system
 
     try:
         check_operating_system()

@@ -24,7 +24,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import DurationParam, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised_process
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.common.errors import LeaseLost
 from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.lock import Lock

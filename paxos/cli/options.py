@@ -307,9 +307,9 @@ def resolve_target(
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
-    from paxos.development_defaults import default_urls
     from paxos.formation.settings import resolve_data_path
     from paxos.net.urls import address
+    from paxos.support.development_defaults import default_urls
 
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))

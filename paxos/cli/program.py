@@ -259,7 +259,7 @@ Exit status, for every command:
 
 def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> None:
     if value:
-        from paxos.release import version
+        from paxos.support.release import version
 
         click.echo(f"paxos {version()}")
         ctx.exit()

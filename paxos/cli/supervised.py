@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from paxos.cli import watchdog
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 
 RENEWAL_INTERVAL_MIN_S, RENEWAL_INTERVAL_MAX_S = 0.005, 1.0
 """Minimum and maximum interval between deadline updates to the watchdog, in seconds."""

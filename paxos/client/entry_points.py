@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
 
-from paxos.refusals import ShortRefusals
+from paxos.support.refusals import ShortRefusals
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -19,9 +19,9 @@ from types import TracebackType
 import trio
 
 from paxos.client.undoable import CLEANUP_TIMEOUT_S
-from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
-from paxos.loop_clock import is_real_time
+from paxos.support.clocks import read_elapsed_s
+from paxos.support.loop_clock import is_real_time
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import RENEWALS_PER_TTL, TRUSTED_TTL_FRACTION

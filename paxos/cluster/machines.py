@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import StateMachine
-from paxos.opener_context import OPENER_CONTEXT
+from paxos.support.opener_context import OPENER_CONTEXT
 
 DEFAULT_MACHINES: Mapping[str, str] = {
     "config": "statemachines.edge_config:EdgeConfig",

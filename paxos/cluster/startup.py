@@ -29,7 +29,7 @@ from paxos.replay.record import NodeRun, is_built_in, read_record
 from paxos.replay.recorder import RecordingConfig
 from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
 from paxos.replay.unfinished import log_unfinished
-from paxos.runtime.watchdog import Watchdog
+from paxos.runtime.user_code.watchdog import Watchdog
 from paxos.storage.base import Storage, StorageError
 from statemachines.typed import Machine
 from statemachines.typed.interface import EXEMPTION_COMMENT, checks_determinism, index_findings

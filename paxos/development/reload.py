@@ -31,7 +31,7 @@ from paxos.core.state_machine import (
 )
 from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
-from paxos.runtime.code_fingerprint import fingerprint_code
+from paxos.runtime.user_code.code_fingerprint import fingerprint_code
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import Machine
 from statemachines.typed.interface import (

@@ -24,9 +24,9 @@ from paxos.development.saved_state import (
 from paxos.formation.files import open_locked_directory
 from paxos.formation.settings import NodeSettings
 from paxos.logging.setup import logger
-from paxos.loop_clock import ignore_pauses
 from paxos.runtime.node import Node
 from paxos.storage.memory import MemoryStorage
+from paxos.support.loop_clock import ignore_pauses
 
 _NODE = 1
 

@@ -15,10 +15,10 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.disk_budget import DISK_BYTES_MIN
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.fleet.key_layout import site_from_scope
-from paxos.forks import hold_flock
 from paxos.storage.base import Storage, StorageError
 from paxos.storage.deferred_start import open_deferred_start_storage
 from paxos.storage.disk import TEMPORARY_SUFFIX, write_atomically
+from paxos.support.forks import hold_flock
 
 EDGE_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
 """The state machine of an edge. The text is stored in every edge's cluster file."""

@@ -29,8 +29,8 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, requ
 from paxos.edge.batch_size import BatchSize
 from paxos.edge.failures import FailureCause, apply_locally, classify_error
 from paxos.errors import RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.logging.setup import NodeLog
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.common.send_format import (
     BATCH_COMMANDS_MAX,
     EDGE_MACHINE,

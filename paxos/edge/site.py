@@ -43,12 +43,12 @@ from paxos.edge.stalls import StallDetector
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.edge.upstream_view import UpstreamView
-from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Transport
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import CopyStatus, decode_status, status_query

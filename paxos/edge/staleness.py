@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import trio
 
-from paxos.clocks import read_suspended_us
 from paxos.core.ids import Instant, NodeId, Slot
 from paxos.core.serving.reads.staleness import NEVER_SYNCED_US, StalenessTracker, TimedRead
+from paxos.support.clocks import read_suspended_us
 
 
 class EdgeStalenessTracker(StalenessTracker):

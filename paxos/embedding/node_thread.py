@@ -28,10 +28,10 @@ from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.embedding.shared import SharedNode
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.runtime.lifecycle import LeadershipIterator
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
+from paxos.support.exception_groups import unwrap_groups
 
 R = TypeVar("R")
 

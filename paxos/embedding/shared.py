@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.client.admin.discovery import node_status
-from paxos.clocks import monotonic
 from paxos.connect import TIMEOUT_S, TransportFor, transports_for
 from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId, Slot
 from paxos.errors import NoReplicaReachable, RequestRefused
-from paxos.loop_clock import RealClock
 from paxos.runtime.lifecycle import LeadershipIterator, Lifecycle
 from paxos.runtime.removal import Removal
+from paxos.support.clocks import monotonic
+from paxos.support.loop_clock import RealClock
 
 if TYPE_CHECKING:
     from paxos.client.client import Client

@@ -31,7 +31,7 @@ from typing import NamedTuple
 from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
-from paxos.forks import close_descriptor, open_descriptor
+from paxos.support.forks import close_descriptor, open_descriptor
 
 HOST_LOCK = "workers.lock"
 _MEMBER = "workers.member."

@@ -24,7 +24,7 @@ from paxos.formation.records import record_from_file
 from paxos.formation.rules import ArchiveCheck
 from paxos.logging.setup import logger
 from paxos.operations.bootstrap import BootstrapPlan, create_restored_log
-from paxos.runtime.heap import trim_heap
+from paxos.runtime.disk.heap import trim_heap
 
 T = TypeVar("T")
 

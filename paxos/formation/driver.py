@@ -10,11 +10,11 @@ from paxos.client.admin.requests import AdminRefused, send_to_leader
 from paxos.connect import TransportFor
 from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.steps import Propose, Step, Wait
 from paxos.formation.survey import Survey, View
 from paxos.logging.setup import logger
+from paxos.support.exception_groups import unwrap_groups
 
 PROBE_INTERVAL_MIN_S = 0.05
 PROBE_INTERVAL_MAX_S = 0.5

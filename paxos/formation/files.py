@@ -13,7 +13,6 @@ from typing import Protocol
 from paxos.cluster import FILE_NAME, ClusterFile, create_data_directory, load
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
-from paxos.directory_pin import DirectoryPin
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.disk import (
     RealDisk,
@@ -21,6 +20,7 @@ from paxos.storage.disk import (
     rename_durably,
     write_atomically,
 )
+from paxos.support.directory_pin import DirectoryPin
 
 
 class NodeFileSystem(Protocol):

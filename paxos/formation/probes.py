@@ -8,7 +8,6 @@ from contextlib import suppress
 import trio
 
 from paxos.connect import TransportFor
-from paxos.exception_groups import unwrap_groups
 from paxos.formation.messages import (
     BootstrapRecord,
     ClusterView,
@@ -23,10 +22,11 @@ from paxos.formation.messages import (
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota, parse_host
 from paxos.net.poller import Poller
-from paxos.runtime.admission import PENDING_HANDSHAKES_MAX
-from paxos.runtime.connections import HANDSHAKE_TIMEOUT_S
+from paxos.runtime.network.admission import PENDING_HANDSHAKES_MAX
+from paxos.runtime.network.connections import HANDSHAKE_TIMEOUT_S
 from paxos.runtime.node import Node
 from paxos.security.credentials import listener_credentials
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Channel, ChannelClosed, TransportError
 
 PROBE_TIMEOUT_S = 3.0

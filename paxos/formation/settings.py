@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TypeVar, Unpack
 from urllib.parse import urlsplit
 
-from paxos import development_defaults
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.cluster import FILE_NAME, FOUNDERS_MAX, ClusterFile
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
@@ -22,6 +21,7 @@ from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
+from paxos.support import development_defaults
 
 T = TypeVar("T")
 

@@ -15,12 +15,12 @@ import trio
 from paxos.cluster import ClusterFile, write_durably
 from paxos.connect import TransportFor
 from paxos.core.ids import NodeId
-from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.messages import Probe
 from paxos.formation.retirement import RETIRED_FILE, describe_retirement, reason_to_retire
 from paxos.runtime.node import Node
 from paxos.storage.base import StorageError
+from paxos.support.exception_groups import unwrap_groups
 
 PROBE_INTERVAL_S = 1.0
 

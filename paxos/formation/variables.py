@@ -12,8 +12,8 @@ from difflib import get_close_matches
 
 from paxos.cluster.tuning import VARIABLE_KEYS, nearest_key
 from paxos.core.settings import variable_of
-from paxos.development_defaults import TRUE_VALUES
 from paxos.net.shared_settings import MUST_MATCH_KEYS
+from paxos.support.development_defaults import TRUE_VALUES
 
 SETTINGS: Mapping[str, str] = {
     "data": "the node refuses to start",

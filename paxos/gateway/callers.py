@@ -25,7 +25,6 @@ from paxos.cluster import ClusterFile
 from paxos.connect import TransportFor, open_client
 from paxos.core.acl import ACCESS, BEARER, IMPERSONATE
 from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway.tls import GatewayTls, load_gateway_tls
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Handlers, Message, RpcError, StatusCode
@@ -36,6 +35,7 @@ from paxos.security.credentials import Credentials
 from paxos.security.impersonation import impersonation_error
 from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_token
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config.kv.client import KvClient
 from transports.tls.stream import monitor_certificates
 from transports.tls_only import enforce_tls

@@ -16,7 +16,6 @@ from paxos.core.config import FEATURE_KV
 from paxos.core.errors import PaxosError
 from paxos.core.serving.policy import REVOKED, Policy
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway import health, kv, leases, locks, watch
 from paxos.gateway.callers import CallerRegistry, open_caller_registry
 from paxos.gateway.cluster import ClusterService
@@ -30,6 +29,7 @@ from paxos.logging.setup import logger
 from paxos.policy.reads import follow_policy, try_read_policy
 from paxos.security.credentials import Credentials
 from paxos.security.revocation import decode_revocations
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config.kv.types import QuotaExceeded
 from transports import address
 

@@ -16,7 +16,6 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway.callers import NO_CREDENTIALS, CallerRegistry
 from paxos.gateway.errors import to_rpc_error
 from paxos.gateway.kv import HeaderFactory
@@ -33,6 +32,7 @@ from paxos.gateway.watch_feeds import (
 from paxos.gateway.watch_ranges import UNBOUNDED_END, KeyRange
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Handlers, Message
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted
 

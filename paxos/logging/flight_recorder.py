@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from paxos.directory_pin import DirectoryPin
+from paxos.support.directory_pin import DirectoryPin
 
 EVENTS_FILE_NAME = "events.jsonl"
 ROTATED_FILE_NAME = "events.before.jsonl"

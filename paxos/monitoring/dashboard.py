@@ -32,9 +32,9 @@ from paxos.monitoring.machine_summary import summarize_machines
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
+from paxos.runtime.network.request_stats import HISTORY_INTERVALS, INTERVAL_S
 from paxos.runtime.options import HttpValues
-from paxos.runtime.redaction import REDACTED, redacted_status
-from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S
+from paxos.runtime.reporting.redaction import REDACTED, redacted_status
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.core.ids import NodeId
-from paxos.exception_groups import unwrap_groups
 from paxos.fleet.backlog import describe_send_queue
 from paxos.logging.setup import NodeLog, logger
 from paxos.monitoring.http import HttpServer, Page
+from paxos.support.exception_groups import unwrap_groups
 from transports.address import parse
 
 if TYPE_CHECKING:
     from paxos.monitoring.dashboard import Backlogs, Dashboard
     from paxos.monitoring.metrics import PrometheusCollector
-    from paxos.runtime.metrics import NodeMetrics
+    from paxos.runtime.reporting.metrics import NodeMetrics
 
 NO_PROMETHEUS_MESSAGE = (
     "metrics require prometheus_client; install it with: pip install 'multipaxos[metrics]'"

@@ -30,14 +30,14 @@ from paxos.core.config import Part
 from paxos.core.messages import Status
 from paxos.operations.fault_tolerance import promised_failures, tolerated_failures
 from paxos.operations.policy import count_policy_problems
-from paxos.release import version
-from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
-from paxos.runtime.stalls import CAUSES as STALL_CAUSES
+from paxos.runtime.network.request_stats import LATENCY_BOUNDS_S, RequestTotals
+from paxos.runtime.user_code.stalls import CAUSES as STALL_CAUSES
 from paxos.security.credentials import listener_credentials
+from paxos.support.release import version
 
 if TYPE_CHECKING:
     from paxos.monitoring.dashboard import Backlogs
-    from paxos.runtime.metrics import NodeMetrics
+    from paxos.runtime.reporting.metrics import NodeMetrics
 
 GAUGES = {
     "paxos_has_leader": "1 if the node knows of a leader.",

@@ -26,10 +26,10 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.event_loops import run_all, sleep
 from paxos.operations import membership_plans as plans
 from paxos.operations.join_directory import NewNode, clear_directory, load_directory, make_directory
 from paxos.operations.membership_plans import KEEP_QUORUMS, PlanRefused, QuorumChoice
+from paxos.support.event_loops import run_all, sleep
 
 POLL_S = 0.25
 """The interval between status requests while waiting for a node."""

@@ -1,7 +1,8 @@
 """The nodes that are much slower than their peers, for ``paxos doctor``.
 
 The cluster does not work around such a node, so an operator must. Every check compares nodes with
-each other, because a load that slows all of them is no node's fault. See ``paxos.runtime.speed``.
+each other, because a load that slows all of them is no node's fault. See
+``paxos.runtime.reporting.speed``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from paxos.core.config import Configuration
 from paxos.core.ids import Slot
 from paxos.operations.diagnostics import DELAYED_FRACTION, Diagnostic, peers_in_user_code
 from paxos.operations.preflight import PreflightResult
-from paxos.runtime.speed import BUSY_FRACTION
+from paxos.runtime.reporting.speed import BUSY_FRACTION
 
 APPLY_RATIO_MIN = 2.5
 """More than 2, which a healthy node reaches when it shares its core and the others do not."""

@@ -1,4 +1,4 @@
-"""The recent stalls of the nodes, for ``paxos doctor``; see ``paxos.runtime.stalls``."""
+"""The recent stalls of the nodes, for ``paxos doctor``; see ``paxos.runtime.user_code.stalls``."""
 
 from __future__ import annotations
 

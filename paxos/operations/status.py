@@ -1,7 +1,7 @@
 """The cluster status document that ``paxos status --json`` prints.
 
-Each node's fields come from ``paxos.runtime.status``. An unreachable node is reported as a row, not
-as an error.
+Each node's fields come from ``paxos.runtime.reporting.status``. An unreachable node is reported as
+a row, not as an error.
 """
 
 from __future__ import annotations

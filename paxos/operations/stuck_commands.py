@@ -15,7 +15,12 @@ from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.preflight import PreflightResult
 from paxos.replay.history import read_history
 from paxos.replay.unfinished import describe_unfinished, last_finished_slot
-from paxos.runtime.watchdog import COMMAND_REMEDY, HANG_EVENT, OUT_OF_MEMORY_EVENT, RETURN_EVENT
+from paxos.runtime.user_code.watchdog import (
+    COMMAND_REMEDY,
+    HANG_EVENT,
+    OUT_OF_MEMORY_EVENT,
+    RETURN_EVENT,
+)
 from paxos.storage.base import StorageError
 
 

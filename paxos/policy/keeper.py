@@ -32,8 +32,6 @@ from paxos.core.serving.policy import (
     policy_command,
 )
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
-from paxos.directory_pin import DirectoryPin
-from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import NodeSettings
 from paxos.formation.variables import REPORTED_SETTINGS, SETTINGS, find_misspelled
 from paxos.logging.setup import logger
@@ -41,6 +39,8 @@ from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
 from paxos.security.credentials import Credentials, listener_credentials
 from paxos.security.revocation import Revocations, decode_revocations, encode_revocations
+from paxos.support.directory_pin import DirectoryPin
+from paxos.support.exception_groups import unwrap_groups
 
 if TYPE_CHECKING:
     from paxos.runtime.node import Node
@@ -165,7 +165,7 @@ class PolicyKeeper:
         self._node, node.policy = node, self
         self._update(node.replica.executor.policy)
 
-    # --- the node's questions; see ``paxos.runtime.policy`` ---
+    # --- the node's questions; see ``paxos.runtime.extensions`` ---
 
     def check(self) -> None:
         """Enforce the latest policy and revocation list, and store them."""

@@ -40,14 +40,14 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.serving.hooks import compared_chunks
 from paxos.core.state_machine import StateMachine
-from paxos.directory_pin import DirectoryPin
-from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.disk import (
     TEMPORARY_SUFFIX,
     create_private_file,
     flush_and_fsync,
     write_atomically,
 )
+from paxos.support.directory_pin import DirectoryPin
+from paxos.support.forks import close_descriptor, open_descriptor
 
 RESULTS_FILE_NAME = "results.log"
 ROTATED_FILE_NAME = "results.before.log"

@@ -19,11 +19,11 @@ from paxos.core.messages import NO_DIGEST, StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
 from paxos.core.state_machine import StateMachine
-from paxos.forks import close_descriptor, open_descriptor
 from paxos.replay.descriptions import command_name
 from paxos.replay.record import is_built_in
 from paxos.storage.base import Identity
 from paxos.storage.disk import fsync_directory, full_fsync
+from paxos.support.forks import close_descriptor, open_descriptor
 
 if TYPE_CHECKING:
     from paxos.logging.setup import NodeLog

@@ -41,13 +41,13 @@ from paxos.core.messages import (
 )
 from paxos.core.replica import Replica
 from paxos.net.status import status_document
-from paxos.runtime.connections import ConnectionManager, ReceivedFrames
-from paxos.runtime.forwarder import Forwarder
-from paxos.runtime.redaction import redacted_status
+from paxos.runtime.disk.snapshots.tasks import SnapshotTasks
+from paxos.runtime.extensions import Forwarder
+from paxos.runtime.network.connections import ConnectionManager, ReceivedFrames
+from paxos.runtime.network.request_lookup import find_request
+from paxos.runtime.network.request_stats import RequestStats
 from paxos.runtime.removal import RemovalWatcher
-from paxos.runtime.request_lookup import find_request
-from paxos.runtime.request_stats import RequestStats
-from paxos.runtime.snapshots.tasks import SnapshotTasks
+from paxos.runtime.reporting.redaction import redacted_status
 from paxos.transport import Authenticated, Channel
 
 _SUBMISSION_TAGS = tuple(

@@ -12,8 +12,8 @@ from typing import TypeVar
 from paxos.core.ids import ClientId
 from paxos.core.messages import STILL_WORKING
 from paxos.runtime.node import Node
-from paxos.runtime.standby import Standby
-from paxos.runtime.watchdog import Activity
+from paxos.runtime.user_code.standby import Standby
+from paxos.runtime.user_code.watchdog import Activity
 
 R = TypeVar("R")
 

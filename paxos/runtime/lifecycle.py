@@ -7,8 +7,8 @@ from typing import Self, TypeVar
 
 import trio
 
-from paxos.exception_groups import unwrap_groups
 from paxos.storage.base import StorageFailed
+from paxos.support.exception_groups import unwrap_groups
 
 R = TypeVar("R")
 

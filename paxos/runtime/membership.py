@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.core.config import FEATURE_MEMBERSHIP, Configuration, Configurations, Part
 from paxos.core.ids import NodeId, Slot, Voter
-from paxos.runtime.connections import Member
+from paxos.runtime.network.connections import Member
 
 if TYPE_CHECKING:
     from paxos.core.consensus.records import Recovered

@@ -19,10 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
 
-from paxos.directory_pin import DirectoryPin
-from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
+from paxos.support.directory_pin import DirectoryPin
+from paxos.support.forks import close_descriptor, open_descriptor
 
 LOST_AND_FOUND = "lost+found"
 TEMPORARY_SUFFIX = ".tmp"

@@ -18,9 +18,9 @@ import struct
 from pathlib import Path
 from typing import Protocol
 
-from paxos.directory_pin import DirectoryPin
-from paxos.forks import close_descriptor, open_descriptor
 from paxos.storage.base import DirectoryInUse, StorageError
+from paxos.support.directory_pin import DirectoryPin
+from paxos.support.forks import close_descriptor, open_descriptor
 
 LOCK_NAME = "lock"
 """The lock file. It holds the owner's process ID for diagnostics, and is deleted on release."""

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from paxos.core.messages import SnapshotName
-from paxos.release import version
 from paxos.storage.disk import Disk, File, ReadableDisk
+from paxos.support.release import version
 
 FREE_BYTES_MIN = 256 * 1024 * 1024
 """Caches exist only while this much is free. It is well above what a log needs to go on."""

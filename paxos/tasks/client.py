@@ -14,10 +14,10 @@ from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 import trio
 
-from paxos.clocks import monotonic
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
+from paxos.support.clocks import monotonic
 from paxos.tasks.attempt import note_poll, waiting_for
 from paxos.tasks.functions import TaskCall, TaskFunction, check_task
 from paxos.tasks.handlers import Source

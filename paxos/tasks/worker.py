@@ -19,7 +19,7 @@ from typing import Any, Literal, TypedDict
 
 import trio
 
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from paxos.tasks.attempt import background_loop, logger
 from paxos.tasks.handlers import (
     PREFETCH_MAX,

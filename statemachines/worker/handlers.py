@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from paxos.event_loops import in_trio as in_trio
+from paxos.support.event_loops import in_trio as in_trio
 
 R = TypeVar("R")
 T = TypeVar("T")

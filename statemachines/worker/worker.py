@@ -27,7 +27,7 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec, Wanted

@@ -134,7 +134,7 @@ BOUNDARIES = (
             # Simulated links must carry the real fragments.
             "paxos.net.fragments",
             # The simulated log must use the real group commit and free-space checks.
-            "paxos.runtime.log_writer",
+            "paxos.runtime.disk.log_writer",
             "statemachines",
         ),
         refused=NONDETERMINISTIC_MODULES,

@@ -18,7 +18,7 @@ from paxos.core.consensus.records import AcceptedRecord
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
-from paxos.runtime.purge import remove_old_logs
+from paxos.runtime.disk.purge import remove_old_logs
 from paxos.storage import segments
 from paxos.storage.base import Identity
 from paxos.testing.replay import check_replay

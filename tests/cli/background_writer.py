@@ -11,7 +11,7 @@ import trio
 import paxos as library
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import transports_of
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from tests.waiting import wait_until
 
 

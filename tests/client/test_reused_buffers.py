@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.event_loops import in_trio
+from paxos.support.event_loops import in_trio
 from tests.client.flavors import FLAVORS, Counter
 from tests.waiting import until
 

@@ -9,8 +9,8 @@ import trio
 import paxos
 from paxos.cluster.lineage import derive_origin
 from paxos.core.serving.policy import POLICY_MACHINE, REVOKED, Policy, Rule, policy_command
-from paxos.exception_groups import unwrap_groups
 from paxos.policy.reads import follow_policy
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec
 from statemachines.worker.worker import TaskWorker

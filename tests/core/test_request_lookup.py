@@ -9,7 +9,7 @@ import pytest
 from paxos.core.ids import NodeId, RequestName
 from paxos.core.limits import Limits
 from paxos.core.messages import Submit, TakeSnapshot
-from paxos.runtime.request_lookup import find_request
+from paxos.runtime.network.request_lookup import find_request
 from paxos.testing.stepped import SteppedCluster
 from tests.core.replica_helpers import machines
 

@@ -13,8 +13,9 @@ import trio
 import trio.testing
 
 import paxos
-from paxos import loop_clock, typed
-from paxos.runtime import watchdog
+from paxos import typed
+from paxos.runtime.user_code import watchdog
+from paxos.support import loop_clock
 from tests.development.shop_source import SHOP, edit
 from tests.waiting import wait_until
 
@@ -29,8 +30,8 @@ def stops(monkeypatch):
     hits = []
     real = loop_clock.monotonic
     for target in (
-        "paxos.loop_clock.monotonic",
-        "paxos.loop_clock.RealClock.current_time",
+        "paxos.support.loop_clock.monotonic",
+        "paxos.support.loop_clock.RealClock.current_time",
         "paxos.client.leases.read_elapsed_s",
     ):
 

@@ -12,13 +12,13 @@ import trio
 
 import paxos
 import transports
-from paxos import development_defaults
 from paxos.connect import target_from_environment
 from paxos.core.config import Member, Part
 from paxos.core.errors import MachineIncompatible
 from paxos.development import directory
 from paxos.formation import probes
 from paxos.formation.messages import Probe
+from paxos.support import development_defaults
 from tests.cli.replicas import paxos as run_command
 from tests.development.shop_source import EDITS
 

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.formats import detect_query_format
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.common.fields import unpack_fields
 from statemachines.common.requests import request
 from statemachines.config_copy.machine import (

@@ -13,7 +13,7 @@ import pytest
 from paxos.core.limits import Limits
 from paxos.edge import data_directory
 from paxos.edge.disk_budget import DISK_BYTES_MIN
-from paxos.runtime.log_writer import min_free_bytes
+from paxos.runtime.disk.log_writer import min_free_bytes
 from paxos.storage.base import StorageError
 from paxos.storage.batches import usable_bytes
 from paxos.storage.deferred_start import SEGMENT_BYTES

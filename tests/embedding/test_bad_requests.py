@@ -17,8 +17,8 @@ import pytest
 import paxos
 from paxos import typed
 from paxos.operations.stuck_commands import check_commands
-from paxos.runtime import watchdog
 from paxos.runtime.node import Node
+from paxos.runtime.user_code import watchdog
 from tests.waiting import HANG_GUARD_S, wait_until
 
 pytestmark = pytest.mark.slow

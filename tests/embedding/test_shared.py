@@ -18,7 +18,7 @@ import paxos
 from paxos import typed
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.embedding import hosting, shared, workers
-from paxos.runtime import code_fingerprint, watchdog
+from paxos.runtime.user_code import code_fingerprint, watchdog
 from paxos.storage.base import DirectoryInUse, StorageFailed
 from tests.cli.replicas import paxos as run_paxos
 from tests.embedding.flavors import each_flavor

@@ -14,7 +14,7 @@ import paxos
 from paxos import typed
 from paxos.core.client.protocol import Client
 from paxos.core.errors import Interrupted
-from paxos.runtime import held_clients
+from paxos.runtime.user_code import held_clients
 from paxos.testing.processes import free_base_port
 from tests.waiting import HANG_GUARD_S, wait_until
 

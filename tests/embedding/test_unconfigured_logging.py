@@ -102,7 +102,7 @@ def test_real_uwsgi_serves_or_its_missing_option_is_named(tmp_path, free_ports, 
 
 FORK_HOOKS = """
 import sys, types
-from paxos.platforms import check_platform
+from paxos.support.platforms import check_platform
 options = {"py-call-uwsgi-fork-hooks": True}
 sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, opt=options)
 check_platform()

@@ -18,10 +18,10 @@ import h2.events
 import trio
 
 from paxos import service
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import RpcError, StatusCode
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config import EdgeConfig
 
 HANG_S = 60.0

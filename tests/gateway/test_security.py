@@ -15,7 +15,6 @@ from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.core.errors import ConfigurationInvalid
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway import callers
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire.rpc import Call, Connection, RpcError, StatusCode
@@ -23,6 +22,7 @@ from paxos.net.peer_identity import Role
 from paxos.security import credentials
 from paxos.security.authority import Authority, make_tls_settings
 from paxos.security.tokens import hash_token, new_token
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import free_base_port
 from tests.gateway.gateways import HANG_S, Gateway
 from tests.waiting import until

@@ -16,10 +16,10 @@ from trio.testing import trio_test, wait_all_tasks_blocked
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import Stamp
 from paxos.errors import ConnectionDenied, RequestForbidden, RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway import watch, watch_backlog, watch_feeds
 from paxos.gateway.watch_ranges import KeyRange, RangeIndex
 from paxos.gateway.wire import messages
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config import EdgeConfig
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.client import KvClient

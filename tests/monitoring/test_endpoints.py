@@ -22,8 +22,8 @@ import paxos
 from paxos.monitoring.endpoints import not_ready_reason
 from paxos.monitoring.metrics import PrometheusCollector
 from paxos.net.peer_identity import Identity, Role
+from paxos.runtime.disk.snapshots.store import Progress
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.snapshots.store import Progress
 from paxos.security.credentials import listener_credentials
 from paxos.transport import TransportError
 from statemachines.common.send_format import QueueStatus

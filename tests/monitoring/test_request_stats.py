@@ -13,7 +13,7 @@ from paxos import codec
 from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Results, Status, Submit
 from paxos.monitoring.dashboard import _command_time_series
 from paxos.operations.status import NodeResponse
-from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S, RequestStats
+from paxos.runtime.network.request_stats import HISTORY_INTERVALS, INTERVAL_S, RequestStats
 from tests.monitoring.clusters import cluster
 from tests.waiting import until
 

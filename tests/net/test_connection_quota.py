@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paxos.net.connection_quota import ConnectionQuota, parse_host
-from paxos.runtime.receive_budget import ReceiveBudget
+from paxos.runtime.network.receive_budget import ReceiveBudget
 
 
 def test_full_quota_evicts_the_oldest_connection_of_the_largest_client() -> None:

@@ -11,8 +11,8 @@ from paxos.core.config import FEATURE, FEATURE_CONFIRMATION, Governing
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.operations.confirmation import check_confirmation, describe_code
 from paxos.operations.disagreement import describe_disagreement
-from paxos.runtime.command_errors import difference_fields
-from paxos.runtime.status import _confirmation_fields
+from paxos.runtime.reporting.status import _confirmation_fields
+from paxos.runtime.user_code.command_errors import difference_fields
 
 
 def make_cluster(feature=FEATURE):

@@ -11,9 +11,9 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.event_loops import asyncio_compatible
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest, NullWatcher
 from paxos.operations.live import LiveCluster
+from paxos.support.event_loops import asyncio_compatible
 from paxos.testing.processes import free_base_port
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos.operations.diagnostics import _check_versions
 from paxos.operations.machine_versions import machine_versions
-from paxos.runtime.redaction import REDACTED, redacted_status
+from paxos.runtime.reporting.redaction import REDACTED, redacted_status
 
 
 def node(number, newest, version=1, **more):

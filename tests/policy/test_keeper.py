@@ -22,7 +22,7 @@ from paxos.formation.settings import read_settings
 from paxos.net.peer_identity import WILDCARD_ID, Role
 from paxos.peer_node import run_from_peers
 from paxos.policy.memory import POLICY_FILE
-from paxos.runtime.direct_reads import local_acl_name
+from paxos.runtime.network.direct_reads import local_acl_name
 from paxos.security.authority import Authority
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port

@@ -9,7 +9,7 @@ import trio
 import paxos
 from paxos import typed
 from paxos.core.errors import MachineIncompatible
-from paxos.runtime.snapshots import store
+from paxos.runtime.disk.snapshots import store
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log import TaskLog
 from statemachines.task_log.requests import task_spec

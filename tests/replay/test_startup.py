@@ -20,8 +20,8 @@ from paxos.core.serving.divergence.detector import DivergenceDetector
 from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
 from paxos.replay.record import RESULTS_FILE_NAME, RESULTS_GLOB, read_record
-from paxos.runtime import startup_progress
 from paxos.runtime.node import Node
+from paxos.runtime.reporting import startup_progress
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop

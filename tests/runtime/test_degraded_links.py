@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from paxos.client import leases
-from paxos.runtime.connections import FRAGMENT_TIMEOUT_S
+from paxos.runtime.network.connections import FRAGMENT_TIMEOUT_S
 from tests.runtime.shaped_cluster import longest_write_pause, open_shaped_cluster
 from transports.memory import MemoryChannel
 

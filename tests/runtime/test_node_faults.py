@@ -19,7 +19,7 @@ from paxos.core.state_machine import Stamp
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.runtime.log_writer import min_free_bytes
+from paxos.runtime.disk.log_writer import min_free_bytes
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Damage, DataDamaged, Loaded, StorageFailed, WrongIdentity
 from paxos.storage.memory import MemoryStorage

@@ -13,7 +13,7 @@ from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Timing
-from paxos.runtime.connections import REMOVAL_GRACE_FACTOR
+from paxos.runtime.network.connections import REMOVAL_GRACE_FACTOR
 from paxos.runtime.node import Node
 from paxos.runtime.removal import (
     CHECK_INTERVAL_FACTOR,

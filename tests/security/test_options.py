@@ -15,7 +15,7 @@ from paxos.core.acl import Grant
 from paxos.formation import probes
 from paxos.formation.messages import Probe
 from paxos.gateway.tls import load_gateway_tls
-from paxos.runtime.direct_reads import local_acl_name
+from paxos.runtime.network.direct_reads import local_acl_name
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
 from paxos.testing.processes import free_base_port

@@ -11,9 +11,9 @@ from typing import Any
 import trio
 
 import transports
-from paxos.exception_groups import unwrap_groups
 from paxos.net.poller import Poller
 from paxos.security.credentials import Credentials
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 from tests.waiting import HANG_GUARD_S
 

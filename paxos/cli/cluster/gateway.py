@@ -26,9 +26,9 @@ from paxos.cli.options import (
 )
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
-from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.monitoring.systemd import sd_notify
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import TransportError
 from transports import address
 

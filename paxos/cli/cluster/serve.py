@@ -37,7 +37,6 @@ from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cluster.machines import MachineInvalid
 from paxos.cluster.tuning import read_tuning
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
-from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import (
     has_never_run,
     is_new_node,
@@ -46,10 +45,11 @@ from paxos.formation.settings import (
     tune_file_node,
 )
 from paxos.logging import setup as log_setup
-from paxos.loop_clock import RealClock
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed, WrongIdentity
+from paxos.support.exception_groups import unwrap_groups
+from paxos.support.loop_clock import RealClock
 from paxos.transport import TransportError
 from transports import ENCRYPTED_AS
 

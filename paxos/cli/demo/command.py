@@ -25,7 +25,7 @@ from paxos.cli.demo.scenario import STEPS, DemoState, ScenarioFailed, Step, run_
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import resolve_target
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed, free_base_port, replica_processes
 from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.import_export import parse_document

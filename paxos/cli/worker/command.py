@@ -49,9 +49,9 @@ from paxos.cli.worker.program import (
 from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
 from paxos.errors import RequestRefused
-from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.storage.base import StorageError
+from paxos.support.exception_groups import unwrap_groups
 from paxos.tasks.functions import TaskFunction
 from paxos.tasks.handlers import PREFETCH_MAX
 from paxos.tasks.relay import Relay

@@ -22,8 +22,8 @@ from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.errors import NoReplicaReachable
-from paxos.exception_groups import unwrap_groups
 from paxos.net.urls import deduplicate_urls, format_url_errors, normalize_url, qualify_urls
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Transport
 
 StatusFetcher = Callable[[str], Awaitable[Mapping[str, Any]]]

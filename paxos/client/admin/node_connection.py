@@ -17,12 +17,12 @@ from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.core.messages import STILL_WORKING, ClientAnswer, ClientMessage, StatusAnswer
-from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
 from paxos.net.peer_identity import Role
 from paxos.net.poller import Poller
 from paxos.net.status import MEMBERSHIP_UPDATE_ID
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Authenticated, Channel, ChannelClosed, Transport, TransportError
 
 

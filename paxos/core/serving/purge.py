@@ -2,7 +2,7 @@
 
 Cached results, and whatever a state machine's ``_paxos_purge`` removes, go in the command's slot.
 The session table records that slot, so a node that was down finds it in the log or in a snapshot.
-``paxos.runtime.purge`` then removes everything before that slot from the node's disk.
+``paxos.runtime.disk.purge`` then removes everything before that slot from the node's disk.
 """
 
 from __future__ import annotations

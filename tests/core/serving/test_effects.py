@@ -12,7 +12,7 @@ from paxos.core.errors import StatesDiffer
 from paxos.core.messages import Status, Submit
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import RetryLater
-from paxos.runtime.command_errors import difference_fields
+from paxos.runtime.user_code.command_errors import difference_fields
 from tests.core.serving.deployments import Fleet
 from tests.core.serving.versioned_machines import executor_of
 

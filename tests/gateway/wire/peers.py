@@ -15,10 +15,10 @@ import h11
 import trio
 from structlog.testing import capture_logs
 
-from paxos.exception_groups import unwrap_groups
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import RpcError, StatusCode
 from paxos.gateway.wire.server import Limits, serve
+from paxos.support.exception_groups import unwrap_groups
 from transports import address
 
 PUT = "/etcdserverpb.KV/Put"

@@ -12,7 +12,7 @@ import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
 from paxos.core.errors import PaxosError
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ import trio
 
 from jepsen_like.live.network import NORMAL_CONDITIONS, Link, LinkConditions
 from jepsen_like.live.proxy import RETRANSMIT_TIMEOUT_MIN_S, FaultProxy, open_proxy
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from tests.waiting import HANG_GUARD_S
 
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")

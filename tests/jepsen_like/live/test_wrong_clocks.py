@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
-from paxos.exception_groups import unwrap_groups
+from paxos.support.exception_groups import unwrap_groups
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, STATE_NAMES
 from statemachines.task_log.requests import task_spec

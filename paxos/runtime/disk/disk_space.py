@@ -1,0 +1,120 @@
+"""Preallocation of disk space for the write-ahead log (WAL), and disk-full detection.
+
+A background task calls ``Storage.reserve`` in a thread, which allocates space ahead of the log and
+deletes what compaction made obsolete. The node passes ``DiskSpaceManager.full`` to the replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from paxos.logging.setup import logger
+from paxos.runtime.disk.heap import trim_heap
+from paxos.storage.base import StorageFull
+from paxos.storage.snapshot_cache import HasSnapshotCaches
+
+if TYPE_CHECKING:
+    from paxos.core.ids import NodeId
+    from paxos.runtime.disk.log_writer import LogWriter
+    from paxos.storage.base import Storage
+
+RESERVE_INTERVAL_BYTES = 1024 * 1024
+"""Space is reserved again after this many bytes were written, which amortizes the cost."""
+
+
+class DiskSpaceManager:
+    """Keeps disk space reserved ahead of the log.
+
+    Args:
+        storage: The node's storage.
+        writer: Provides the counts of written bytes and compactions.
+        min_free_bytes: The disk is considered full below this many bytes of space.
+        retry_interval_s: Interval between retries while the disk is full, in seconds.
+        node: This node's ID, for logging.
+        on_change: Called when ``full`` may have changed or a blocked write may proceed.
+    """
+
+    def __init__(
+        self,
+        storage: Storage,
+        writer: LogWriter,
+        min_free_bytes: int,
+        retry_interval_s: float,
+        node: NodeId,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._storage = storage
+        self._caches = storage.snapshot_caches if isinstance(storage, HasSnapshotCaches) else None
+        self._writer = writer
+        self._min_free_bytes = min_free_bytes
+        self._retry_interval_s = retry_interval_s
+        self._log = logger(node=node)
+        self._on_change = on_change
+        self._last_reserve_offset = 0  # Writer.written_bytes at the last reservation
+        self._compactions_at_last_reserve = 0  # Writer.compactions at the last reservation
+        self._reserve_requested = trio.Event()
+        self.should_trim_heap = False
+        """Whether to release memory after a compaction, which affects the whole process."""
+        self.full = False
+        """Whether there is too little space to persist another vote."""
+
+    def check(self) -> None:
+        """Request a reservation if one is due. Called after each write and each heartbeat."""
+        writer = self._writer
+        if (
+            writer.written_bytes - self._last_reserve_offset >= RESERVE_INTERVAL_BYTES
+            or writer.compactions != self._compactions_at_last_reserve
+            or self._storage.room_bytes < self._min_free_bytes
+        ):
+            self._last_reserve_offset = writer.written_bytes
+            self._compactions_at_last_reserve = writer.compactions
+            self._reserve_requested.set()
+
+    async def run(self) -> None:
+        """Reserve space in a thread: once at startup, then whenever ``check`` requests it.
+
+        Raises:
+            StorageFailed: The storage failed. This is fatal.
+        """
+        compactions_at_last_trim = 0
+        while True:
+            self._reserve_requested = trio.Event()
+            reason = None
+            try:
+                await trio.to_thread.run_sync(self._reserve)
+            except StorageFull as error:
+                reason = str(error)
+            available_bytes = self._storage.room_bytes
+            full = available_bytes < self._min_free_bytes
+            if full and reason is None and self._writer.is_syncing:
+                # A write is in flight on another thread and may be switching to the reserved space,
+                # so this reading is unreliable. Check again after the write.
+                full = self.full
+            self._set_disk_full(full, reason or f"only {available_bytes} bytes available")
+            if (
+                self.should_trim_heap
+                and compactions_at_last_trim != self._compactions_at_last_reserve
+            ):
+                compactions_at_last_trim = self._compactions_at_last_reserve
+                await trio.to_thread.run_sync(trim_heap)
+            if reason is None and not self.full:
+                await self._reserve_requested.wait()
+            else:
+                await trio.sleep(self._retry_interval_s)
+
+    def _reserve(self) -> None:
+        """Reserve space, and delete the snapshot's caches if little is left. Blocking."""
+        if self._caches is not None:
+            self._caches.give_way()
+        self._storage.reserve()
+
+    def _set_disk_full(self, full: bool, reason: str) -> None:
+        if full and not self.full:
+            self._log.error("disk full", code="disk_full", why=reason)
+        elif self.full and not full:
+            self._log.info("disk has room again", code="disk_space_recovered")
+        self.full = full
+        self._on_change()

@@ -1,0 +1,1 @@
+"""A node's connections to its peers and clients, and the requests that arrive on them."""

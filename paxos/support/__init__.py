@@ -1,0 +1,1 @@
+"""Internal helpers that several layers share. They import nothing above ``paxos.core``."""
