@@ -139,6 +139,7 @@ class StateLayout:
         if not dataclasses.is_dataclass(cls):
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
         self.constants: SharedConstants | None = None
+        self.may_force_fields = True  # until the machine's code has been scanned
         self.decimal_context = decimal.getcontext().copy()
         self.decimal_settings = settings_of(self.decimal_context)
         self.fields: dict[str, StateField] = {}

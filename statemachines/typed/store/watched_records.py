@@ -20,7 +20,8 @@ from statemachines.typed.store.table import Table
 FROZEN_RECORDS_MAX = 1000
 """From feature level 12 on, frozen fields are compared only up to this many records.
 
-Only ``object.__setattr__`` can change them, and a large import would take quadratic time.
+Otherwise a large import would take quadratic time. Code that names a way around ``frozen=True``,
+such as ``object.__setattr__``, has no such limit.
 """
 
 
@@ -56,6 +57,7 @@ class WatchedRecords:
         if (
             len(self._keys) > FROZEN_RECORDS_MAX
             and self._table._access.level >= FEATURE_FROZEN_LOOKUPS
+            and not self._table._access.may_force_fields
         ):
             self._values = {each: seen for each, seen in self._values.items() if not each.is_frozen}
 
