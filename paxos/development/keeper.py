@@ -6,6 +6,9 @@ The node takes the first of these that fits its code, or else starts empty:
 2. The current state, unless it only stands in for one that was moved aside.
 3. A state that was moved aside, newest first.
 4. The stand-in.
+
+A script that runs only some of the server's state machines tries the current state first, because
+it cannot tell whether another state fits the rest.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.config import Governing
 from paxos.core.errors import MachineIncompatible
@@ -79,6 +83,8 @@ class StateKeeper:
         except SnapshotInvalid as error:
             states, self._why_moved = {}, f"the saved state cannot be read: {error}"
         ranks = {name: (s.notes.is_stand_in, s.notes.code != code) for name, s in states.items()}
+        if states and set(running_machines(states[CURRENT])) - {*machines, *DEFAULT_MACHINES}:
+            ranks[CURRENT] = False, False
         for name in sorted(states, key=ranks.__getitem__):
             if (state := self._try_to_fit(name, states[name], machines)) is not None:
                 self._origin = name

@@ -151,6 +151,27 @@ def test_state_that_fits_again_returns_unless_its_stand_in_was_used(project, is_
     assert cents(project.orders(*EDITS["record field"])) == [1200 if is_used else 900]
 
 
+def test_state_that_returns_to_edited_code_keeps_its_copy(project):
+    project.seed()
+    project.orders(*EDITS["rename"])
+    copies = {name: data for name, data in project.files().items() if name.startswith("aside-")}
+    assert cents(project.orders(*EDITS["record field"])) == [900]
+    assert copies
+    assert copies.items() <= project.files().items()
+
+
+def test_script_with_fewer_machines_brings_back_no_abandoned_state(project):
+    def count(machines):
+        with project.open({"counter": Counter, **machines}) as node:
+            return node.client.submit("counter", b"").data
+
+    assert [count({"shop": project.load().machine}), count({})] == [b"1", b"2"]
+    project.seed()
+    assert count({}) == b"3"
+    renamed = {"shop": project.load(*EDITS["rename"]).machine}
+    assert [count(renamed), count({}), count(renamed)] == [b"1", b"2", b"3"]
+
+
 def test_state_aside_on_which_the_code_raises_blocks_no_start(project, caplog):
     project.seed()
     project.orders(*EDITS["rename"])
