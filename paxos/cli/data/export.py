@@ -90,6 +90,12 @@ def _text_or_blob(text: str) -> str | bytes:
 
 def require_new_file(path: Path) -> None:
     """Raise ``CommandError`` unless an export can be created at ``path``."""
+    if path.suffix.lower() in (".csv", ".json", ".sql", ".xlsx"):
+        raise CommandError(
+            Exit.USAGE,
+            f"an export is a SQLite database, not a {path.suffix} file",
+            f"Name it {path.with_suffix('.db')}. The sqlite3 command converts it to other formats.",
+        )
     # SQLite would apply the journal of a deleted database to the new one.
     for name in filter(os.path.lexists, (str(path), f"{path}-wal", f"{path}-journal")):
         raise CommandError(

@@ -112,6 +112,7 @@ def test_terminal_gets_bounded_and_escaped_output(root, options, pattern):
         ("--field writes --key 1", 2, "has no keys"),
         ("--key 1", 2, "needs --field"),
         ("--export {root}/backup", 2, "never overwrites"),
+        ("--export {root}/shop.csv", 2, "shop.db"),
         ("--export {root}/absent/db", 2, "not a directory"),
         ("--export {root}/db --field writes", 2, "whole state"),
         ("--export {root}/db --state tasks", 2, "only a typed state machine"),
