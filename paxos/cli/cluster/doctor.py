@@ -231,7 +231,7 @@ def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list
         directory = cluster.data_directory(node)
         if directory.is_dir():
             checks.append(preflight.check_disk(f"disk of node {node}", directory))
-    return [*checks, *_check_certificates(cluster, nodes)]
+    return [*checks, *dict.fromkeys(_check_certificates(cluster, nodes))]  # nodes may share one
 
 
 def _check_certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterator[PreflightResult]:

@@ -76,6 +76,16 @@ def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkey
     assert "node 3: its certificate was revoked" in seen.stderr
 
 
+def test_doctor_lists_a_certificate_that_the_nodes_share_once(secure_file, monkeypatch):
+    async def no_answer(*_, **__):
+        raise NoReplicaReachable("no answer")
+
+    monkeypatch.setattr(connect, "node_status", no_answer)
+    result = preflight.PreflightResult("certificate of node any", "valid")
+    monkeypatch.setattr(preflight, "check_certificate", lambda *_: result)
+    assert paxos("doctor", "--config", secure_file).output.count(result.subject) == 1
+
+
 @pytest.mark.slow
 def test_doctor_ignores_the_files_of_a_removed_node(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:
