@@ -6,6 +6,8 @@ from dataclasses import replace
 import pytest
 
 import paxos
+from paxos.client.admin.requests import send_to_leader
+from paxos.core.messages import TransferLeader
 from paxos.net.urls import qualify_urls
 from paxos.operations.live import LiveCluster
 from tests.client.proxy_transport import ProxyTransport
@@ -48,6 +50,22 @@ async def test_admin_request_through_a_follower_reaches_the_leader(autojump_cloc
         follower = next(node for node in nodes.values() if not node.is_leader)
         await client.transfer_leader(follower.id)
         await until(lambda: follower.is_leader)
+
+
+async def test_admin_request_stays_out_of_a_cluster_with_the_same_short_names(autojump_clock):
+    network, file = ProxyTransport({}), paxos.memory_cluster()
+    async with pods(".prod", network) as (_, _), AsyncExitStack() as stack:
+        others = [
+            await stack.enter_async_context(paxos.open_node(file, n, builtins=True)) for n in PODS
+        ]
+        await until(lambda: any(node.is_leader for node in others))
+        follower = next(node for node in others if not node.is_leader)
+        network.inside = {SERVICE: network.inside[SERVICE]}
+        network.inside |= {url: file.node(n).url for n, url in PODS.items()}
+        request = TransferLeader(1, follower.id)
+        with pytest.raises(paxos.OutcomeUnknown, match="cluster"):
+            await send_to_leader([SERVICE], network.transport_for, request, timeout=5)
+        assert not follower.is_leader
 
 
 async def test_discovery_lists_each_member_at_its_own_name(autojump_clock):
