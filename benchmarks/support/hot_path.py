@@ -43,7 +43,8 @@ from paxos.runtime.network.connections import (
     PeerUp,
     ReceivedFrames,
 )
-from paxos.runtime.node import Node, NodeSetup
+from paxos.runtime.node import Node
+from paxos.runtime.setup import NodeSetup
 from paxos.storage.base import Identity, Storage
 from paxos.storage.memory import MemoryStorage
 from paxos.transport import Channel

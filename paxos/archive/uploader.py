@@ -61,7 +61,7 @@ async def run_uploader(
     ``restore`` and ``pinned`` are the node's settings ``restore`` and ``cluster``.
     """
     uploader = Uploader(settings, cluster, node, storage, restore=restore, pinned=pinned)
-    node.archiver = uploader
+    node.extensions.archiver = uploader
     try:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:

@@ -19,7 +19,7 @@ from paxos.net.handshake import HandshakeRefused
 from paxos.net.poller import Poller
 from paxos.runtime.debuggable_node import DebuggableNode
 from paxos.runtime.disk.recovery import RecoveryResult
-from paxos.runtime.node import NodeSetup
+from paxos.runtime.setup import NodeSetup
 
 _ALONE_REASON = (
     "this node is in development mode, so it stays a cluster of one. For a cluster, start every"

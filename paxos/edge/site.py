@@ -375,11 +375,11 @@ class _Edge:
 
     def _configure_node(self, node: Node) -> None:
         self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE, self._send_gate, self.view)
-        node.forward_to(self._forwarder)
+        node.extensions.forwarder = self._forwarder
         node.set_staleness_tracker(self._staleness_tracker)
-        node.edge_status = self._status
+        node.extensions.edge_status = self._status
         now_us = time.time_ns() // 1000
-        node._get_succession = partial(self._handshake_items, now_us)
+        node.extensions.get_succession = partial(self._handshake_items, now_us)
         node.url = _INTERNAL_URL
 
     def _handshake_items(self, started_at: int) -> str:

@@ -162,7 +162,7 @@ class PolicyKeeper:
 
     def attach(self, node: Node) -> None:
         """Take charge of a node that has replayed its log, and does not listen yet."""
-        self._node, node.policy = node, self
+        self._node, node.extensions.policy = node, self
         self._update(node.replica.executor.policy)
 
     # --- the node's questions; see ``paxos.runtime.extensions`` ---
@@ -272,7 +272,7 @@ class PolicyKeeper:
                     task_status.started()
                 while self._archive == archive:
                     await self._changed.wait()
-            self._node.archiver = None
+            self._node.extensions.archiver = None
             location, retention_us = self._archive
             self._log.info(
                 "archive changed",

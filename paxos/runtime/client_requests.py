@@ -42,7 +42,7 @@ from paxos.core.messages import (
 from paxos.core.replica import Replica
 from paxos.net.status import status_document
 from paxos.runtime.disk.snapshots.tasks import SnapshotTasks
-from paxos.runtime.extensions import Forwarder
+from paxos.runtime.extensions import Extensions
 from paxos.runtime.network.connections import ConnectionManager, ReceivedFrames
 from paxos.runtime.network.request_lookup import find_request
 from paxos.runtime.network.request_stats import RequestStats
@@ -66,13 +66,11 @@ class ClientRequestHandler:
         snapshots: Serves snapshot downloads.
         removal_watcher: Tells whether this node was removed from the cluster.
         request_stats: Counts the submissions.
+        extensions: On an edge, its forwarder takes the requests for other state machines.
         clients: The connected clients. The caller keeps this set up to date.
         handle: Passes an event to the replica, and executes its effects.
         respond: Buffers a response to a client.
         get_status: Returns the node's status.
-
-    Attributes:
-        forwarder: Takes the requests for state machines that this node does not run, on an edge.
     """
 
     def __init__(
@@ -83,6 +81,7 @@ class ClientRequestHandler:
         snapshots: SnapshotTasks,
         removal_watcher: RemovalWatcher,
         request_stats: RequestStats,
+        extensions: Extensions,
         *,
         clients: set[ClientId],
         handle: Callable[[Event], None],
@@ -95,12 +94,12 @@ class ClientRequestHandler:
         self._snapshots = snapshots
         self._removal_watcher = removal_watcher
         self._request_stats = request_stats
+        self._extensions = extensions
         self._clients = clients
         self._handle = handle
         self._respond = respond
         self._get_status = get_status
         self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
-        self.forwarder: Forwarder | None = None
 
     def on_connected(self, client: ClientId) -> None:
         """Expect the first request of a client."""
@@ -111,8 +110,8 @@ class ClientRequestHandler:
         self._new_clients.discard(client)
         self._request_stats.cancel_sample(client)
         self._snapshots.remove_client(client)
-        if self.forwarder is not None:
-            self.forwarder.forget(client)
+        if self._extensions.forwarder is not None:
+            self._extensions.forwarder.forget(client)
 
     def handle(self, received: Iterable[ReceivedFrames], now: Instant) -> None:
         """Pass client requests to the replica, with one event each for submissions and reads."""
@@ -147,8 +146,8 @@ class ClientRequestHandler:
         submissions: list[Submission],
         reads: list[tuple[ClientId, Read]],
     ) -> None:
-        if self.forwarder is not None:
-            frames = self.forwarder.take(client, frames)
+        if self._extensions.forwarder is not None:
+            frames = self._extensions.forwarder.take(client, frames)
         removed = self._removal_watcher.removal is not None  # its state is never updated again
         for frame in frames:
             if frame[:1] in _SUBMISSION_TAGS:

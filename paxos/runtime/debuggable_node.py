@@ -12,6 +12,7 @@ from typing import TypeVar
 from paxos.core.ids import ClientId
 from paxos.core.messages import STILL_WORKING
 from paxos.runtime.node import Node
+from paxos.runtime.user_code.monitor import UserCodeMonitor
 from paxos.runtime.user_code.standby import Standby
 from paxos.runtime.user_code.watchdog import Activity
 
@@ -30,13 +31,17 @@ class _InlineStandby(Standby):
             self.query_polls = 0  # or the next query of this kind would run on a copy
 
 
-class DebuggableNode(Node):
-    """A node that never counts a call as hung, and never repeats a slow query."""
-
+class _DebuggerMonitor(UserCodeMonitor):
     _standby_class = _InlineStandby
 
     def _get_activity(self) -> Activity | None:
         return None
+
+
+class DebuggableNode(Node):
+    """A node that never counts a call as hung, and never repeats a slow query."""
+
+    _user_code_class = _DebuggerMonitor
 
     def _announce_busy(self, client: ClientId | None, started_at: float) -> None:
         """Keep every client connected. It has no other node to go to, and would repeat a query."""

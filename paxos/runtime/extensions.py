@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 from paxos.core.config import Configuration
 from paxos.core.ids import ClientId, Voter
 from paxos.core.messages import Archived
+
+T = TypeVar("T")
 
 
 class Archiver(Protocol):
@@ -60,3 +63,39 @@ class Supervisor(Protocol):
 
     def status(self) -> Mapping[str, Any]:
         """Return the ``formation`` field of the node's status."""
+
+
+@dataclass(slots=True)
+class Extensions:
+    """What higher layers have attached to a node. Set all but ``archiver`` before it starts.
+
+    Attributes:
+        supervisor: Set it with ``Node.set_supervisor``, which also locates the members.
+        answer_probe: Without a supervisor, returns the answer to a probe, or None to refuse it.
+        edge_status: Returns the ``edge`` field of the status.
+        get_succession: Returns handshake items for clients; see ``paxos.net.succession``.
+    """
+
+    archiver: Archiver | None = None
+    forwarder: Forwarder | None = None
+    policy: PolicyEnforcer | None = None
+    supervisor: Supervisor | None = None
+    answer_probe: Callable[[], bytes | None] = lambda: None
+    edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
+    get_succession: Callable[[], str] = str
+
+
+class ExtensionAlias(Generic[T]):
+    """A released attribute of ``Node`` that stands for the same field of its ``extensions``."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, node: Any, owner: type | None = None) -> T:
+        return cast("T", self if node is None else getattr(node.extensions, self._name))
+
+    def __set__(self, node: Any, value: T) -> None:
+        setattr(node.extensions, self._name, value)
+
+    def __delete__(self, node: Any) -> None:  # ``mock.patch.object`` deletes before it restores
+        delattr(node.extensions, self._name)

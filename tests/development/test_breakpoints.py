@@ -92,7 +92,7 @@ def test_slow_query_runs_once_and_is_no_hang(project, monkeypatch):
     health = []
 
     def stop():
-        standby, dog = node._node._standby, node._node._watchdog
+        standby, dog = node._node._user_code._standby, node._node._user_code.watchdog
         wait_until(lambda: standby._overrun_polls > 2)
         for _ in range(3):
             dog._poll()

@@ -252,7 +252,7 @@ def test_long_migration_passes_the_health_check_until_its_own_limit(
     with ThreadPoolExecutor() as pool:
         opening = pool.submit(service.open, PlainShop, version=2)
         wait_until(lambda: "migration convert" in service.problem())
-        wait_until(lambda: nodes[0]._watchdog._polls > watchdog.HUNG_POLLS)
+        wait_until(lambda: nodes[0]._user_code.watchdog._polls > watchdog.HUNG_POLLS)
         assert nodes[0].is_running
         monkeypatch.setattr(watchdog, "LONG_WORK_HUNG_POLLS", 1)
         wait_until(lambda: not nodes[0].is_running)

@@ -194,8 +194,8 @@ class Site:
 
     def lost_guards(self, node) -> list[str]:
         """Return the protection that only this node's own settings give it, and that is gone."""
-        file = node._supervisor.file
-        settings = node._supervisor._settings
+        file = node.extensions.supervisor.file
+        settings = node.extensions.supervisor._settings
         is_kept = {
             "cluster": settings.placement.cluster,
             "peers": len(settings.placement.peers) == len(NAMES),

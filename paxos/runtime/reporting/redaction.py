@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from paxos.runtime.disk.snapshots.store import SNAPSHOT_ERROR_PREFIX
+
 REDACTED = "(hidden)"
 """Replaces a value that is not shown."""
-
-SNAPSHOT_ERROR_PREFIX = "a state machine's snapshot failed: "
-"""The prefix of a snapshot error. The type and text of the exception follow it."""
 
 
 def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:

@@ -153,7 +153,7 @@ async def test_node_serves_code_that_has_no_fingerprint(memory_cluster, ledger_n
     def fail(machines):
         raise RecursionError
 
-    monkeypatch.setattr("paxos.runtime.node.fingerprint_code", fail)
+    monkeypatch.setattr("paxos.runtime.user_code.monitor.fingerprint_code", fail)
     async with memory_cluster() as cluster:
         await cluster.start()
         async with cluster.client() as client:

@@ -34,13 +34,15 @@ from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotCache, SnapshotPart
 from paxos.logging.setup import logger
 from paxos.runtime.disk.snapshots.caches import open_cache, save_cache
-from paxos.runtime.reporting.redaction import SNAPSHOT_ERROR_PREFIX
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
     from paxos.core.serving.executor import Executor
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import SnapshotWriter, Storage
+
+SNAPSHOT_ERROR_PREFIX = "a state machine's snapshot failed: "
+"""The prefix of a snapshot error. The type and text of the exception follow it."""
 
 WRITE_CHUNK_BYTES = 1024 * 1024
 """Bytes passed to the writer thread at a time, enough to amortize the thread switch."""

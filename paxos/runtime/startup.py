@@ -1,0 +1,80 @@
+"""The start of a node's replica from its recovered snapshot and log."""
+
+from __future__ import annotations
+
+import platform
+
+from paxos import codec
+from paxos.core.config import Part
+from paxos.core.consensus.records import Recovered
+from paxos.core.consensus.value import Value
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.ids import Instant, Voter
+from paxos.core.replica import ALL_ROLES, Replica, Role
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.recursion import locate_recursion_counter
+from paxos.core.serving.results import Applied
+from paxos.logging.setup import NodeLog
+from paxos.replay.recorder import ResultsRecorder
+from paxos.replay.startup import ReplayObserver
+from paxos.replay.unfinished import log_unfinished
+from paxos.replay.vote_file import VoteFile, make_confirmation_setup
+from paxos.runtime.reporting.startup_progress import StartupProgress
+from paxos.runtime.setup import NodeSetup
+
+
+def check_interpreter() -> None:
+    """Raise ``ConfigurationInvalid`` unless this interpreter can run a node."""
+    if (name := platform.python_implementation()) != "CPython":
+        raise ConfigurationInvalid(
+            f"a node cannot run on {name}: a command must reach the recursion limit at the same"
+            " depth on every replica, and only CPython guarantees that. Run the node on CPython"
+        )
+    locate_recursion_counter()
+
+
+def start_replica(
+    setup: NodeSetup, recovered: Recovered, part: Part, now: Instant, log: NodeLog
+) -> tuple[Replica, ResultsRecorder | None, VoteFile | None]:
+    """Restore the snapshot and replay the log, and check and record the results.
+
+    Returns:
+        The replica, and the files of its results and its vote, which the caller must close.
+    """
+    me, machines = Voter(setup.identity.node, setup.identity.incarnation), setup.machines_for(part)
+    observer, recorder = None, None
+    if setup.recording is not None and part is not Part.WITNESS:
+        latest = recovered.snapshot and recovered.snapshot[0]
+        log_unfinished(me.node, recovered.held, setup.recording.record, latest)
+        if setup.recording.observed_machines:
+            observer = ReplayObserver(setup.recording, machines, recovered)
+        recorder = ResultsRecorder(
+            setup.recording, machines, me, setup.configurations, recovered, log
+        )
+    vote_file = VoteFile(setup.directory, setup.identity, log) if setup.directory else None
+    progress = StartupProgress(recovered, log)
+
+    def on_replayed(executor: Executor, value: Value, applied: Applied) -> None:
+        progress.on_replayed(executor.applied_through)
+        if observer is not None:
+            observer.on_replayed(executor, value, applied)
+
+    replica = Replica(
+        me,
+        setup.configurations,
+        recovered,
+        machines,
+        setup.rng,
+        codec.unpack_batch,
+        now,
+        limits=setup.limits,
+        timing=setup.timing,
+        roles=frozenset({Role.ACCEPTOR}) if part is Part.WITNESS else ALL_ROLES,
+        on_results=None if recorder is None else recorder.on_results,
+        on_replayed=on_replayed,
+        confirmation=make_confirmation_setup(machines, vote_file),
+    )
+    replica.snapshots.replay_budget.add_replay(progress.replay_s)
+    if observer is not None:
+        observer.finish(replica.executor, setup.configurations)
+    return replica, recorder, vote_file
