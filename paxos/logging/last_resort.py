@@ -7,8 +7,10 @@ go, so repeats are limited.
 from __future__ import annotations
 
 import logging
-import re
 from time import monotonic
+
+from structlog import DropEvent
+from structlog.typing import EventDict
 
 ROUTINE_CODES = frozenset(
     {
@@ -23,24 +25,25 @@ REPEATS_MAX = 5
 INTERVAL_S = 60.0
 """At most ``REPEATS_MAX`` warnings with one code appear in this interval."""
 
-_CODE_PATTERN = re.compile(r" code=(\w+)$", re.MULTILINE)
-
-_SHORT_CALL_PATTERN = re.compile(r" (for_s=0|more=).* code=slow_(command|query)$")
-"""A call of under a second, or a count of repeats. A starting program's imports cause those."""
+SLOW_CALL_CODES = frozenset({"slow_command", "slow_query"})
+"""Hidden if under a second, or a count of repeats. A starting program's imports cause those."""
 
 _counts: dict[str, tuple[float, int]] = {}  # by code, the start of the interval and the count
 
 
-def should_emit(record: logging.LogRecord) -> bool:
-    """Return whether to pass on a record. With a log handler, every record is."""
-    if record.levelno >= logging.ERROR or logging.getLogger(record.name).hasHandlers():
+def limit_warnings(logger: logging.Logger, method: str, event: EventDict) -> EventDict:
+    """Drop a hidden warning, as a structlog processor. With a log handler, none is hidden."""
+    if method != "warning" or logger.hasHandlers() or _should_emit(event):
+        return event
+    raise DropEvent
+
+
+def _should_emit(event: EventDict) -> bool:
+    code, now = event["code"], monotonic()
+    if code == "waiting":  # it limits its own repeats
         return True
-    match = _CODE_PATTERN.search(str(record.msg))
-    if match is None or match[1] == "waiting":  # these limit their own repeats
-        return True
-    if _SHORT_CALL_PATTERN.search(match.string):
+    if code in SLOW_CALL_CODES and event.get("for_s", 0) < 1:
         return False
-    code, now = match[1], monotonic()
     start, count = _counts.get(code, (now, 0))
     if now - start >= INTERVAL_S:
         start, count = now, 0

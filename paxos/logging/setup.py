@@ -22,7 +22,7 @@ import structlog
 
 from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
-from paxos.logging.last_resort import should_emit
+from paxos.logging.last_resort import limit_warnings
 
 LogFormat = Literal["console", "json"]
 
@@ -160,10 +160,9 @@ def logger(**fields: object) -> NodeLog:
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
     # Not at import, because ``dictConfig`` disables every logger that exists when it is called.
     destination = logging.getLogger(_LOGGER_NAME)
-    destination.addFilter(should_emit)
     stdlib_logger = structlog.wrap_logger(
         destination,
-        processors=[structlog.stdlib.filter_by_level, _render_text],
+        processors=[structlog.stdlib.filter_by_level, limit_warnings, _render_text],
         wrapper_class=structlog.stdlib.BoundLogger,
     )
     return NodeLog(stdlib_logger.bind(**fields), recorder.get())
