@@ -26,7 +26,7 @@ from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
-from paxos.net.urls import address
+from paxos.net.urls import address, urls_from_environment
 from paxos.security.options import TlsOptions, read_options
 from paxos.support.development_defaults import default_urls
 from paxos.support.event_loops import asyncio_compatible
@@ -145,8 +145,7 @@ def target_from_environment(cluster: str) -> tuple[Target, str]:
         ConfigurationInvalid: The variables name no cluster, or contradict each other.
     """
     cluster = cluster or os.environ.get("PAXOS_CLUSTER", "").strip()
-    listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
-    urls = listed.replace(",", " ").split()
+    urls = urls_from_environment()
     if default_urls() and (len(set(map(address, urls))) > 1 or os.environ.get("PAXOS_CONFIG")):
         # Not an exception, because released programs may mean that cluster.
         logging.getLogger("paxos").error(

@@ -308,11 +308,10 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
     from paxos.formation.settings import resolve_data_path
-    from paxos.net.urls import address
+    from paxos.net.urls import address, urls_from_environment
     from paxos.support.development_defaults import default_urls
 
-    url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
-    urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))
+    urls = tuple(dict.fromkeys(urls_from_environment()))
     for url in urls:
         try:
             _check_url(url)

@@ -5,6 +5,7 @@ Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different ad
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
@@ -12,6 +13,12 @@ from urllib.parse import urlsplit
 
 _POD_URL = re.compile(r"(\w+)://(?P<pod>[\w-]+-\d+)\.([\w-]+):(\d+)")
 """The URL of a StatefulSet's pod within its namespace: scheme, pod, Service and port."""
+
+
+def urls_from_environment() -> list[str]:
+    """Return the URLs in ``PAXOS_PEERS`` and then ``PAXOS_URL``, with any duplicates."""
+    listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
+    return listed.replace(",", " ").split()
 
 
 def normalize_url(url: str) -> str:
