@@ -82,14 +82,18 @@ def test_followers_neither_list_nor_upload():
 
 
 @pytest.mark.slow
-def test_one_write_a_second_costs_a_third_of_a_listing_by_every_node():
+def test_requests_for_one_write_a_second_stay_within_the_monthly_budget():
+    # The prices of S3 Standard. The budget is a third of the cost if every node listed the bucket.
+    dollars_per_million = {"PUT": 5.0, "LIST": 5.0, "GET": 0.4}
+    dollars_per_month_max, month_s = 8.35, 30 * 86_400
     cluster, seconds = started(), 3600
     cluster.store.requests.clear()
     cluster.run(seconds, WRITE)
     requests = cluster.store.requests
-    cost = requests["PUT"] + requests["LIST"] + requests["GET"] * 0.08
-    assert cost / seconds <= (302_000 + 867_000) / (7 * 86_400) / 3
-    assert len(cluster.store.objects) < 400 and requests["GET"] < requests["PUT"]
+    dollars = sum(requests[kind] * price / 1e6 for kind, price in dollars_per_million.items())
+    assert dollars * month_s / seconds <= dollars_per_month_max
+    assert len(cluster.store.objects) < 400  # far fewer than uploads, because files are merged
+    assert requests["GET"] < requests["PUT"]
     assert_healthy(cluster)
 
 
