@@ -82,8 +82,9 @@ class Channel(Protocol):
         """Close the channel without blocking. Idempotent.
 
         The remote side receives the frames that were already sent, then ``ChannelClosed``. The last
-        frames in the send buffer may be lost, but no frame is delivered in part. Closing does not
-        wake the local poller.
+        frames in the send buffer may be lost, but no frame is delivered in part. A caller whose
+        last frame matters therefore waits until ``unsent_bytes`` is 0. Closing does not wake the
+        local poller.
         """
 
 
@@ -147,6 +148,8 @@ class Transport(Protocol):
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """Open a channel to ``url``. Any background tasks run in ``nursery``.
 
+        ``doorbell`` is the poller that the channel wakes.
+
         Raises:
             TransportError: The URL is invalid or unreachable.
         """
@@ -159,7 +162,7 @@ class Transport(Protocol):
         The context yields the URL with the port that was actually bound; port 0 selects a free one.
         ``doorbell`` is the poller. ``accept`` may be called from inside ``doorbell.wait`` or from
         another task. The transport does not wake the poller for a new channel, so call
-        ``doorbell.ring(channel)`` if ``wait`` should return that channel.
+        ``doorbell.wake(channel)`` if ``wait`` should return that channel.
 
         Raises:
             TransportError: The address is invalid or in use.

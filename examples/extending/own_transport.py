@@ -5,14 +5,13 @@ It uses TCP. For another kind of stream, change ``connect`` and ``listen``.
 
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
 import trio
 
 import paxos
 import transports
-from paxos import cluster
 from paxos.net.poller import Poller
 from paxos.testing.processes import free_base_port
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid, TransportError
@@ -136,14 +135,23 @@ def host_and_port(url: str) -> tuple[str, int]:
 
 async def main(directory: str) -> None:
     transports.register(StreamTransport, "stream")
-    machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    file = cluster.bootstrap_cluster(
-        directory, replicas=3, machines=machines, transport="stream", base_port=free_base_port(3)
-    )
-    async with AsyncExitStack() as stack:
-        nodes = [await stack.enter_async_context(paxos.open_node(file, n)) for n in (1, 2, 3)]
-        await nodes[0].client.config.put("greeting", "hello")
-        print((await nodes[2].client.config.get("greeting")).value)
+    port = free_base_port(3)
+    peers = [f"stream://127.0.0.1:{port + index}" for index in range(3)]
+    opened, nodes = trio.open_memory_channel[paxos.Node](3)
+
+    async def run_node(index: int) -> None:
+        data = f"{directory}/{index}"
+        async with paxos.open_node(data=data, url=peers[index], peers=peers) as node:
+            await opened.send(node)
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        for index in range(3):  # concurrently, because a new cluster waits for all of its peers
+            nursery.start_soon(run_node, index)
+        first, _, last = [await nodes.receive() for _ in peers]
+        await first.client.config.put("greeting", "hello")
+        print((await last.client.config.get("greeting")).value)
+        nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":

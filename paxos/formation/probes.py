@@ -21,6 +21,7 @@ from paxos.formation.messages import (
 )
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota, parse_host
+from paxos.net.lingering import LingeringChannels
 from paxos.net.poller import Poller
 from paxos.runtime.network.admission import PENDING_HANDSHAKES_MAX
 from paxos.runtime.network.connections import HANDSHAKE_TIMEOUT_S
@@ -105,11 +106,12 @@ async def listen(
     """
     deadlines: dict[Channel, float] = {}
     quota: ConnectionQuota[Channel] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
+    lingering = LingeringChannels()
 
     def close(channel: Channel) -> None:
         del deadlines[channel]
         quota.release(channel)
-        channel.close()
+        lingering.close_when_sent(channel)
 
     def accept(channel: Channel) -> None:
         deadlines[channel] = trio.current_time() + HANDSHAKE_TIMEOUT_S
@@ -133,9 +135,11 @@ async def listen(
                     credentials.is_waiting = True
                 task_status.started()
                 while True:
-                    for channel in await poller.wait(min(deadlines.values(), default=float("inf"))):
+                    wake_at = min([lingering.next_poll(), *deadlines.values()])
+                    for channel in await poller.wait(wake_at):
                         if channel in deadlines:
                             respond(channel)
+                    lingering.poll()
                     now = trio.current_time()
                     for channel in [each for each, due in deadlines.items() if due <= now]:
                         close(channel)
@@ -144,6 +148,7 @@ async def listen(
                 credentials.is_waiting = False
             for channel in list(deadlines):
                 close(channel)
+            lingering.close_all()
 
 
 def _respond(frame: bytes, get_response: Callable[[Probe], ProbeResponse], reason: str) -> bytes:

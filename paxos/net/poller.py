@@ -1,7 +1,7 @@
 """The poller: lets one task wait for all channels of a node.
 
-Sockets are registered in one selector. Other channels, tasks and threads call ``ring`` to wake the
-waiting task. Invariant: a wake-up is never lost. Whether ``ring`` is called before or during
+Sockets are registered in one selector. Other channels, tasks and threads call ``wake`` to wake the
+waiting task. Invariant: a wake-up is never lost. Whether ``wake`` is called before or during
 ``wait``, the task wakes and the channel is returned.
 
 Each socket is registered once, and each event loop iteration waits once for all of them. This is
@@ -131,7 +131,7 @@ class Poller:
             self._wakeup_pending = True
         else:
             self._woken_channels[channel] = None
-        # The order matters across threads: `ring` records the wake-up and then reads
+        # The order matters across threads: `wake` records the wake-up and then reads
         # `_is_sleeping`, while `wait` sets `_is_sleeping` and then reads the wake-ups. At least one
         # sees the other.
         if self._is_sleeping:
@@ -214,7 +214,7 @@ class Poller:
             self._is_sleeping, self._yielded_at = False, self.now()
             self._poll_selector(ready)
         self._wakeup_pending = False
-        # Another thread may call `ring`, so iterate over a copy and delete entries one by one.
+        # Another thread may call `wake`, so iterate over a copy and delete entries one by one.
         for channel in list(self._woken_channels):
             del self._woken_channels[channel]
             ready[channel] = None

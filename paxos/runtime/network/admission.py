@@ -305,8 +305,8 @@ class HandshakeHandler:
         get_succession: Returns the handshake item for clients; see ``paxos.net.succession``.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
-        drop: Closes a connection for a reason.
-        fail: Like ``drop``, but also records the reason for the node's status.
+        drop: Closes a connection for a reason, once its last frame has been sent.
+        fail: Closes a connection at once, and records the reason for the node's status.
         emit: Queues a rollback event for the node.
         handle_probe: Returns the answer to a probe, or None if this node answers none.
         log: The node's logger.

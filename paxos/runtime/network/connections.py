@@ -32,6 +32,7 @@ from paxos.net import handshake
 from paxos.net.connection_quota import parse_host
 from paxos.net.fragments import BUFFERING_FRAGMENT_BYTES, FRAGMENT_BYTES, Fragmenter
 from paxos.net.handshake import Hello, Welcome
+from paxos.net.lingering import LingeringChannels
 from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
 from paxos.net.shared_settings import PYTHON_VERSION_KEY
@@ -337,6 +338,11 @@ class ConnectionManager:
         """The connection of each client; a subset of ``_connections``."""
         self._receiving: dict[Channel, Connection] = {}
         """The connections on which a read has ended inside a frame, for ``take_receiving``."""
+        self._lingering = LingeringChannels()
+        """Dropped channels that have yet to send a refusal or the answer to a probe."""
+        self._has_lingering = trio.Event()
+        self._transport_scope = trio.CancelScope()
+        """Surrounds the transport's tasks. It is shielded while a channel lingers."""
         self._last_client_id = 0
         self._now = 0.0
         """When the current event loop iteration started."""
@@ -374,7 +380,7 @@ class ConnectionManager:
             has_distant_peers=has_distant_peers,
             admit_client=self._admit_client,
             admit_peer=self._admit_peer,
-            drop=self._drop_connection,
+            drop=partial(self._drop_connection, should_linger=True),
             fail=self._fail,
             emit=lambda event: self.events.append(event),
             get_succession=get_succession,
@@ -398,17 +404,20 @@ class ConnectionManager:
         """
         transport = self._transport_for(listen_url)
         try:
-            async with (
-                transport.listen(listen_url, self._poller, self.accept) as bound,
-                trio.open_nursery() as nursery,
-            ):
-                self._nursery = nursery
-                self._dial_members()
-                nursery.start_soon(self._check_timeouts)
-                task_status.started(bound)
+            with self._transport_scope:
+                async with (
+                    transport.listen(listen_url, self._poller, self.accept) as bound,
+                    trio.open_nursery() as nursery,
+                ):
+                    self._nursery = nursery
+                    self._dial_members()
+                    nursery.start_soon(self._check_timeouts)
+                    nursery.start_soon(self._poll_lingering)
+                    task_status.started(bound)
         finally:
             for connection in list(self._connections.values()):
                 self._drop_connection(connection, "this node is stopping")
+            self._lingering.close_all()
 
     async def listen(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -808,10 +817,31 @@ class ConnectionManager:
             )
         self._drop_connection(connection, reason)
 
-    def _drop_connection(self, connection: Connection, reason: str) -> None:
+    def _close_when_sent(self, channel: Channel) -> None:
+        self._lingering.close_when_sent(channel)
+        if self._lingering:
+            # A node that reports its own rollback stops at once, which would cancel the send.
+            self._transport_scope.shield = True
+            self._has_lingering.set()
+
+    async def _poll_lingering(self) -> None:
+        while True:
+            await self._has_lingering.wait()
+            while self._lingering:
+                await trio.sleep_until(self._lingering.next_poll())
+                self._lingering.poll()
+            self._has_lingering = trio.Event()
+            self._transport_scope.shield = False
+
+    def _drop_connection(
+        self, connection: Connection, reason: str, *, should_linger: bool = False
+    ) -> None:
         if self._connections.pop(connection.channel, None) is None:
             return
-        connection.channel.close()
+        if should_linger:
+            self._close_when_sent(connection.channel)
+        else:
+            connection.channel.close()
         self._limits.release(connection)
         origin = connection.origin
         if isinstance(origin, Voter):
