@@ -1,44 +1,29 @@
 """Single-decree Paxos: three proposers with different values, and three acceptors (one down)."""
 
-from collections.abc import Iterator
+from paxos.core.messages import Accept
+from paxos.roles import Acceptor, Learner, Persist, Proposer, Send
 
-from paxos.core.config import Configuration, Configurations
-from paxos.core.consensus.acceptor import Acceptor
-from paxos.core.consensus.ballot import BALLOT_ZERO
-from paxos.core.consensus.learner import Learner
-from paxos.core.consensus.proposer import Proposer
-from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.records import Recovered
-from paxos.core.effects import Persist, Send
-from paxos.core.ids import Instant, Voter
-from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
-from paxos.core.messages import Accept, Accepted, Nack, PeerMessage, Prepare, Promise
-
-VOTERS = [Voter(node, incarnation=1) for node in (1, 2, 3)]
-MAJORITY = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=1)
-NOW = Instant(monotonic=1.0, wall=1)
-acceptors = {voter: Acceptor(Recovered(), promise_bytes_max=1000) for voter in VOTERS[:2]}
+acceptors = {1: Acceptor(records=[]), 2: Acceptor(records=[])}  # acceptor 3 is down
 names: dict[str, str] = {}  # display name of each proposed value
 
 
-def ask(question: PeerMessage) -> Iterator[tuple[Voter, PeerMessage]]:
-    """Send a request to each live acceptor, and yield the responses that follow its disk write."""
-    show(" ", question)
-    for voter, acceptor in acceptors.items():
-        if isinstance(question, Prepare):
-            (effect,) = acceptor.handle_prepare(question, 0, BALLOT_ZERO, clock=1)
-        else:
-            assert isinstance(question, Accept)
-            (effect,) = acceptor.handle_accept(question, 0, BALLOT_ZERO) or []
-        show(f"    acceptor {voter.node}:", effect)
-        yield voter, message_of(effect)
+def ask(node: int, role: Proposer | Learner, effects: list[Send | Persist]) -> list[Send | Persist]:
+    """Send a node's request to each live acceptor, and pass the responses to one of its roles."""
+    request = first_send(effects[0]).message
+    if isinstance(request, Accept):
+        names[str(request.value)] = request.value.commands.decode()
+    show(" ", request)
+    results = []
+    for sender, acceptor in acceptors.items():
+        (effect,) = acceptor.handle(sender=node, message=request)
+        show(f"    acceptor {sender}:", effect)
+        results += role.handle(sender=sender, message=first_send(effect).message)
+    return results
 
 
-def message_of(effect: object) -> PeerMessage:
-    """Return the first message that an effect sends, at once or after its disk write."""
-    send = effect.then[0] if isinstance(effect, Persist) else effect
-    assert isinstance(send, Send)
-    return send.message
+def first_send(effect: Send | Persist) -> Send:
+    """Return what an effect sends first, at once or after its disk write."""
+    return effect.then[0] if isinstance(effect, Persist) else effect
 
 
 def show(who: str, what: object) -> None:
@@ -50,21 +35,11 @@ def show(who: str, what: object) -> None:
 
 for node, wish in (2, "red"), (1, "green"), (3, "blue"):
     print(f"proposer {node} wants {wish}")
-    proposer = Proposer(VOTERS[node - 1], MAJORITY, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
-    highest = BALLOT_ZERO  # highest ballot that this proposer has seen
-    while not proposer.start_leading(decided_through=0):  # phase 1
-        (issued,) = proposer.campaign(highest, 0, {}, NOW)
-        for voter, answer in ask(message_of(issued)):
-            if isinstance(answer, Nack):
-                highest = answer.promised
-            elif isinstance(answer, Promise):
-                proposer.handle_promise(voter, answer, 0, NOW)
-    proposer.submit(1, wish.encode())  # phase 2: its value, unless a promise reported another
-    (accept,) = proposer.propose(0, 0, NOW)
-    names[str(accept.value)] = accept.value.commands.decode()
-    learner = Learner(MAJORITY)
-    learner.count_at(proposer.ballot)
-    learner.open(accept.slot, accept.value)
-    for voter, answer in ask(accept):
-        if isinstance(answer, Accepted) and learner.handle_accepted(voter, answer):
-            print("  chosen:", accept.value.commands.decode())
+    learner = Learner(node=node, acceptors=(1, 2, 3), records=[])
+    proposer = Proposer(learner=learner, records=[])
+    accepts: list[Send | Persist] = []
+    while not proposer.is_leader:  # phase 1
+        accepts = ask(node, proposer, proposer.campaign())
+    # Phase 2: its own value, unless a promise reported another.
+    ask(node, learner, accepts or proposer.propose(value=wish.encode()))
+    print("  chosen:", learner.read()[1].decode())

@@ -59,7 +59,7 @@ OTHER_SUBJECTS = {
     "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
     "tests/mutation": ("tests/mutants",),
     "tests/operations": (*DURABILITY, "paxos/cli/data"),
-    "tests/paper": ("paxos/core/consensus",),
+    "tests/paper": ("paxos/core/consensus", "paxos/roles.py"),
     "tests/policy": ("paxos/formation/variables.py", "paxos/cli/cluster/policy.py"),
     "tests/replay": ("paxos/core/serving", "statemachines/typed"),
     "tests/runtime": ("paxos/core", "paxos/net", "paxos/runtime"),  # most tests run whole nodes

@@ -129,7 +129,11 @@ def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
 
 
 def read_stream(pieces: Callable[[], Iterable[bytes]]) -> Snapshot:
-    """Like ``read``, for a function that yields the encoded snapshot from its start."""
+    """Open an encoded snapshot lazily. Each call of ``pieces`` must yield it from its start.
+
+    Raises:
+        SnapshotInvalid: The header is invalid. A later corruption raises when it is read.
+    """
 
     def parts() -> Iterator[SnapshotPart]:
         reader = _Reader(pieces())

@@ -112,7 +112,8 @@ async def open_node(
         builtins: Also run the configuration store and the task queue, which ``client.config``,
             locks and tasks need. An existing cluster adds them once every member has them. Like any
             state machine, they cannot be removed afterwards.
-        storage: Overrides the storage in the cluster file. It is closed on exit.
+        storage: Overrides the storage in the cluster file, and is refused with a peer list. It is
+            closed on exit.
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
         wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.

@@ -109,7 +109,7 @@ def test_manual_and_examples_use_only_supported_names():
         # Only a class or a call, because other dotted words may be file or host names.
         dotted = rf"(?<![\w./-])(?:{package}|typed)(?:\.[a-z_]+)*\.(?:[A-Z]\w+|\w+(?=\())"
         used |= {re.sub("^typed", "paxos.typed", name) for name in re.findall(dotted, text)}
-    assert {"paxos.open_node", "paxos.core.consensus.learner.Learner"} <= used
+    assert {"paxos.open_node", "paxos.roles.Learner"} <= used
     # A name may be imported from another public module than the one in the reference.
     supported = {(e.name, id(getattr(e.owner, e.name))) for e in entries() if e.section}
     unsupported = [

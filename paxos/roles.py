@@ -1,0 +1,340 @@
+"""The three Paxos roles, for programs that build their own replicated log.
+
+The roles do no I/O and have no clock. Their methods return ``Send`` and ``Persist`` effects, which
+the program performs. Each role wraps the class in ``paxos.core.consensus`` that a replica runs,
+without the replica's batching, timestamps, compaction and membership changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import cast
+
+from paxos.codec import INTEGER_MAX, decode_peer, decode_record, encode, encode_record
+from paxos.core.config import FEATURE_BASELINE, Configuration, Configurations
+from paxos.core.consensus.acceptor import Acceptor as CoreAcceptor
+from paxos.core.consensus.acceptor import encoded_size
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.learner import Learner as CoreLearner
+from paxos.core.consensus.proposer import Phase
+from paxos.core.consensus.proposer import Proposer as CoreProposer
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import DecidedRecord, Record, replay
+from paxos.core.consensus.value import Value
+from paxos.core.effects import Effect, Persist, Send
+from paxos.core.errors import PaxosError
+from paxos.core.ids import Instant, Slot, Voter
+from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
+from paxos.core.messages import (
+    Accept,
+    Accepted,
+    CatchUp,
+    Decided,
+    Nack,
+    PeerMessage,
+    Prepare,
+    Promise,
+)
+
+__all__ = [
+    "Acceptor",
+    "Learner",
+    "NotLeader",
+    "PeerMessage",
+    "Persist",
+    "Proposer",
+    "Record",
+    "Send",
+    "decode_peer",
+    "decode_record",
+    "encode",
+    "encode_record",
+]
+
+_NO_TIME = Instant(monotonic=0.0, wall=0)
+
+_NO_WATERMARK = 0
+"""An Accept announces no decisions, so agreement never depends on what an acceptor has learned."""
+
+
+class NotLeader(PaxosError):
+    """``Proposer.propose`` was called on a node that does not lead. Nothing was proposed."""
+
+
+class Acceptor:
+    """Votes on proposals. A value is chosen once a majority has accepted it at one ballot.
+
+    Args:
+        records: All records that this node has persisted, in order. Empty at the first start.
+    """
+
+    def __init__(self, *, records: Sequence[Record]) -> None:
+        _check_records(records)
+        votes = replay(each for each in records if not isinstance(each, DecidedRecord))
+        self._core = CoreAcceptor(votes, DEFAULT_LIMITS.promise_bytes_max)
+
+    def handle(self, *, sender: int, message: PeerMessage) -> list[Send | Persist]:
+        """Vote on a ``Prepare`` or ``Accept`` from the node ``sender``. Ignore other messages."""
+        _check_message(sender, message)
+        match message:
+            case Prepare(ballot) if ballot.node == sender:
+                return _narrow(self._core.handle_prepare(message, 0, BALLOT_ZERO, clock=0))
+            case Accept(ballot) if ballot.node == sender:
+                return _narrow(self._core.handle_accept(message, 0, BALLOT_ZERO) or [])
+        return []
+
+
+class Learner:
+    """Holds the decided log.
+
+    It counts the votes for the proposals of its own node, and tells the other learners what was
+    decided.
+
+    Args:
+        node: This node's ID, from 1.
+        acceptors: The IDs of the nodes that vote. They must be the same on every node, and must
+            never change.
+        records: All records that this node has persisted, in order. Empty at the first start.
+        learners: The IDs of all nodes that have a learner. Defaults to ``acceptors``.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: int,
+        acceptors: Collection[int],
+        records: Sequence[Record],
+        learners: Collection[int] | None = None,
+    ) -> None:
+        _check_records(records)
+        self._me = _voter(node)
+        self._acceptors = sorted(set(map(_voter, acceptors)))
+        everyone = self._acceptors if learners is None else map(_voter, learners)
+        self._peers = sorted({each.node for each in everyone} - {node})
+        # A fixed feature level keeps the format of values. The alpha window is unlimited, because
+        # only a membership change needs one.
+        members = Configuration(1, Quorums.majority(self._acceptors), feature=FEATURE_BASELINE)
+        self._configurations = Configurations(members, alpha=INTEGER_MAX)
+        self._core = CoreLearner(self._configurations)
+        self._values: dict[Slot, Value] = {}
+        self._has_proposer = False
+        self._learn((each.slot, each.value) for each in records if isinstance(each, DecidedRecord))
+
+    @property
+    def decided_through(self) -> int:
+        """The slot up to which this learner knows every decision. The first slot is 1."""
+        return self._core.decided_through
+
+    def read(self, *, after: int = 0) -> dict[int, bytes]:
+        """Return the values above the slot ``after`` and up to ``decided_through``, in slot order.
+
+        The result omits no-ops, with which a new leader fills gaps. Other learners may know more.
+        """
+        slots = range(max(after, 0) + 1, self.decided_through + 1)
+        return {slot: value.commands for slot in slots if not (value := self._values[slot]).is_noop}
+
+    def catch_up(self) -> list[Send | Persist]:
+        """Ask the other learners for the decisions that this one missed. Call it periodically."""
+        return [Send(peer, CatchUp(self.decided_through)) for peer in self._peers]
+
+    def handle(self, *, sender: int, message: PeerMessage) -> list[Send | Persist]:
+        """Handle an ``Accepted`` vote, or a message of another learner. Ignore other messages."""
+        _check_message(sender, message)
+        effects: list[Send | Persist] = []
+        match message:
+            case Accepted(slot=slot):
+                if value := self._core.handle_accepted(_voter(sender), message):
+                    effects = self._learn([(slot, value)])
+                    decided = Decided(slot, (value,), self.decided_through)
+                    effects += [Send(peer, decided) for peer in self._peers]
+            case Decided(first, values, sender_through):
+                before = self.decided_through
+                effects = self._learn(enumerate(values, first))
+                if before < self.decided_through < sender_through:
+                    effects.append(Send(sender, CatchUp(self.decided_through)))
+            case CatchUp(after) if after < self.decided_through:
+                effects = [Send(sender, self._decisions_after(after))]
+        return effects
+
+    def _learn(self, decisions: Iterable[tuple[Slot, Value]]) -> list[Send | Persist]:
+        records = []
+        for slot, value in decisions:
+            if not self._core.is_decided(slot):
+                self._core.decide(slot, value)
+                self._values[slot] = value
+                records.append(DecidedRecord(slot, value))
+        return [Persist(tuple(records), ())] if records else []
+
+    def _decisions_after(self, after: Slot) -> Decided:
+        """Return as many decisions as fit in one message."""
+        values: list[Value] = []
+        size = 0
+        for slot in range(after + 1, self.decided_through + 1):
+            size += encoded_size(self._values[slot])
+            if values and size > DEFAULT_LIMITS.promise_bytes_max:
+                break
+            values.append(self._values[slot])
+        return Decided(after + 1, tuple(values), self.decided_through)
+
+
+class Proposer:
+    """Wins a ballot in phase 1, and then proposes one value for each slot in phase 2.
+
+    Args:
+        learner: The learner of the same node. It provides the node IDs, and counts the votes.
+        records: All records that this node has persisted, in order. Empty at the first start.
+    """
+
+    def __init__(self, *, learner: Learner, records: Sequence[Record]) -> None:
+        _check_records(records)
+        if learner._has_proposer:
+            raise ValueError(
+                f"the learner of node {learner._me.node} already has a proposer, and two could"
+                " issue the same ballot: to restart a node, create all of its roles again"
+            )
+        learner._has_proposer = True
+        self._learner = learner
+        recovered = replay(records)
+        self._highest_ballot = recovered.promised
+        self._core = CoreProposer(
+            learner._me, learner._configurations, recovered.issued, DEFAULT_LIMITS, DEFAULT_TIMING
+        )
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node has won its ballot, and has seen no higher one.
+
+        A replaced leader may not know that yet, so this is neither a lock nor a lease.
+        """
+        return self._core.leading
+
+    @property
+    def is_campaigning(self) -> bool:
+        """Whether this node is waiting for the promises of a majority."""
+        return self._core.phase is Phase.PREPARING
+
+    def campaign(self) -> list[Send | Persist]:
+        """Start phase 1 with a ballot above all that this node has seen, and abandon its last one.
+
+        The node leads once ``handle`` has received the promises of a majority. If it sees a higher
+        ballot first, the campaign ends, and ``is_campaigning`` and ``is_leader`` are both false.
+        """
+        through = self._learner.decided_through
+        effects = self._core.campaign(self._highest_ballot, through, {}, _NO_TIME)
+        # A resent Prepare is in a ``Persist`` too, so it cannot overtake the ballot's record.
+        self._core.issuing = False
+        self._learner._core.count_at(self._core.ballot)
+        return _narrow(effects)
+
+    def propose(self, *, value: bytes) -> list[Send | Persist]:
+        """Propose ``value`` for the next free slot. Earlier slots need not be decided yet.
+
+        The value is decided when it appears in ``Learner.read``. If the ballot ends before that, a
+        later leader may or may not decide it.
+
+        Raises:
+            NotLeader: ``is_leader`` is false. The message says why.
+            ValueError: The value is empty, or larger than 2 MiB.
+        """
+        if not isinstance(value, bytes):
+            raise TypeError(f"a value must be bytes, not {type(value).__name__}: encode it first")
+        limit = DEFAULT_LIMITS.command_bytes_max
+        if not 0 < len(value) <= limit:
+            raise ValueError(f"a value must have 1 to {limit} bytes, not {len(value)}")
+        if not self.is_leader:
+            raise NotLeader(f"node {self._learner._me.node} cannot propose: {self._explain()}")
+        # The core's queue of submissions would delay values, and join them into batches.
+        self._core.batches.set_preamble(value, is_urgent=True)
+        return self._send_proposals()
+
+    def resend(self) -> list[Send | Persist]:
+        """Repeat every unanswered ``Prepare`` and ``Accept``, if any. Call it periodically."""
+        core, learner = self._core, self._learner
+        for slot in [slot for slot in core.in_flight if slot in learner._values]:
+            if not core.handle_decided(slot, learner._values[slot]):
+                core.stop()
+        through = _NO_WATERMARK if self.is_leader else learner.decided_through
+        return [
+            effect
+            for acceptor in learner._acceptors
+            for effect in _narrow(core.resend_to(acceptor, learner._core.votes, through))
+        ]
+
+    def handle(self, *, sender: int, message: PeerMessage) -> list[Send | Persist]:
+        """Count a ``Promise``, or step down if the message shows a higher ballot.
+
+        When the node becomes the leader, the effects propose again every value that an earlier
+        ballot may have chosen.
+        """
+        _check_message(sender, message)
+        match message:
+            case Promise() if self.is_campaigning:
+                through = self._learner.decided_through
+                self._core.handle_promise(_voter(sender), message, through, _NO_TIME)
+                if self._core.start_leading(through):
+                    return self._send_proposals()
+            case Nack(promised=ballot) | Prepare(ballot) | Accept(ballot):
+                self._observe(ballot)
+        return []
+
+    def _observe(self, ballot: Ballot) -> None:
+        self._highest_ballot = max(self._highest_ballot, ballot)
+        if self._core.is_preempted_by(ballot):
+            self._core.stop()
+
+    def _send_proposals(self) -> list[Send | Persist]:
+        learner = self._learner
+        accepts = self._core.propose(_NO_WATERMARK, 0, _NO_TIME)
+        for accept in accepts:
+            if not learner._core.is_decided(accept.slot):
+                learner._core.open(accept.slot, accept.value)
+        return [Send(each.node, accept) for accept in accepts for each in learner._acceptors]
+
+    def _explain(self) -> str:
+        """Return why this node does not lead, and what to do."""
+        ballot, highest = self._core.ballot, self._highest_ballot
+        if self.is_campaigning:
+            acceptors = self._learner._acceptors
+            count = sum(each in self._core.promised for each in acceptors)
+            return (
+                f"its ballot {ballot} has {count} of the {len(acceptors) // 2 + 1} promises that it"
+                " needs. Pass the responses to handle(), and call resend(), until is_leader is true"
+            )
+        if ballot == BALLOT_ZERO:
+            return "it has not campaigned since it started. Call campaign(), and wait for is_leader"
+        rival = f"node {highest.node}" if highest > ballot else "another node"
+        return f"{rival} has preempted its ballot {ballot}. Propose there, or call campaign() again"
+
+
+def _voter(node: object) -> Voter:
+    if not isinstance(node, int) or node < 1:
+        raise ValueError(f"a node ID must be an integer from 1, not {node!r}")
+    return Voter(node, incarnation=1)
+
+
+def _check_records(records: Sequence[Record]) -> None:
+    if not isinstance(records, Sequence):
+        # The first role would exhaust an iterator, and the others would start without their votes.
+        raise TypeError(
+            f"records must be a list, not {type(records).__name__}, because every role reads them"
+        )
+    for record in records:
+        if not isinstance(record, Record):
+            raise TypeError(
+                f"expected a record, not {type(record).__name__}: pass the items of"
+                " Persist.records, and decode stored ones with decode_record()"
+            )
+
+
+def _check_message(sender: int, message: PeerMessage) -> None:
+    _voter(sender)
+    if not isinstance(message, PeerMessage):
+        raise TypeError(
+            f"expected a message, not {type(message).__name__}: pass Send.message, and decode"
+            " received bytes with decode_peer()"
+        )
+
+
+def _narrow(effects: list[Effect]) -> list[Send | Persist]:
+    """Declare that the core's roles return only these two effects."""
+    return cast("list[Send | Persist]", effects)
