@@ -30,8 +30,6 @@ from paxos.support.exception_groups import unwrap_groups
 SEGMENT_BYTES = 256 * 1024
 """A node notices a full disk only when it needs a new segment, so segments are small here."""
 
-READ_CHUNK_BYTES = 4096
-
 
 @click.command()
 @click.option("--config", "config_file", type=click.Path(path_type=Path), required=True)

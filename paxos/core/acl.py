@@ -299,7 +299,7 @@ class AccessControlList:
         added = {grant: after - (grant in self.grants) for grant, after in exists.items()}
         if len(self.grants) + sum(added.values()) > GRANTS_MAX:
             raise CommandFailed(f"too many grants: the limit is {GRANTS_MAX}")
-        if not self._admin_count + sum(n for g, n in added.items() if _is_admin_grant(g)):
+        if not self._admin_count + sum(n for g, n in added.items() if is_admin_grant(g)):
             raise CommandFailed(
                 "somebody must be able to change rights: grant another name to administer first"
             )
@@ -392,7 +392,7 @@ class AccessControlList:
         who, right, _, path = grant
         self.grants[grant] = None
         self._grant_index.setdefault(grant[:3], {})[path] = grant
-        self._admin_count += _is_admin_grant(grant)
+        self._admin_count += is_admin_grant(grant)
         if right == MEMBER:
             insort(self._groups.setdefault(who, []), GROUP + path)
         elif right == BEARER:
@@ -405,7 +405,7 @@ class AccessControlList:
         who, right, _, path = grant
         del self.grants[grant], self._grant_index[grant[:3]][path]
         _drop_if_empty(self._grant_index, grant[:3])
-        self._admin_count -= _is_admin_grant(grant)
+        self._admin_count -= is_admin_grant(grant)
         if right == MEMBER:
             self._groups[who].remove(GROUP + path)
             _drop_if_empty(self._groups, who)
@@ -426,7 +426,8 @@ def _drop_if_empty(table: dict[Any, Any], key: object) -> None:
         del table[key]
 
 
-def _is_admin_grant(grant: Grant) -> bool:
+def is_admin_grant(grant: Grant) -> bool:
+    """Return whether a grant makes a named client an administrator."""
     return grant.right == ADMINISTER and is_name(grant.who)
 
 

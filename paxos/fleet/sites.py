@@ -386,7 +386,7 @@ def site_to_json(site: Site) -> dict[str, Any]:
         "health": site.health,
         "detail": site.detail,
         "drifts": [
-            {"name": each.name, "wanted": _to_json_value(each.wanted), "runs": each.runs}
+            {"name": each.name, "wanted": to_json_value(each.wanted), "runs": each.runs}
             for each in site.drifts
         ],
         "runs": dict(site.runs),
@@ -396,5 +396,6 @@ def site_to_json(site: Site) -> dict[str, Any]:
     }
 
 
-def _to_json_value(value: Any) -> Any:
+def to_json_value(value: Any) -> Any:
+    """Replace a binary value with its size."""
     return f"({len(value)} bytes)" if isinstance(value, bytes) else value

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from paxos.core.ids import NodeId
-
-if TYPE_CHECKING:
-    pass
-
 
 MEMBERSHIP_UPDATE_ID = 0
 """The request number of an unsolicited ``StatusAnswer`` that announces a membership change.
@@ -36,3 +32,8 @@ def parse_members(document: bytes) -> dict[NodeId, str] | None:
         return {int(node): str(url) for node, url in members.items()}
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
+
+
+def format_nodes(nodes: Sequence[NodeId]) -> str:
+    """Return a text such as "node 1" or "nodes 1, 2", which is empty if there are none."""
+    return f"node{'s' * (len(nodes) > 1)} {', '.join(map(str, nodes))}" if nodes else ""

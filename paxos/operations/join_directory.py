@@ -116,15 +116,12 @@ def _build_cluster_file(
     return replace(file, path=path, joined=(*others, entry), tls=tls)
 
 
-def load_directory(
-    file: ClusterFile, directory: Path, node: NodeId | None = None
-) -> NewNode | None:
+def load_directory(file: ClusterFile, directory: Path) -> NewNode | None:
     """Return the node that already owns a directory, or None if it has no cluster file.
 
     Args:
         file: A cluster file of the expected cluster.
         directory: A directory that an interrupted command may have created.
-        node: The expected node ID. If None, the last node in the directory's cluster file.
 
     Raises:
         DirectoryTaken: The directory belongs to another cluster or node.
@@ -139,7 +136,7 @@ def load_directory(
             f"{path} belongs to cluster {existing.cluster}, not to {file.cluster}",
             "Choose an empty directory.",
         )
-    if not existing.joined or (node is not None and existing.joined[-1].id != node):
+    if not existing.joined:
         raise DirectoryTaken(
             f"{path} is not the cluster file of a joining node", "Choose an empty directory."
         )

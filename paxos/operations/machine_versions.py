@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
+
+from paxos.net.status import format_nodes
 
 ON_HOLD_MESSAGE = "new state machine versions are on hold until `paxos upgrade --release`"
 
@@ -34,25 +36,23 @@ class MachineVersions(NamedTuple):
 
     def __str__(self) -> str:
         if self.latest["version"] == 0:
-            deployed_nodes = _format_nodes(list(self.supported))
+            deployed_nodes = format_nodes(sorted(self.supported))
             return f"state machine {self.name}: not added yet; deployed on {deployed_nodes}"
         nodes: dict[tuple[int, int], list[int]] = {}
         for node, versions in self.supported.items():
             nodes.setdefault(versions, []).append(node)
         code = " and ".join(
-            f"{_format_version_range(*versions)} on {_format_nodes(ids)}"
+            f"{_format_version_range(*versions)} on {format_nodes(sorted(ids))}"
             for versions, ids in nodes.items()
         )
         version = self.latest["version"]
         state = "not used yet" if version is None else f"version {version} in force"
         rehearsed_nodes = (
-            f"; rehearsed on {_format_nodes(self.rehearsed_nodes)}" if self.rehearsed_nodes else ""
+            f"; rehearsed on {format_nodes(sorted(self.rehearsed_nodes))}"
+            if self.rehearsed_nodes
+            else ""
         )
         return f"state machine {self.name}: {state}; the code supports {code}{rehearsed_nodes}"
-
-
-def _format_nodes(ids: Sequence[int]) -> str:
-    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
 
 
 def _format_version_range(oldest: int, newest: int) -> str:

@@ -11,13 +11,12 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from paxos.core.acl import (
-    ADMINISTER,
     AUDIT_ENTRIES_MAX,
     PLAIN_RIGHTS,
     AccessControlList,
     AuditEntry,
     Grant,
-    is_name,
+    is_admin_grant,
 )
 from paxos.core.ids import Slot
 from paxos.core.serving.policy import ARCHIVE, CONFIRM, INHERITED, RETENTION, REVOKED, Policy
@@ -97,8 +96,8 @@ class CarryOver:
         if latest == earlier:
             return
         kept = {grant for grant in latest if _was_allowed(acl, grant)}
-        if not any(map(_is_administrator, kept)):
-            kept |= set(filter(_is_administrator, latest))
+        if not any(map(is_admin_grant, kept)):
+            kept |= set(filter(is_admin_grant, latest))
         if not earlier:
             self.notes.append("ACLs stay on, although they were off at the restored time")
         self._note("stays revoked", earlier - kept)
@@ -123,8 +122,8 @@ class CarryOver:
             grants |= {each for each in acl.grants if str(each) in changed}
             # The administrator of a new CA is in no audit log, and may have revoked all others.
             # Without it, nobody could change the ACL, and an empty ACL would allow everything.
-            if not any(map(_is_administrator, grants)):
-                grants |= set(filter(_is_administrator, acl.grants))
+            if not any(map(is_admin_grant, grants)):
+                grants |= set(filter(is_admin_grant, acl.grants))
         return grants
 
     def _note(self, verdict: str, grants: Iterable[Grant]) -> None:
@@ -145,7 +144,3 @@ def _was_allowed(acl: AccessControlList, grant: Grant) -> bool:
         return True
     need = RequiredPermission(grant.right, grant.path)
     return grant.right in PLAIN_RIGHTS and acl.why(grant.who, grant.machine, need) is not None
-
-
-def _is_administrator(grant: Grant) -> bool:
-    return grant.right == ADMINISTER and is_name(grant.who)

@@ -18,6 +18,7 @@ from copy import copy
 from itertools import accumulate, chain, islice
 from typing import Generic, Self, TypeVar
 
+Name = TypeVar("Name")
 Key = TypeVar("Key", str, bytes, int, tuple[int, int], tuple[int, str])
 
 _BLOCK_KEYS_MAX = 1024
@@ -221,3 +222,11 @@ def _add_to_sums(sums: list[int], index: int, change: int) -> None:
     while index < len(sums):
         sums[index] += change
         index += index & -index
+
+
+def remove_from_index(indexes: dict[Name, KeyIndex[Key]], name: Name, key: Key) -> None:
+    """Remove a key from one of several indexes, and drop that index if it is then empty."""
+    index = indexes[name]
+    index.remove(key)
+    if not index:
+        del indexes[name]

@@ -39,11 +39,6 @@ class WatchedPattern:
         self.matched_at = 0  # the first revision that matched, or 0
         self.queries: dict[bytes, None] = {}  # the watches that share this pattern
 
-    @property
-    def watch_count(self) -> int:
-        """The number of watches that share this pattern."""
-        return len(self.queries)
-
 
 class PendingWatch(NamedTuple):
     """A pending watch: its watched keys or prefixes, and the last revision it has seen."""

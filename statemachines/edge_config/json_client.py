@@ -373,10 +373,10 @@ def _translate_lease_errors() -> Iterator[None]:
         raise LeaseLost(str(error)) from error
 
 
-def _to_entry(key: str, item: KeyValue | None, revision: int, age: float | None = None) -> Entry:
+def _to_entry(key: str, item: KeyValue | None, revision: int) -> Entry:
     if item is None:
-        return Entry(key, None, 0, revision, age)
-    return Entry(key, plain(item.value, item.content_type), item.mod_revision, revision, age)
+        return Entry(key, None, 0, revision)
+    return Entry(key, plain(item.value, item.content_type), item.mod_revision, revision)
 
 
 def _to_change(event: Event) -> Change:

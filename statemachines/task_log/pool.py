@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TypeVar
 
-from statemachines.common.key_index import KeyIndex
+from statemachines.common.key_index import KeyIndex, remove_from_index
 from statemachines.task_log.format import ANY_NODE_KIND, SUSPECT_LOSSES, Backlog, Task, TaskSpec
 from statemachines.task_log.nodes import WorkerState, queue_key
 
@@ -56,12 +56,12 @@ class ReadyPool:
         """Remove a task that was added."""
         spec = task.spec
         selector = spec.node_kind, spec.labels
-        _remove_from_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
+        remove_from_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
         if not task.until:
             name, key = _queue_name(task), queue_key(task)
             queue = self._queues[name]
             was_head = queue.first() == key
-            _remove_from_index(self._queues, name, key)
+            remove_from_index(self._queues, name, key)
             if not queue:
                 self.new_queues.pop(name, None)
             if was_head:
@@ -77,7 +77,7 @@ class ReadyPool:
             if new is not None:
                 _add_to_index(heads, kind, new)
             if old is not None:
-                _remove_from_index(heads, kind, old)
+                remove_from_index(heads, kind, old)
         if not heads:
             del self._queue_heads[selector]
             self._selector_shapes[shape] -= 1
@@ -124,11 +124,3 @@ def _add_to_index(
     if name not in indexes:
         indexes[name] = KeyIndex()
     indexes[name].add(key)
-
-
-def _remove_from_index(
-    indexes: dict[_IndexName, KeyIndex[_SortKey]], name: _IndexName, key: _SortKey
-) -> None:
-    indexes[name].remove(key)
-    if not indexes[name]:
-        del indexes[name]

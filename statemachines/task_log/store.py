@@ -20,7 +20,7 @@ import weakref
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from statemachines.common.key_index import KeyIndex
+from statemachines.common.key_index import KeyIndex, remove_from_index
 from statemachines.common.quota import Quota
 from statemachines.task_log import format as fmt
 from statemachines.task_log.clock import next_timer_date, next_timer_time
@@ -199,7 +199,7 @@ class TaskStore:
             self._state_index[new.state].add(created)
         if old.node != new.node:
             if old.node:
-                _remove_from_index(self._node_index, old.node, created)
+                remove_from_index(self._node_index, old.node, created)
             if new.node:
                 _get_or_create_index(self._node_index, new.node).add(created)
         if old.state < fmt.DONE <= new.state:
@@ -226,9 +226,9 @@ class TaskStore:
         del self._tasks[created], self._create_revisions[task.spec.id]
         self._submission_order.remove(created)
         self._state_index[task.state].remove(created)
-        _remove_from_index(self._kind_index, task.spec.kind, created)
+        remove_from_index(self._kind_index, task.spec.kind, created)
         if task.node:
-            _remove_from_index(self._node_index, task.node, created)
+            remove_from_index(self._node_index, task.node, created)
 
     # --- indexes derived from a task's state ------------------------------------------------------
 
@@ -386,10 +386,3 @@ def _get_or_create_index(indexes: dict[str, KeyIndex[int]], name: str) -> KeyInd
     if index is None:
         index = indexes[name] = KeyIndex()
     return index
-
-
-def _remove_from_index(indexes: dict[str, KeyIndex[int]], name: str, created: int) -> None:
-    index = indexes[name]
-    index.remove(created)
-    if not index:
-        del indexes[name]

@@ -60,7 +60,7 @@ def test_change_takes_effect_alpha_slots_after_its_own_slot(
         assert [each.version for each in timeline.live(through)] == list(seen)
         live = timeline.live(through)
         nodes = sorted({voter.node for each in live for voter in each.voters})
-        assert timeline.voter_nodes(through) == timeline.member_nodes(through) == tuple(nodes)
+        assert timeline.member_nodes(through) == tuple(nodes)
     assert timeline.latest == standing[-1][1]
     assert timeline.latest_first == standing[-1][0]
 
@@ -131,7 +131,6 @@ def test_configuration_lists_its_members_by_role() -> None:
     assert configuration.member(8) is None
     assert configuration.next_node == 8
     assert Configurations(configuration, 2).member_nodes(0) == (1, 2, 3, 7)
-    assert Configurations(configuration, 2).voter_nodes(0) == (1, 2, 3)
 
 
 @pytest.mark.parametrize(

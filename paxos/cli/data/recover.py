@@ -28,6 +28,7 @@ from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.net.status import format_nodes
 from paxos.net.urls import address
 from paxos.operations.disaster_recovery import (
     RecoveredState,
@@ -213,7 +214,7 @@ def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
             for line in source.damage.findings:
                 print_line(f"            damage: {line}")
     if recovered.missing_nodes:
-        print_line(f"  missing   {_format_nodes(recovered.missing_nodes)}")
+        print_line(f"  missing   {format_nodes(recovered.missing_nodes)}")
     print_line(
         f"  recovered slots 1 to {recovered.through}; known decided: 1 to"
         f" {recovered.decided_through}"
@@ -240,7 +241,7 @@ def _data_loss_summary(recovered: RecoveredState) -> str:
         )
     return (
         "MAY LOSE  anything that"
-        f" {_format_nodes(recovered.missing_nodes) or 'the corrupt logs'} decided "
+        f" {format_nodes(recovered.missing_nodes) or 'the corrupt logs'} decided "
         "without the nodes above: any number of acknowledged writes after slot "
         f"{recovered.decided_through}"
     )
@@ -268,12 +269,6 @@ def recovered_state_fields(file: ClusterFile, recovered: RecoveredState) -> dict
         "has_quorum": recovered.has_quorum,
         "may_lose": recovered.may_lose_writes,
     }
-
-
-def _format_nodes(nodes: Sequence[int]) -> str:
-    if not nodes:
-        return ""
-    return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"
 
 
 def _format_ranges(slots: Sequence[int]) -> str:

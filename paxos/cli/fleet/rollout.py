@@ -23,6 +23,7 @@ from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.rollout_health import Health
 from paxos.fleet.rollout_plan import Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts
+from paxos.fleet.sites import to_json_value
 from paxos.input.json_document import parse_json
 from paxos.input.quantities import duration_text
 from paxos.input.text import InputInvalid
@@ -173,7 +174,7 @@ def start(
         )
         return await rollouts.drive(name, _ProgressReporter(target))
 
-    _fail_if_stopped(target, _run(target, machine, execute))
+    _fail_if_stopped(_run(target, machine, execute))
 
 
 def _parse_settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
@@ -268,7 +269,7 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
         await rollouts.resume(name, skip=skip)
         return await rollouts.drive(name, _ProgressReporter(target))
 
-    _fail_if_stopped(target, _run(target, machine, execute))
+    _fail_if_stopped(_run(target, machine, execute))
 
 
 @rollout.command(
@@ -352,7 +353,7 @@ def _print_progress(target: Target, rollout: Rollout) -> None:
         print_line(f"{rollout.name} is {rollout.phase}{reason}")
 
 
-def _fail_if_stopped(target: Target, rollout: Rollout) -> None:
+def _fail_if_stopped(rollout: Rollout) -> None:
     """Exit with status 1 if the rollout stopped on unhealthy sites or a schema violation."""
     if rollout.phase == "stopped":
         raise CommandError(
@@ -403,8 +404,8 @@ def _print_sites(label: str, sites: Sequence[str]) -> None:
 def _skipped_key_fields(skipped_key: Kept) -> dict[str, Any]:
     return {
         "key": skipped_key.key,
-        "was": _to_json_value(skipped_key.was),
-        "now": _to_json_value(skipped_key.now),
+        "was": to_json_value(skipped_key.was),
+        "now": to_json_value(skipped_key.now),
     }
 
 
@@ -423,11 +424,7 @@ def _warn_about_skipped_keys(skipped_keys: Sequence[Kept]) -> None:
         )
 
 
-def _to_json_value(value: Any) -> Any:
-    return f"({len(value)} bytes)" if isinstance(value, bytes) else value
-
-
 def _format_value(value: Any) -> str:
-    value = _to_json_value(value)
+    value = to_json_value(value)
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return text if len(text) <= 40 else f"{text[:40]}..."

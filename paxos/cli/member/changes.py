@@ -32,6 +32,7 @@ from paxos.cli.output import print_json, print_line, warn
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.consensus.quorum import has_small_write_quorum
+from paxos.net.status import format_nodes
 from paxos.operations import membership_plans as plans
 from paxos.operations.changes import Changes, JoinRequest
 from paxos.operations.confirmation import SMALL_QUORUM_NOTE, always_confirms
@@ -90,10 +91,6 @@ def configuration_text(configuration: Configuration) -> str:
     groups += [f"learners {', '.join(names[Part.LEARNER])}"] if names[Part.LEARNER] else []
     quorums = quorums_text(configuration.quorums)
     return f"configuration {configuration.version}: {'; '.join(groups)}; {quorums}"
-
-
-def _format_nodes(nodes: tuple[int, ...]) -> str:
-    return f"node {nodes[0]}" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))}"
 
 
 @click.command(
@@ -184,9 +181,9 @@ def promote(
     run_membership_change(
         target,
         wait_s,
-        f"done: {_format_nodes(nodes)} now a voter"
+        f"done: {format_nodes(nodes)} now a voter"
         if len(nodes) == 1
-        else f"done: {_format_nodes(nodes)} now voters",
+        else f"done: {format_nodes(nodes)} now voters",
         lambda changes: changes.promote(roles, quorums),
     )
 
@@ -211,7 +208,7 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
     run_membership_change(
         target,
         NO_TIMEOUT_S,
-        f"done: {_format_nodes(nodes)} removed; the old data can be deleted",
+        f"done: {format_nodes(nodes)} removed; the old data can be deleted",
         lambda changes: changes.remove(nodes, quorums),
     )
 
@@ -263,7 +260,7 @@ def replace(
     run_membership_change(
         target,
         wait_s,
-        f"done: {_format_nodes(olds)} replaced; the old data can be deleted",
+        f"done: {format_nodes(olds)} replaced; the old data can be deleted",
         lambda changes: changes.replace(file, new_nodes),
     )
 
@@ -328,7 +325,7 @@ def update(
         return plans.with_updated_members(latest, members, quorums)
 
     run_membership_change(
-        target, NO_TIMEOUT_S, f"done: {_format_nodes(nodes)}", lambda changes: changes.apply(plan)
+        target, NO_TIMEOUT_S, f"done: {format_nodes(nodes)}", lambda changes: changes.apply(plan)
     )
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from paxos.client.admin.discovery import StatusResult
+from paxos.net.status import format_nodes
 
 State = Literal["done", "failed", "waiting", "unknown"]
 
@@ -75,13 +76,13 @@ def explain_request(request: str, statuses: Mapping[str, StatusResult]) -> Expla
     if proposed_lookups := lookups_by_stage.get("proposed"):
         slot = max(lookup["slot"] for lookup in proposed_lookups.values())
         first = (
-            f"proposed in slot {slot} on {_format_nodes(proposed_lookups)}, but not"
+            f"proposed in slot {slot} on {format_nodes(sorted(proposed_lookups))}, but not"
             " known to be decided"
         )
         lines = (first, *_describe_missing_nodes(documents, statuses))
         return replace(explanation, state="waiting", slot=slot, lines=lines)
     if queued_lookups := lookups_by_stage.get("queued"):
-        first = f"no slot yet: queued on {_format_nodes(queued_lookups)} for the next slot"
+        first = f"no slot yet: queued on {format_nodes(sorted(queued_lookups))} for the next slot"
         return replace(explanation, state="waiting", lines=(first,))
     return explanation
 
@@ -138,12 +139,9 @@ def _describe_missing_nodes(
     outdated_nodes = {each["node"]: each for each in documents if not each.get("request")}
     if outdated_nodes:
         yield (
-            f"{_format_nodes(outdated_nodes)} cannot look up requests: the release there is too old"
+            f"{format_nodes(sorted(outdated_nodes))} cannot look up requests: the release there is"
+            " too old"
         )
     for url, reason in statuses.items():
         if isinstance(reason, str):
             yield f"{url} is unreachable: {reason.removeprefix(f'{url}: ')}"
-
-
-def _format_nodes(nodes: Mapping[int, object]) -> str:
-    return f"node{'s' * (len(nodes) > 1)} {', '.join(map(str, sorted(nodes)))}"

@@ -125,7 +125,7 @@ def test_identical_watch_queries_share_one_entry(exact: bool) -> None:
         index.wait(b"1", "a", exact, 0)
     waiting = index.find(b"1")
     assert waiting is not None
-    assert waiting.watched_patterns[0].watch_count == 1
+    assert len(waiting.watched_patterns[0].queries) == 1
 
 
 @pytest.mark.parametrize("take", [WatchIndex.take_dirty_flag, WatchIndex.take_dirty_queries])
