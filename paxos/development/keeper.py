@@ -83,7 +83,7 @@ class StateKeeper:
         except SnapshotInvalid as error:
             states, self._why_moved = {}, f"the saved state cannot be read: {error}"
         ranks = {name: (s.notes.is_stand_in, s.notes.code != code) for name, s in states.items()}
-        if states and set(running_machines(states[CURRENT])) - {*machines, *DEFAULT_MACHINES}:
+        if states and _is_partial_script(states, machines, code):
             ranks[CURRENT] = False, False
         for name in sorted(states, key=ranks.__getitem__):
             if (state := self._try_to_fit(name, states[name], machines)) is not None:
@@ -173,3 +173,12 @@ class StateKeeper:
             log.error(
                 "state machine removed", code="state_machine_removed", machine=name, hint=hint
             )
+
+
+def _is_partial_script(
+    states: Mapping[str, SavedState], machines: Mapping[str, StateMachine], code: str
+) -> bool:
+    """Whether the code lacks some of the server's machines, unless its branch never had them."""
+    missing = set(running_machines(states[CURRENT])) - {*machines, *DEFAULT_MACHINES}
+    own_states = [each for each in states.values() if each.notes.code == code]
+    return bool(missing) and not any(missing.isdisjoint(each.sections) for each in own_states)

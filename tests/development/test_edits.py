@@ -172,6 +172,13 @@ def test_script_with_fewer_machines_brings_back_no_abandoned_state(project):
     assert [count(renamed), count({}), count(renamed)] == [b"1", b"2", b"3"]
 
 
+def test_branch_gets_its_data_back_after_one_with_another_machine(project):
+    project.seed()
+    with project.open({"shop": project.load(*EDITS["rename"]).machine, "counter": Counter}):
+        pass
+    assert cents(project.orders()) == [900]
+
+
 def test_state_aside_on_which_the_code_raises_blocks_no_start(project, caplog):
     project.seed()
     project.orders(*EDITS["rename"])
