@@ -123,7 +123,7 @@ def find_shared_object(roots: Iterable[Any], *, only_constructs: bool = False) -
     """
     roots = list(roots)
     try:
-        _SharingWalk(roots, only_constructs).check()
+        SharingWalk(roots, only_constructs).check()
     except _Shared as shared:
         return str(shared)
     except Exception as error:  # noqa: BLE001 - unknown counts as shared, and the log shows this
@@ -131,7 +131,7 @@ def find_shared_object(roots: Iterable[Any], *, only_constructs: bool = False) -
     return ""
 
 
-class _SharingWalk(CodeWalk[str]):
+class SharingWalk(CodeWalk[str]):
     """The context is a label: the name under which the user's code has reached a value."""
 
     def __init__(self, roots: list[Any], only_constructs: bool) -> None:
@@ -149,6 +149,7 @@ class _SharingWalk(CodeWalk[str]):
             self.follow([each], getattr(each, "__qualname__", type(each).__qualname__))
 
     def check(self) -> None:
+        """Raise an exception at the first shared object."""
         self.run()
         for name, label in self._lasting_attributes.items():
             if name in self._stored_attributes:

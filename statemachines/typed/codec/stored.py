@@ -13,7 +13,6 @@ from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
 from operator import attrgetter, methodcaller
-from types import CodeType
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_TYPED_RULES
@@ -263,12 +262,7 @@ def may_hide_state(cls: type, ignored: Container[str] = ()) -> bool:
     functions = [getattr(each, "fget", each) for each in members]
     functions += [getattr(type(each), "__get__", None) for each in members]  # a library's cache
     codes = [getattr(each, "__code__", None) for each in functions]
-    return any(isinstance(each, cached_property) for each in members) or may_force_fields(codes)
-
-
-def may_force_fields(codes: Iterable[CodeType | None]) -> bool:
-    """Whether some code names a way to set an attribute of a frozen record."""
-    return any(
+    return any(isinstance(each, cached_property) for each in members) or any(
         not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
         for code in codes
         # ``dataclass`` generates or adds the methods with these names.

@@ -139,7 +139,6 @@ class StateLayout:
         if not dataclasses.is_dataclass(cls):
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
         self.constants: SharedConstants | None = None
-        self.may_force_fields = True  # until the machine's code has been scanned
         self.decimal_context = decimal.getcontext().copy()
         self.decimal_settings = settings_of(self.decimal_context)
         self.fields: dict[str, StateField] = {}
@@ -165,6 +164,9 @@ class StateLayout:
         self._add_own_indexes()
         self.attributes = tuple(field.attribute for field in self.fields.values())
         self.needs_object_store = any(each.needs_object_store for each in self.fields.values())
+        forms = [form for f in self.fields.values() for form in (f.key_form, f.value_form)]
+        self.classes: tuple[type, ...] = (cls, *(each for form in forms for each in form.classes))
+        """The state class, and then the classes that it can hold."""
         self.has_sets = any(set in each.value_form.classes for each in self.fields.values())
         self.caches_sets = any(
             f.kind and frozenset in f.key_form.classes for f in self.fields.values()

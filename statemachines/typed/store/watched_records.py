@@ -14,14 +14,17 @@ from operator import is_not
 from typing import Any
 
 from paxos.core.config import FEATURE_FROZEN_LOOKUPS
+from statemachines.typed.checks.forcing import may_force_fields
+from statemachines.typed.codec.serialization import classes_in
 from statemachines.typed.indexes.index_spec import Attribute, IndexSpec
 from statemachines.typed.store.table import Table
+from statemachines.typed.values.access import Access
 
 FROZEN_RECORDS_MAX = 1000
 """From feature level 12 on, frozen fields are compared only up to this many records.
 
-Otherwise a large import would take quadratic time. Code that names a way around ``frozen=True``,
-such as ``object.__setattr__``, has no such limit.
+Otherwise a large import would take quadratic time. A command that may get around ``frozen=True``
+has no such limit, so it changes no result; see ``forcing``.
 """
 
 
@@ -34,6 +37,7 @@ class WatchedRecords:
         # The keys of the records. Each attribute has their values, with the keys in this order.
         self._keys: dict[Any, None] = {}
         self._values: dict[Attribute, dict[Any, Any]] = {each: {} for each in spec.attributes}
+        self._is_over_limit = False
 
     def find_changed(self) -> Iterator[Any]:
         """Yield the keys of the records with other values. ``forget`` deleted ones first."""
@@ -54,12 +58,18 @@ class WatchedRecords:
             self._keys[key] = None
             for attribute, seen in self._values.items():
                 seen[key] = attribute.read(self._peek(key))
-        if (
-            len(self._keys) > FROZEN_RECORDS_MAX
-            and self._table._access.level >= FEATURE_FROZEN_LOOKUPS
-            and not self._table._access.may_force_fields
-        ):
-            self._values = {each: seen for each, seen in self._values.items() if not each.is_frozen}
+        if len(self._keys) > FROZEN_RECORDS_MAX and not self._is_over_limit:
+            self._is_over_limit = True
+            mutable = {each: seen for each, seen in self._values.items() if not each.is_frozen}
+            if len(mutable) < len(self._values) and _keeps_frozen_fields(self._table._access):
+                self._values = mutable
+
+
+def _keeps_frozen_fields(call: Access) -> bool:
+    command = type(call.arguments[0]) if call.arguments else object
+    if call.level < FEATURE_FROZEN_LOOKUPS or not hasattr(command, "apply"):
+        return False
+    return not may_force_fields([command, *classes_in(command), *call.classes])
 
 
 def _items_differ(new: list[Any], old: list[Any]) -> bool:

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from paxos import typed
+from paxos import Stamp, typed
 from statemachines.typed.indexes.index_spec import Attribute
 from statemachines.typed.store import index_entries, watched_records
 from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
@@ -137,6 +137,16 @@ def test_attribute_is_frozen_only_if_nothing_on_its_path_can_change(record, path
     assert Attribute(record, path).is_frozen is is_frozen
 
 
+def run_command(function):
+    @dataclass(frozen=True)
+    class Do(typed.Command[Site, int]):
+        def apply(self, site, at):
+            return function(site)
+
+    machine = typed.Machine(Site, Do, check_determinism=False)
+    return typed.from_bytes(machine.apply(typed.request_bytes(Do()), Stamp(1, 0, 0)))
+
+
 def test_import_that_checks_a_frozen_field_reads_each_record_twice_at_most(monkeypatch):
     monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", 0)
 
@@ -146,10 +156,10 @@ def test_import_that_checks_a_frozen_field_reads_each_record_twice_at_most(monke
                 site.users[key] = User(f"u{key}", [])
         return len(site.users)
 
-    replica, reads = Replica(Site), []
+    reads = []
     (email,) = Site.by_email._spec_for(Site).attributes
     monkeypatch.setattr(email, "read", lambda user: reads.append(user) or user.email)
-    assert replica.write(command) == "50"
+    assert run_command(command) == 50
     assert 50 <= len(reads) <= 100
 
 
@@ -163,8 +173,8 @@ def test_lookup_sees_a_change_to_the_list_of_a_frozen_record():
     assert Replica(Site).write(command) == "(0, 1)"
 
 
-@pytest.mark.parametrize(("level", "limit", "seen"), [(11, 0, "1"), (12, 1, "1"), (12, 0, "0")])
-def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, limit, seen, monkeypatch):
+@pytest.mark.parametrize(("level", "limit"), [(11, 0), (12, 1), (12, 0)])
+def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, limit, monkeypatch):
     monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", limit)
 
     def command(site):
@@ -176,5 +186,38 @@ def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, limit, 
     replica = Replica(Site)
     machine = replica.machine
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
-    assert replica.write(command) == seen
+    assert replica.write(command) == "1"
     assert replica.read(lambda site: site.by_email.counts()) == "{'b': 1}"
+
+
+set_field = object.__setattr__
+
+
+class Renaming:
+    def __init__(self, user):
+        self.user = user
+        object.__setattr__(self.user, "email", "b")
+
+
+@pytest.mark.parametrize(
+    "force",
+    [
+        lambda user: object.__setattr__(user, "email", "b"),
+        lambda user: set_field(user, "email", "b"),
+        lambda user, set_field=set_field: set_field(user, "email", "b"),
+        lambda user: vars(user).update(email="b"),
+        lambda user: user.__dict__.update(email="b"),
+        lambda user: user.__init__("b", []),
+        Renaming,
+    ],
+)
+def test_lookup_in_a_large_command_sees_a_forced_change(force, monkeypatch):
+    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", 0)
+
+    def command(site):
+        site.users[1] = user = User("a", [])
+        site.by_email.count("a")
+        force(user)
+        return site.by_email.count("b")
+
+    assert run_command(command) == 1
