@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import cast
 
-from paxos.codec import INTEGER_MAX, decode_peer, decode_record, encode, encode_record
+from paxos import codec
+from paxos.codec import INTEGER_MAX, decode_peer, decode_record
 from paxos.core.config import FEATURE_BASELINE, Configuration, Configurations
 from paxos.core.consensus.acceptor import Acceptor as CoreAcceptor
 from paxos.core.consensus.acceptor import encoded_size
@@ -56,6 +57,9 @@ _NO_TIME = Instant(monotonic=0.0, wall=0)
 _NO_WATERMARK = 0
 """An Accept announces no decisions, so agreement never depends on what an acceptor has learned."""
 
+_IDENTITY_SLOT = INTEGER_MAX
+"""No log reaches this slot. Its record names the node and the acceptors that wrote the records."""
+
 
 class NotLeader(PaxosError):
     """``Proposer.propose`` was called on a node that does not lead. Nothing was proposed."""
@@ -77,9 +81,9 @@ class Acceptor:
         """Vote on a ``Prepare`` or ``Accept`` from the node ``sender``. Ignore other messages."""
         _check_message(sender, message)
         match message:
-            case Prepare(ballot) if ballot.node == sender:
+            case Prepare():
                 return _narrow(self._core.handle_prepare(message, 0, BALLOT_ZERO, clock=0))
-            case Accept(ballot) if ballot.node == sender:
+            case Accept():
                 return _narrow(self._core.handle_accept(message, 0, BALLOT_ZERO) or [])
         return []
 
@@ -96,6 +100,9 @@ class Learner:
             never change.
         records: All records that this node has persisted, in order. Empty at the first start.
         learners: The IDs of all nodes that have a learner. Defaults to ``acceptors``.
+
+    Raises:
+        ValueError: The records have decisions of another node, or of other acceptors.
     """
 
     def __init__(
@@ -109,6 +116,8 @@ class Learner:
         _check_records(records)
         self._me = _voter(node)
         self._acceptors = sorted(set(map(_voter, acceptors)))
+        if len(self._acceptors) < len(acceptors):
+            raise ValueError(f"the acceptors {list(acceptors)} repeat an ID: list each node once")
         everyone = self._acceptors if learners is None else map(_voter, learners)
         self._peers = sorted({each.node for each in everyone} - {node})
         # A fixed feature level keeps the format of values. The alpha window is unlimited, because
@@ -118,7 +127,18 @@ class Learner:
         self._core = CoreLearner(self._configurations)
         self._values: dict[Slot, Value] = {}
         self._has_proposer = False
-        self._learn((each.slot, each.value) for each in records if isinstance(each, DecidedRecord))
+        decided = {each.slot: each.value for each in records if isinstance(each, DecidedRecord)}
+        identity = f"node {node} with the acceptors {[each.node for each in self._acceptors]}"
+        stored = decided.pop(_IDENTITY_SLOT, None)
+        if stored is not None and stored.commands.decode() != identity:
+            raise ValueError(
+                f"the records belong to {stored.commands.decode()}, not to {identity}. Keep both"
+                " as they were, because another majority could decide other values"
+            )
+        self._unsaved: list[Record] = []  # they are written with the next decision
+        self._learn(decided.items())
+        if stored is None:
+            self._unsaved = [DecidedRecord(_IDENTITY_SLOT, Value(0, identity.encode()))]
 
     @property
     def decided_through(self) -> int:
@@ -163,7 +183,10 @@ class Learner:
                 self._core.decide(slot, value)
                 self._values[slot] = value
                 records.append(DecidedRecord(slot, value))
-        return [Persist(tuple(records), ())] if records else []
+        if not records:
+            return []
+        unsaved, self._unsaved = self._unsaved, []
+        return [Persist((*unsaved, *records), ())]
 
     def _decisions_after(self, after: Slot) -> Decided:
         """Return as many decisions as fit in one message."""
@@ -300,10 +323,25 @@ class Proposer:
                 f"its ballot {ballot} has {count} of the {len(acceptors) // 2 + 1} promises that it"
                 " needs. Pass the responses to handle(), and call resend(), until is_leader is true"
             )
+        if ballot == BALLOT_ZERO and highest.node not in (0, self._learner._me.node):
+            return f"node {highest.node} may lead. Propose there, or call campaign() if it is dead"
         if ballot == BALLOT_ZERO:
             return "it has not campaigned since it started. Call campaign(), and wait for is_leader"
         rival = f"node {highest.node}" if highest > ballot else "another node"
         return f"{rival} has preempted its ballot {ballot}. Propose there, or call campaign() again"
+
+
+def encode(message: PeerMessage) -> bytes:
+    """Encode ``Send.message`` for the network. ``decode_peer`` reverses that."""
+    if not isinstance(message, PeerMessage):
+        raise TypeError(f"expected a message, not {type(message).__name__}: pass Send.message")
+    return codec.encode(message)
+
+
+def encode_record(record: Record) -> bytes:
+    """Encode one of ``Persist.records`` for the disk. ``decode_record`` reverses that."""
+    _check_records([record])
+    return codec.encode_record(record)
 
 
 def _voter(node: object) -> Voter:
@@ -332,6 +370,11 @@ def _check_message(sender: int, message: PeerMessage) -> None:
         raise TypeError(
             f"expected a message, not {type(message).__name__}: pass Send.message, and decode"
             " received bytes with decode_peer()"
+        )
+    if isinstance(message, Prepare | Accept) and message.ballot.node != sender:
+        raise ValueError(
+            f"node {message.ballot.node} sent this {type(message).__name__}, but sender is"
+            f" {sender}: pass the ID of the node that performed the Send"
         )
 
 

@@ -142,6 +142,31 @@ def test_propose_on_a_node_that_does_not_lead_says_why():
         cluster.propose(1, b"a")
 
 
+def test_follower_names_the_leader_instead_of_deposing_it():
+    cluster = Cluster()
+    cluster.campaign(3)
+    with pytest.raises(NotLeader, match="node 3 may lead"):
+        cluster.propose(1, b"a")
+
+
+def test_wrong_sender_is_refused():
+    cluster = Cluster()
+    cluster.perform(2, cluster.proposers[1].campaign())
+    with pytest.raises(ValueError, match="node 1 sent this Prepare, but sender is 2"):
+        cluster.settle()
+
+
+@pytest.mark.parametrize(("node", "acceptors"), [(2, IDS), (1, (1,)), (1, (1, 2, 3, 4, 5))])
+def test_restart_with_another_identity_is_refused(node, acceptors):
+    cluster = Cluster()
+    cluster.campaign(1)
+    cluster.propose(1, b"a")
+    records = list(map(roles.decode_record, cluster.disks[1]))
+    with pytest.raises(ValueError, match=r"belong to node 1 with the acceptors \[1, 2, 3\]"):
+        Learner(node=node, acceptors=acceptors, records=records)
+    assert Learner(node=1, acceptors=(3, 2, 1), records=records).read() == {1: b"a"}
+
+
 def test_replaced_leader_that_only_learns_another_value_steps_down():
     cluster = Cluster()
     cluster.campaign(1)
@@ -163,6 +188,9 @@ def test_replaced_leader_that_only_learns_another_value_steps_down():
         (lambda _: Learner(node=0, acceptors=IDS, records=[]), ValueError, "from 1, not 0"),
         (lambda c: Proposer(learner=c.learners[1], records=[]), ValueError, "has a proposer"),
         (lambda c: c.acceptors[1].handle(sender=2, message=b"x"), TypeError, "decode_peer"),
+        (lambda _: Learner(node=1, acceptors=(1, 2, 2), records=[]), ValueError, "repeat an ID"),
+        (lambda c: roles.encode(c.learners[1].catch_up()[0]), TypeError, "pass Send.message"),
+        (lambda c: roles.encode_record(*c.proposers[1].campaign()), TypeError, "Persist.records"),
         (lambda c: c.propose(1, "text"), TypeError, "must be bytes"),
         (lambda c: c.propose(1, b""), ValueError, "not 0"),
         (lambda c: c.propose(1, bytes(2**21 + 1)), ValueError, "not 2097153"),
