@@ -6,13 +6,14 @@ It extends the list of what ``sharing`` allows, so anything unknown counts as su
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dis import Instruction
+import ast
+from collections.abc import Iterable
 from types import FunctionType, WrapperDescriptorType
 from typing import Any
 
-from statemachines.typed.checks.code_walk import CONSTRUCTORS
-from statemachines.typed.checks.sharing import SharingWalk
+from statemachines.typed.checks.code_walk import CONSTRUCTORS, codes_of, module_of
+from statemachines.typed.checks.set_order import parse_function
+from statemachines.typed.checks.sharing import SharingWalk, is_safe_module
 
 _SETTERS = ("__setattr__", "__delattr__", "__set__", "__delete__")
 _HARMLESS_NAMES = ("__name__", "__qualname__")
@@ -41,25 +42,22 @@ class _ForcingWalk(SharingWalk):
     def _follow_items(self, items: list[Any], label: str) -> None:
         self.follow(items, label)  # ``sharing`` skips a setter, as it is immutable
 
-    def _read_instruction(
-        self,
-        function: FunctionType,
-        closure: dict[str, Any],
-        instructions: list[Instruction],
-        at: int,
-    ) -> Iterator[tuple[str, list[Any] | None]]:
-        name = instructions[at].argval
-        is_special = type(name) is str and (name.endswith("__") or name in CONSTRUCTORS)
-        if is_special and not _is_harmless(function, name, instructions[at + 1 : at + 4]):
-            raise _MayForce
-        return super()._read_instruction(function, closure, instructions, at)
+    def _visit_function(self, function: FunctionType, label: str) -> None:
+        is_from_dataclass = function.__code__.co_qualname.startswith("__create_fn__")
+        if not (is_from_dataclass or is_safe_module(module_of(function))):
+            names = _special_names(function)
+            if names and not (names == {"__setattr__"} and _only_initializes_self(function)):
+                raise _MayForce
+        super()._visit_function(function, label)
 
 
-def _is_harmless(function: FunctionType, name: str, following: list[Instruction]) -> bool:
-    """Whether a special name is in a method that ``dataclass`` wrote, or initializes ``self``."""
-    if name in _HARMLESS_NAMES or function.__code__.co_qualname.startswith("__create_fn__"):
-        return True
-    if name != "__setattr__" or function.__name__ not in CONSTRUCTORS:
-        return False
-    target, field, *_ = (each for each in following if each.opname != "PUSH_NULL")
-    return target.argval == "self" and field.opname == "LOAD_CONST"
+def _special_names(function: FunctionType) -> set[str]:
+    texts = {n for c in codes_of(function) for n in (*c.co_names, *c.co_consts) if type(n) is str}
+    return {n for n in texts if n.endswith("__") or n in CONSTRUCTORS}.difference(_HARMLESS_NAMES)
+
+
+def _only_initializes_self(function: FunctionType) -> bool:
+    """Whether a function is a constructor, and calls ``__setattr__`` only on its own record."""
+    tree = parse_function(function) if function.__name__ in CONSTRUCTORS else None
+    source = ast.unparse(tree) if tree else ""
+    return 0 < source.count("__setattr__") == source.count("object.__setattr__(self,")
