@@ -127,9 +127,9 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     show_default=True,
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
     " (the task log), outbox (enqueued tasks and idempotency keys), locks (a leased lock), rights"
-    " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), edges"
-    " (edges of a modeled cluster), formation (starting from a peer list) or deployments"
-    " (edited code without a version).",
+    " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), gray"
+    " (one node or link stays degraded), edges (edges of a modeled cluster), formation (starting"
+    " from a peer list) or deployments (edited code without a version).",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."
