@@ -90,22 +90,31 @@ def test_command_that_no_node_finished_is_named_and_can_be_rejected(
 
 
 @pytest.mark.parametrize("remedy", ["more memory", "recover"])
-def test_command_that_one_node_finished_stays_acknowledged(hosts: Deployment, remedy: str) -> None:
+@pytest.mark.parametrize("confirm", ["always", "deployments"])
+def test_command_that_one_node_finished_is_kept(
+    hosts: Deployment, remedy: str, confirm: str
+) -> None:
     start(hosts, "a", "none")
     start(hosts, "bc", "memory")
     cluster, ids = hosts.healthy("abc")
+    hosts.run("a", "policy", "--confirm", confirm)
     assert add_show(hosts, 1) == [1]
     hosts.run("a", "transfer-leader", "--to", str(ids["a"]))
-    assert add_show(hosts, TOO_MANY) == [1, TOO_MANY]
+    if confirm == "always":  # no second node can confirm the result
+        with pytest.raises(paxos.OutcomeUnknown):
+            add_show(hosts, TOO_MANY, timeout=5)
+    else:
+        assert add_show(hosts, TOO_MANY) == [1, TOO_MANY]
     assert wait_until_quorum_is_stuck(hosts) == ["b", "c"]
     hosts.kill("abc")
     slot = slot_after("AddShow in", doctor(hosts, "b"))
     assert slot_after("finished through", doctor(hosts, "a")) >= slot
 
-    start(hosts, "a", "rejected")  # the wrong remedy
-    assert hosts.exit_status("a") != 0
-    assert "this code does not reproduce the log" in hosts.log("a")
-    hosts.kill("a")
+    if confirm == "deployments":  # a client has the result, so this is the wrong remedy
+        start(hosts, "a", "rejected")
+        assert hosts.exit_status("a") != 0
+        assert "this code does not reproduce the log" in hosts.log("a")
+        hosts.kill("a")
 
     if remedy == "more memory":
         start(hosts, "abc", "none")
