@@ -213,7 +213,7 @@ def _in_a_file(read: Callable[[Path], object], name: str) -> Callable[[bytes], o
 
 def _outbox(data: bytes) -> None:
     box = task_outbox.FileOutbox.__new__(task_outbox.FileOutbox)
-    box._pending, box._owner = {}, "o"
+    box._pending, box._owner, box._former_owners = {}, "o", ()
     box._recover(data)
 
 
