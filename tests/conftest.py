@@ -17,7 +17,13 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.forks", "tests.namespace", "tests.tiers", "tests.virtual_time"]
+pytest_plugins = [
+    "tests.forks",
+    "tests.namespace",
+    "tests.resume",
+    "tests.tiers",
+    "tests.virtual_time",
+]
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Background jobs of a script ignore SIGINT, and the tests' child processes would inherit that.

@@ -2,6 +2,9 @@
 
 import shutil
 import subprocess
+import sys
+
+import pytest
 
 from tests.selection import ROOT
 
@@ -39,3 +42,35 @@ def test_jobs_resume_after_a_failure_and_start_again_on_other_source(tmp_path):
     assert release() == (0, 4)
     (tmp_path / "paxos/node.py").write_text("changed")
     assert release() == (1, 0)
+
+
+TESTS = """
+import os, pytest
+
+@pytest.fixture
+def resource():
+    yield
+    assert "FIXED" in os.environ
+
+def test_passes(): pass
+def test_fails(): assert "FIXED" in os.environ
+def test_fails_in_teardown(resource): pass
+
+@pytest.mark.skipif("FIXED" not in os.environ, reason="a program is missing")
+def test_is_skipped(): pass
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [0, 2])
+def test_job_continues_with_the_tests_that_have_not_passed(tmp_path, monkeypatch, workers):
+    def run():
+        command = [sys.executable, "-m", "pytest", "-ptests.resume", f"-n{workers}", "--passed=ids"]
+        done = subprocess.run(command, cwd=tmp_path, check=False)
+        return done.returncode, len((tmp_path / "ids").read_text().splitlines())
+
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    (tmp_path / "test_job.py").write_text(TESTS)
+    assert [run(), run()] == [(1, 1), (1, 1)]
+    monkeypatch.setenv("FIXED", "1")
+    assert [run(), run()] == [(0, 4), (0, 4)]
