@@ -88,7 +88,6 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE",
             "paxos.core.config.FEATURE_EFFECTS",
-            "paxos.core.config.FEATURE_FROZEN_LOOKUPS",
             "paxos.core.config.FEATURE_HOST_ISOLATION",
             "paxos.core.config.FEATURE_CONSTANT_ROLLBACK",
             "paxos.core.config.FEATURE_MIGRATION_HISTORY",

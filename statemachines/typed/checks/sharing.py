@@ -123,7 +123,7 @@ def find_shared_object(roots: Iterable[Any], *, only_constructs: bool = False) -
     """
     roots = list(roots)
     try:
-        SharingWalk(roots, only_constructs).check()
+        _SharingWalk(roots, only_constructs).check()
     except _Shared as shared:
         return str(shared)
     except Exception as error:  # noqa: BLE001 - unknown counts as shared, and the log shows this
@@ -131,7 +131,7 @@ def find_shared_object(roots: Iterable[Any], *, only_constructs: bool = False) -
     return ""
 
 
-class SharingWalk(CodeWalk[str]):
+class _SharingWalk(CodeWalk[str]):
     """The context is a label: the name under which the user's code has reached a value."""
 
     def __init__(self, roots: list[Any], only_constructs: bool) -> None:

@@ -8,7 +8,7 @@ a snapshot, so a running replica and a restored one cannot tell themselves apart
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
@@ -82,7 +82,7 @@ class StoredForm:
             serializer = serializer._replace(pack=partial(_pack_key, serializer.pack))
         self.serializer = serializer
         self.is_encoded = not is_plain(serializer.schema)
-        self.can_change = bool(serializer.mutable) or any(map(may_hide_state, self.classes))
+        self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
         self.pack_key: Convert = serializer.pack
         if self.can_change and not serializer.mutable:
             # A key outlives its call, and what it has cached since must not fail a snapshot.
@@ -250,15 +250,12 @@ def _find_structure(cls: type) -> tuple[bool, Callable[[Any], Iterable[Any]]]:
 structure_of: Callable[[type], tuple[bool, Callable[[Any], Any]]] = cache_by_class(_find_structure)
 
 
-def may_hide_state(cls: type, ignored: Container[str] = ()) -> bool:
-    """Whether a record has code that sets attributes even if it is frozen. They may be mutable.
-
-    The methods with the names in ``ignored`` do not count.
-    """
+def _may_hide_state(cls: type) -> bool:
+    """Whether a record has code that sets attributes even if it is frozen. They may be mutable."""
     if not is_record(cls):
         return False
     bases = [each for each in cls.__mro__ if not each.__module__.startswith("pydantic.")]
-    members = [each for base in bases for name, each in vars(base).items() if name not in ignored]
+    members = [each for base in bases for each in vars(base).values()]
     functions = [getattr(each, "fget", each) for each in members]
     functions += [getattr(type(each), "__get__", None) for each in members]  # a library's cache
     codes = [getattr(each, "__code__", None) for each in functions]

@@ -20,12 +20,10 @@ from statemachines.typed.codec.serialization import (
     record_fields,
     unwrap_annotation,
 )
-from statemachines.typed.codec.stored import may_hide_state
 from statemachines.typed.values.annotations import alternatives
 from statemachines.typed.values.names import (
     declared_fields,
     field_names,
-    is_frozen,
     is_named_tuple,
     is_ordered,
     is_pydantic_model,
@@ -43,7 +41,6 @@ from statemachines.typed.values.sort_keys import (
 )
 
 _COLLECTION_TYPES = (list, set, frozenset, deque)
-_FROZEN_TYPES = (tuple, frozenset, NoneType)
 
 
 class _Step(NamedTuple):
@@ -65,7 +62,6 @@ class Attribute:
     Attributes:
         path: The constructor argument.
         is_many: Whether a record has a collection of values, and an entry for each.
-        is_frozen: Whether every record and collection on the way is, so the values cannot change.
         read: Returns the value of a record, or the list of its values.
         fields: The classes and the attribute names on the way.
         first_wire_name: That of the record's own field on the way, if the record has one class.
@@ -83,7 +79,6 @@ class Attribute:
         self.path = path
         self.fields: list[tuple[type, str]] = []
         self._steps: list[_Step] = []
-        self.is_frozen = True
         arms = list(alternatives(annotation))
         may_be_none = False
         for name in path.split(".") if path else ():
@@ -121,7 +116,6 @@ class Attribute:
         ):
             if len(dict.fromkeys(kinds)) > 1:
                 break
-            self.is_frozen &= all((get_origin(arm) or arm) in _FROZEN_TYPES for arm in arms)
             is_mapping = kinds[0] is Mapping
             position = -1 if is_mapping and mapping_items is not _iterate else 0
             self._steps.append(
@@ -154,7 +148,6 @@ class Attribute:
                     f" {', '.join(fields)}"
                 )
             self.fields.append((cls, name))
-            self.is_frozen &= _keeps_fields(cls)
             wire_names.append(fields[name].wire_name)
             inner += alternatives(fields[name].annotation)
 
@@ -356,25 +349,11 @@ def _intercepts_fields(cls: Any) -> bool:
     if is_named_tuple(cls):  # only a subclass can override anything
         subclasses = takewhile(lambda each: "_fields" not in vars(each), cls.__mro__)
         return any(name in vars(each) for each in subclasses for name in cls._fields)
-    return cls.__new__ is not object.__new__ or _has_descriptors(cls)
-
-
-def _has_descriptors(cls: type) -> bool:
     members = [type(getattr_static(cls, name, None)) for name in field_names(cls)]
-    return any(
+    return cls.__new__ is not object.__new__ or any(
         each is not MemberDescriptorType and (hasattr(each, "__get__") or hasattr(each, "__set__"))
         for each in members
     )
-
-
-def _keeps_fields(cls: type) -> bool:
-    """Whether a class is frozen, and has no method that gets around that after its construction."""
-    if is_typed_dict(cls) or not is_frozen(cls):
-        return False
-    # The guard of ``pending_fields`` is a ``__getattribute__``, which only some replicas have.
-    if may_hide_state(cls, ignored=("__init__", "__post_init__", "__getattribute__")):
-        return False
-    return is_named_tuple(cls) or not _has_descriptors(cls)
 
 
 def _has_custom_order(cls: type) -> bool:

@@ -14,8 +14,6 @@ class Access:
     """The call that is running on one store.
 
     Attributes:
-        classes: The state class, and the classes that it can hold.
-        arguments: Its arguments after the state. If it applies a command, that comes first.
         level: The feature level of the store; see ``visible_level``.
         is_writing: Whether it may change the state.
         long_reads: By path, the store's ``LongRead`` for each dictionary of which it has read many
@@ -24,19 +22,9 @@ class Access:
         stop_points: Where its node may end it. None for a command.
     """
 
-    __slots__ = (
-        "arguments",
-        "classes",
-        "failure",
-        "is_writing",
-        "level",
-        "long_reads",
-        "stop_points",
-    )
+    __slots__ = ("failure", "is_writing", "level", "long_reads", "stop_points")
 
-    def __init__(self, classes: tuple[type, ...]) -> None:
-        self.classes = classes
-        self.arguments: tuple[Any, ...] = ()
+    def __init__(self) -> None:
         self.level = level_in_force()
         self.is_writing = False
         self.long_reads: dict[str, Any] | None = None

@@ -8,8 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos import Stamp, typed
-from statemachines.typed.indexes.index_spec import Attribute
-from statemachines.typed.store import index_entries, watched_records
+from statemachines.typed.store import index_entries
 from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
 from tests.statemachines.typed.store.test_objects import Replica
 
@@ -109,32 +108,18 @@ class User:
 
 
 @dataclass(frozen=True)
-class Renamable(User):
-    def rename(self, email):
-        object.__setattr__(self, "email", email)
+class Guest:
+    email: str
+    tags: tuple[str, ...]
 
 
 @dataclass
 class Site(typed.State):
+    guests: dict[int, Guest] = field(default_factory=dict)
+    guests_by_email = typed.Index("guests", "email")
     users: dict[int, User] = field(default_factory=dict)
     by_email = typed.Index("users", "email")
     by_email_and_tag = typed.Index("users", "email", "tags")
-
-
-@pytest.mark.parametrize(
-    ("record", "path", "is_frozen"),
-    [
-        (User, "email", True),
-        (User | None, "aliases", True),
-        (User, "tags", False),
-        (User, "address.city", False),
-        (list[User], "email", False),
-        (User | Order, "email", False),
-        (Renamable, "email", False),
-    ],
-)
-def test_attribute_is_frozen_only_if_nothing_on_its_path_can_change(record, path, is_frozen):
-    assert Attribute(record, path).is_frozen is is_frozen
 
 
 def run_command(function):
@@ -147,17 +132,15 @@ def run_command(function):
     return typed.from_bytes(machine.apply(typed.request_bytes(Do()), Stamp(1, 0, 0)))
 
 
-def test_import_that_checks_a_frozen_field_reads_each_record_twice_at_most(monkeypatch):
-    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", 0)
-
+def test_import_of_immutable_records_reads_each_twice_at_most(monkeypatch):
     def command(site):
         for key in range(100):
-            if not site.by_email.count(f"u{key % 50}"):
-                site.users[key] = User(f"u{key}", [])
-        return len(site.users)
+            if not site.guests_by_email.count(f"u{key % 50}"):
+                site.guests[key] = Guest(f"u{key}", ())
+        return len(site.guests)
 
     reads = []
-    (email,) = Site.by_email._spec_for(Site).attributes
+    (email,) = Site.guests_by_email._spec_for(Site).attributes
     monkeypatch.setattr(email, "read", lambda user: reads.append(user) or user.email)
     assert run_command(command) == 50
     assert 50 <= len(reads) <= 100
@@ -173,10 +156,8 @@ def test_lookup_sees_a_change_to_the_list_of_a_frozen_record():
     assert Replica(Site).write(command) == "(0, 1)"
 
 
-@pytest.mark.parametrize(("level", "limit"), [(11, 0), (12, 1), (12, 0)])
-def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level, limit, monkeypatch):
-    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", limit)
-
+@pytest.mark.parametrize("level", [11, 12])
+def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level):
     def command(site):
         site.users[1] = user = User("a", [])
         site.by_email.count("a")
@@ -208,13 +189,13 @@ class Renaming:
         lambda user: vars(user).update(email="b"),
         lambda user: user.__dict__.update(email="b"),
         lambda user: user.__init__("b", []),
+        lambda user, reset=User.__init__: reset(user, "b", []),
         Renaming,
     ],
 )
-def test_lookup_in_a_large_command_sees_a_forced_change(force, monkeypatch):
-    monkeypatch.setattr(watched_records, "FROZEN_RECORDS_MAX", 0)
-
+def test_lookup_in_a_large_command_sees_a_forced_change(force):
     def command(site):
+        site.users.update({key: User(f"u{key}", []) for key in range(2, 1100)})
         site.users[1] = user = User("a", [])
         site.by_email.count("a")
         force(user)
