@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Flag, IntEnum, StrEnum
-from functools import partial
+from functools import cache, partial
 from ipaddress import IPv6Address
 from pathlib import Path
 from typing import Any, Literal
@@ -94,11 +94,23 @@ def select(path, query):
         return [dict(row) for row in database.execute(query)]
 
 
+@cache
+def table_classes(kind, spelling):
+    """Return a record and a state class. New ones for each example would take most of the time.
+
+    The spelling is part of the cache's key, because ``int | str`` equals ``str | int``.
+    """
+    record = make_dataclass("Row", [("x", kind)])
+    rows = ("rows", dict[int, record], field(default_factory=dict))
+    return record, make_dataclass("Data", [rows], bases=(typed.State,))
+
+
 def check_round_trip(annotation, values):
     """Export the values in a column of their own, and inside JSON."""
     for kind, column in ((annotation, values), (list[annotation], [values])):
-        record = make_dataclass("Row", [("x", kind)])
-        machine = machine_with(rows=(dict[int, record], dict(enumerate(map(record, column)))))
+        record, state = table_classes(kind, repr(kind))
+        machine = typed.Machine(state, check_determinism=False)
+        machine.state = state(dict(enumerate(map(record, column))))
         with tempfile.TemporaryDirectory() as directory:
             export(machine, path := Path(directory, "db"))
             rows = select(path, "SELECT * FROM rows")
