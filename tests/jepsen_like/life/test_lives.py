@@ -36,6 +36,13 @@ def run_life(directory, seed, *arguments):
     return json.loads((directory / "result.json").read_text())
 
 
+def run_script(directory, position):
+    script = ROTATION[position].split()
+    counts = run_life(directory, position, *script)["counts"]
+    assert counts["events"] == len(script)
+    assert counts["sales"] >= 4 * len(script)
+
+
 def test_rotation_has_every_quick_event_in_a_valid_script():
     scripts = [script.split() for script in ROTATION]
     assert set().union(*scripts) == {*PAIRED, *ROUTINE}
@@ -47,11 +54,14 @@ def test_rotation_has_every_quick_event_in_a_valid_script():
 @pytest.mark.gate
 @pytest.mark.long
 def test_script_of_this_share_has_no_violation(tmp_path, pytestconfig):
-    position = ((pytestconfig.option.share or selection.share_of_commit()) - 1) % len(ROTATION)
-    script = ROTATION[position].split()
-    counts = run_life(tmp_path, position, *script)["counts"]
-    assert counts["events"] == len(script)
-    assert counts["sales"] >= 4 * len(script)
+    share = pytestconfig.option.share or selection.share_of_commit()
+    run_script(tmp_path, (share - 1) % len(ROTATION))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("position", range(len(ROTATION)))
+def test_script_of_every_share_has_no_violation(tmp_path, position):
+    run_script(tmp_path, position)
 
 
 @pytest.mark.nightly
