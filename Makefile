@@ -151,7 +151,7 @@ dist: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, a
 	.ci/release
 
 .PHONY: release
-release: $(VENV)/.wheels  ## Run every test with fixed seeds, and verify dist/ (hours; it resumes): make release JOBS='1 2'
+release: $(VENV)/.wheels  ## Run every test with fixed seeds, and verify dist/ (hours; it resumes): make release JOBS=tests/core
 	WORKERS=$(WORKERS) .ci/release-jobs $(JOBS)
 
 .PHONY: clean

@@ -7,7 +7,6 @@ says which mark to choose.
 import random
 from functools import cache
 from pathlib import Path
-from zlib import crc32
 
 import pytest
 
@@ -43,8 +42,7 @@ def pytest_addoption(parser):
         "--share",
         type=int,
         choices=range(1, selection.SHARES + 1),
-        help="With --tier=ci: the share of the rotating tests. Default: by the commit's tree."
-        " With --tier=all: one job of a release.",
+        help="With --tier=ci: the share of the rotating tests. Default: by the commit's tree.",
     )
     options.addoption(
         "--since",
@@ -67,8 +65,8 @@ def pytest_configure(config):
         # Workers must collect the same tests, even if a file is saved while they start.
         vars(options).update(config.workerinput["choices"])
         return
-    if options.tier != "ci" and (options.since or (options.share and options.tier != "all")):
-        raise pytest.UsageError("--share and --since need --tier=ci; --share also takes --tier=all")
+    if options.tier != "ci" and (options.since or options.share):
+        raise pytest.UsageError("--share and --since need --tier=ci")
     if options.since and not selection.is_known(options.since):
         raise pytest.UsageError(
             f"--since: {options.since!r} is not in this clone; fetch it, or name another"
@@ -121,10 +119,7 @@ def select(items, tier, share=None, changes=((),)):
     """Return the tests that one run of a tier includes."""
     chosen = [item for item in items if group_of_item(item) in GROUPS_BY_TIER[tier]]
     if tier != "ci":
-        # By name, so that a new test moves no other into a job that has already passed.
-        return [
-            i for i in chosen if share in (None, crc32(i.nodeid.encode()) % selection.SHARES + 1)
-        ]
+        return chosen
     rotating = [item for item in chosen if group_of_item(item) == "rotating"]
     due = selection.in_share(rotating, share)
     positions = selection.changed_tests(changes, _subject_lookup(rotating), len(due))

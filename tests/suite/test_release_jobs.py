@@ -1,6 +1,6 @@
 """``make release`` resumes, and counts a job only for the source on which it has passed."""
 
-import shutil
+import re
 import subprocess
 import sys
 
@@ -10,38 +10,104 @@ from tests.selection import ROOT
 
 # Stands in for the interpreter and for .ci/release. A job fails if its last argument is in a file.
 PROGRAM = """#!/usr/bin/env bash
-[ "$1" = -c ] && exec echo 2
-echo "ran ${!#}"
+for each; do
+    case $each in
+        --passed=*) echo test_passes >>"${each#*=}" ;;
+        all | --tier=alone | *.py) echo "ran $each" ;;
+    esac
+done
+eval "${MEANWHILE:-}"
 ! grep -qe "${!#}" failing
 """
+FILES = ["tests/core/client/test_retry.py", "tests/core/test_a.py", "tests/core/test_b.py"]
+EVERYTHING = ["all", "--tier=alone", *FILES[1:], FILES[0]]
 
 
-def test_jobs_resume_after_a_failure_and_start_again_on_other_source(tmp_path):
-    def commit(name, text):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-        (tmp_path / name).chmod(0o755)
+class Checkout:
+    def __init__(self, path):
+        self.path = path
+
+    def commit(self, files=None):
+        for name, text in (files or {}).items():
+            (self.path / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.path / name).write_text(text)
+            (self.path / name).chmod(0o755)
         script = "git add . && git -c user.name=a -c user.email=a@example.com commit -qm change"
-        subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
+        subprocess.run(["sh", "-c", script], cwd=self.path, check=True)
 
-    def release(*jobs):
-        command = [tmp_path / ".ci/release-jobs", *jobs]
+    def release(self, *jobs):
+        """Return the exit status, and what the jobs ran."""
+        command = [self.path / ".ci/release-jobs", *jobs]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        return done.returncode, done.stdout.count("ran ")
+        return done.returncode, re.findall("^ran (.*)", done.stdout, re.MULTILINE)
 
-    subprocess.run(["git", "init", "-q", tmp_path], check=True)
-    commit(".venv/bin/python", PROGRAM)
-    commit(".ci/release", PROGRAM)
-    shutil.copy(ROOT / ".ci/release-jobs", tmp_path / ".ci")
-    commit(".gitignore", "build")
-    commit("failing", "--share=1")
-    assert [release("3"), release("dist"), release()] == [(2, 0), (1, 1), (1, 3)]
-    commit("failing", "")
-    assert [release(), release()] == [(0, 1), (0, 0)]
-    commit("paxos/node.py", "")
-    assert release() == (0, 4)
-    (tmp_path / "paxos/node.py").write_text("changed")
-    assert release() == (1, 0)
+    def lists_of_passed_tests(self):
+        return [path.name for path in self.path.glob("build/**/*.tests")]
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    made = Checkout(tmp_path / "first")
+    subprocess.run(["git", "init", "-q", made.path], check=True)
+    made.commit(
+        dict.fromkeys([*FILES, "tests/core/support/driver.py", "paxos/node.py", "failing"], "")
+        | dict.fromkeys([".venv/bin/python", ".ci/release"], PROGRAM)
+        | {".ci/release-jobs": (ROOT / ".ci/release-jobs").read_text(), ".gitignore": "build"}
+    )
+    return made
+
+
+def test_jobs_run_each_test_file_once(checkout):
+    assert checkout.release("tests/core/support") == (2, [])
+    assert checkout.release() == (0, EVERYTHING)
+
+
+def test_jobs_resume_after_a_failure(checkout):
+    checkout.commit({"failing": FILES[0]})
+    assert checkout.release("dist") == (1, EVERYTHING[:1])
+    assert checkout.release() == (1, EVERYTHING[1:])
+    checkout.commit({"failing": ""})
+    assert [checkout.release(), checkout.release()] == [(0, FILES[:1]), (0, [])]
+
+
+def test_jobs_resume_in_another_clone(checkout, tmp_path):
+    checkout.release("dist", "tests/core")
+    checkout.commit()
+    other = Checkout(tmp_path / "second")
+    subprocess.run(["git", "clone", "-q", checkout.path, other.path], check=True)
+    assert other.release() == (0, ["--tier=alone", FILES[0]])
+
+
+def test_jobs_start_again_on_other_source(checkout):
+    checkout.release()
+    checkout.commit({"paxos/node.py": "changed"})
+    assert checkout.release() == (0, EVERYTHING)
+    record = (checkout.path / ".ci/release-record").read_text().splitlines()
+    jobs = ["dist", "alone", "tests/core", "tests/core/client"]
+    assert [line.split()[1] for line in record] == jobs
+
+
+def test_no_job_runs_on_uncommitted_changes(checkout):
+    (checkout.path / FILES[0]).write_text("changed")
+    assert checkout.release() == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "lists"),
+    [
+        ("echo >>paxos/node.py", []),
+        ("echo >>paxos/node.py; kill $(cat ../pid)", []),
+        ("echo >notes.txt", ["core.tests"]),
+    ],
+)
+def test_edit_during_a_job_voids_it_and_its_tests_only_if_the_source_changed(
+    checkout, monkeypatch, meanwhile, lists
+):
+    monkeypatch.setenv("MEANWHILE", meanwhile)
+    script = "echo $$ >../pid; exec .ci/release-jobs tests/core"
+    subprocess.run(["sh", "-c", script], cwd=checkout.path, capture_output=True, check=False)
+    assert not (checkout.path / ".ci/release-record").exists()
+    assert checkout.lists_of_passed_tests() == lists
 
 
 TESTS = """

@@ -64,8 +64,9 @@ def test_the_jobs_of_a_release_run_every_collected_test_once(collected):
     script = (ROOT / ".ci" / "release-jobs").read_text()
     assert re.findall(r"--tier=(\w+)", script) == ["alone", "all"]
     run = tiers.select(collected, "alone")
-    for share in range(1, selection.SHARES + 1):
-        run += tiers.select(collected, "all", share)
+    # test_release_jobs.py shows that each folder's job gets exactly the files of this pattern.
+    files = set(TESTS.rglob("test_*.py"))
+    run += [item for item in tiers.select(collected, "all") if item.path in files]
     assert sorted(item.nodeid for item in run) == sorted(item.nodeid for item in collected)
 
 
