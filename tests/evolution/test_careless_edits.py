@@ -111,6 +111,10 @@ async def is_caught_by_the_replay_check(rollout: Rollout, edit: Edit) -> None:
         ReplayDiffers, match=r"Restock\(sku='old'" if is_named else "the state after"
     ):
         check_replay(directory, {"shop": new.machine})
+    if not is_named:
+        # A node that restarted, or missed a vote in the first election, is on probation for a
+        # minute. Until then it enforces no checksum of the whole state.
+        await deploy(rollout, ORIGINAL + NO_PROBATION)
     await is_refused(rollout, edit)
 
 
@@ -148,6 +152,7 @@ async def cannot_roll_back_after_the_switch(rollout: Rollout, edit: Edit) -> Non
 
 COUNT = "    count: int = 1\n"
 RETURN = "        return shop.stock[self.sku]\n"
+NO_PROBATION = "from paxos.replay import recorder\nrecorder.PROBATION_S = 0.0\n"
 ENQUEUE = "enqueue a task in an existing command"
 TASK = """from paxos.tasks import task
 
