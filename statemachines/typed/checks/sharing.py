@@ -170,7 +170,7 @@ class _SharingWalk(CodeWalk[str]):
         if kind is types.BuiltinFunctionType:
             if type(value.__self__) is not types.ModuleType:
                 self.follow([value.__self__], label)
-            elif value.__name__ in _UNSAFE_MEMBERS or not is_safe_module(value.__self__.__name__):
+            elif value.__name__ in _UNSAFE_MEMBERS or not _is_safe_module(value.__self__.__name__):
                 raise _Shared(label)
         elif kind is types.MappingProxyType:
             self._follow_items([*value, *value.values()], label)
@@ -197,7 +197,7 @@ class _SharingWalk(CodeWalk[str]):
             return not (
                 _is_immutable_class(code) or code in (zip, map, filter, enumerate, reversed)
             )
-        if type(code) is not types.FunctionType or is_safe_module(module_of(code)):
+        if type(code) is not types.FunctionType or _is_safe_module(module_of(code)):
             return not visited  # nothing is known about a cache around a library's function
         result = code.__annotations__.get("return")
         if code in visited or any(
@@ -234,7 +234,7 @@ class _SharingWalk(CodeWalk[str]):
         # A class that ``make_dataclass`` or a metaclass has created may carry their module's name.
         is_compiled = cls.__flags__ & _IMMUTABLE_TYPE_FLAG
         is_exported = getattr(sys.modules.get(module), "__dict__", {}).get(cls.__name__) is cls
-        if is_safe_module(module) and (is_compiled or is_exported or _is_ours(cls)):
+        if _is_safe_module(module) and (is_compiled or is_exported or _is_ours(cls)):
             if cls.__name__ in _UNSAFE_MEMBERS:
                 raise _Shared(label)
             return
@@ -264,7 +264,7 @@ class _SharingWalk(CodeWalk[str]):
 
     def _visit_function(self, function: types.FunctionType, label: str) -> None:
         module, closure = module_of(function), closure_of(function)
-        if is_safe_module(module):
+        if _is_safe_module(module):
             if function.__code__.co_name in _UNSAFE_MEMBERS:
                 raise _Shared(label)
             self.follow(_wrapped_by_library(function), label)
@@ -330,7 +330,7 @@ def _resolve(
     while type(value) is types.ModuleType and rest[0].opname in ATTRIBUTE_LOADS:
         attribute = rest.pop(0).argval
         name += f".{attribute}"
-        if attribute not in vars(value) and not is_safe_module(value.__name__):
+        if attribute not in vars(value) and not _is_safe_module(value.__name__):
             return name, None  # a lazy import would run unknown code
         value = getattr(value, attribute)
     use = rest[0]
@@ -384,7 +384,7 @@ def _start_of(instruction: Instruction) -> tuple[int | None, int | None]:
     return (positions.lineno, positions.col_offset) if positions else (None, None)
 
 
-def is_safe_module(module: str) -> bool:
+def _is_safe_module(module: str) -> bool:
     """Whether the functions and classes of a module are allowed without being read."""
     package = module.partition(".")[0]
     is_listed = package.lstrip("_") in _SAFE_STANDARD_PACKAGES or module == "urllib.parse"
