@@ -15,7 +15,13 @@ from typing import TYPE_CHECKING, cast
 
 from jepsen_like.sim.disk import DiskContents
 from jepsen_like.sim.invariants import Violation, require
-from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record, replay
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    PeerLogRecord,
+    Record,
+    replay,
+)
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Limits
@@ -216,7 +222,8 @@ class LogDisk:
         """Return the earlier records, and those that survived the last crash although unsynced.
 
         The latter are the longest prefix of ``_unsynced_records`` with which the log ends. Loading
-        omits the values of compacted slots, which a very slow fsync can have among them.
+        omits the values of compacted slots, which a very slow fsync can have among them. A write
+        that compacts the log may end with copies of peer records, which the log adds by itself.
         """
         records, unsynced = loaded.records, self._unsynced_records
         visible_indexes = [
@@ -224,10 +231,21 @@ class LogDisk:
             for index, each in enumerate(unsynced)
             if not _has_value_above(each, 0) or _has_value_above(each, loaded.compacted_through)
         ]
-        for count in range(min(len(visible_indexes), len(records)), 0, -1):
-            if list(records[-count:]) == [unsynced[index] for index in visible_indexes[:count]]:
-                return records[:-count], unsynced[: visible_indexes[count - 1] + 1]
+        ends = [len(records)]
+        while loaded.compacted_through and ends[-1] and self._may_repeat(records[ends[-1] - 1]):
+            ends.append(ends[-1] - 1)
+        for count in range(len(visible_indexes), 0, -1):
+            prefix = [unsynced[index] for index in visible_indexes[:count]]
+            for end in ends:
+                if count <= end and list(records[end - count : end]) == prefix:
+                    return records[: end - count], unsynced[: visible_indexes[count - 1] + 1]
         return records, ()
+
+    def _may_repeat(self, record: Record) -> bool:
+        """Return whether this is a peer record that the log was given before the last crash."""
+        return isinstance(record, PeerLogRecord) and (
+            record in self._durable_records or record in self._unsynced_records
+        )
 
     def stage(self, persist: Persist) -> None:
         """Queue a write in the writer."""

@@ -13,11 +13,17 @@ from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.plan import REAL_LOG_LIMITS
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, Record, replay
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+    replay,
+)
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Voter
-from paxos.core.messages import Accepted
+from paxos.core.messages import Accepted, LogEnd
 from paxos.storage.base import DataDamaged, StorageFailed, StorageFull
 from paxos.storage.segments import SegmentStorage
 
@@ -127,6 +133,35 @@ def test_log_recovers_all_durable_records_after_crashes_during_writes(
         durable += found.surviving_records
     assert 0 < survivors < 59
     assert torn > 0 or not power_cut
+
+
+def test_write_that_survives_a_crash_may_be_followed_by_a_repeated_peer_record():
+    def vote(slot):
+        return Persist((AcceptedRecord(Ballot(1, 1), slot, Value(slot, bytes(1000))),), (VOTE,))
+
+    def compact(through):
+        writer = disk.begin_snapshot(through)
+        writer.write(b"state")
+        writer.finish()
+        disk.compact(through)
+
+    disk = opened_log()
+    peer = PeerLogRecord(Voter(2, 22), LogEnd(1, bytes(16)))
+    write_durably(disk, Persist((peer,), (VOTE,)))
+    for slot in range(1, 61):
+        disk.write()
+        disk.has_space()
+        write_durably(disk, vote(slot))
+        if slot == 40:
+            compact(slot)
+    disk.write()
+    compact(60)
+    disk.stage(vote(61))
+    disk.write()
+    disk.crash(AlwaysHighest(), power_cut=False)
+    found = disk.load()
+    assert found.records[-2:] == [*vote(61).records, peer]
+    assert list(found.surviving_records) == list(vote(61).records)
 
 
 def test_log_that_skips_writes_is_detected_at_restart(
