@@ -62,6 +62,10 @@ def test_jobs_run_each_test_file_once(checkout):
     assert checkout.release() == (0, EVERYTHING)
 
 
+def test_job_may_be_named_with_a_trailing_slash(checkout):
+    assert checkout.release("tests/core/") == (1, FILES[1:])
+
+
 def test_jobs_resume_after_a_failure(checkout):
     checkout.commit({"failing": FILES[0]})
     assert checkout.release("dist") == (1, EVERYTHING[:1])
