@@ -107,8 +107,9 @@ class LogDisk:
         )
         create(DATA_DIRECTORY, self._identity, disk=self._disk)
         self._durable_records: list[Record] = []  # all records reported as durable
+        self._durable_batch = 0  # the number of the last batch reported as durable
         self._staged_records: list[Record] = []  # staged or in flight
-        self._unsynced_records: list[Record] = []  # staged or in flight at the last crash
+        self._unsynced_records: list[Record] = []  # in flight at the last crash
         self._peer_reported_position = NO_LOG_END  # log position reported by a peer
         self._is_corrupted = False  # corruption was injected
         self._storage: SegmentStorage | None = None
@@ -143,8 +144,11 @@ class LogDisk:
         if storage.lacks(self._peer_reported_position):
             self.close()
             raise WentBack(f"the log lacks {self._peer_reported_position}")
+        if storage.log_end.batch == self._durable_batch:
+            self._unsynced_records = []  # all are lost, even if older records are equal to them
         surviving_records = self._check_loaded_records(loaded)
-        self._durable_records = list(loaded.records)
+        self._durable_records, self._unsynced_records = list(loaded.records), []
+        self._durable_batch = storage.log_end.batch
         self._sync = _DeferredSync(storage)
         # The writer uses only ``append`` and ``room_bytes`` of its storage.
         self._writer = LogWriter(cast("Storage", self._sync), self._sync)
@@ -268,6 +272,7 @@ class LogDisk:
             text = "n{} wrote records that did not fit on the disk: {}"
             raise Violation(0, text.format(self._identity.node, error)) from error
         self._durable_records += records
+        self._durable_batch = self.log_end.batch
         del self._staged_records[: len(records)]
         return records
 
@@ -289,6 +294,7 @@ class LogDisk:
         if self._storage is None:
             return (), 0
         sync = self._require_sync()
+        self._unsynced_records = list(sync.records)
         if not sync.finished():
             self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEP_CHOICES))
             try:
@@ -302,9 +308,9 @@ class LogDisk:
             )
         else:
             self._disk.kill()
-        self._unsynced_records, self._staged_records = self._staged_records, []
+        staged, self._staged_records = self._staged_records, []
         self._storage = self._writer = self._sync = None
-        return (), len(self._unsynced_records)
+        return (), len(staged)
 
     # --- copies and rollback detection ---
 
@@ -434,7 +440,7 @@ class _DeferredSync:
 
     def __init__(self, storage: SegmentStorage) -> None:
         self._storage = storage
-        self._records: list[Record] = []  # covered by the in-flight fsync
+        self.records: list[Record] = []  # covered by the in-flight fsync
         self._in_flight = False
 
     @property
@@ -444,7 +450,7 @@ class _DeferredSync:
 
     def append(self, records: Sequence[Record]) -> None:
         """Stage records in the log."""
-        self._records.extend(records)
+        self.records.extend(records)
         self._storage.append(records)
 
     def begin(self) -> None:
@@ -459,7 +465,7 @@ class _DeferredSync:
         """Fsync the log and return the records that became durable."""
         self._storage.sync()
         self._in_flight = False
-        records, self._records = self._records, []
+        records, self.records = self.records, []
         return records
 
     def close(self) -> None:

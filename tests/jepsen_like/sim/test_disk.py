@@ -49,6 +49,13 @@ class AlwaysHighest(random.Random):
         return max(a, b)
 
 
+class AlwaysLowest(random.Random):
+    """A random generator that always picks the first choice."""
+
+    def choice(self, seq: Any) -> Any:
+        return seq[0]
+
+
 def opened_log() -> LogDisk:
     disk = LogDisk(VOTER, REAL_LOG_LIMITS)
     disk.load()
@@ -135,33 +142,70 @@ def test_log_recovers_all_durable_records_after_crashes_during_writes(
     assert torn > 0 or not power_cut
 
 
-def test_write_that_survives_a_crash_may_be_followed_by_a_repeated_peer_record():
-    def vote(slot):
-        return Persist((AcceptedRecord(Ballot(1, 1), slot, Value(slot, bytes(1000))),), (VOTE,))
+def vote(slot, ballot=1):
+    return Persist((AcceptedRecord(Ballot(ballot, 1), slot, Value(slot, bytes(1000))),), (VOTE,))
 
-    def compact(through):
-        writer = disk.begin_snapshot(through)
-        writer.write(b"state")
-        writer.finish()
-        disk.compact(through)
 
+def peer_position(node, batch=1):
+    return Persist((PeerLogRecord(Voter(node, 22), LogEnd(batch, bytes(16))),), (VOTE,))
+
+
+def compact(disk, through):
+    writer = disk.begin_snapshot(through)
+    writer.write(b"state")
+    writer.finish()
+    disk.compact(through)
+
+
+def compacted_log(*last_writes):
+    """A log with the positions of two peers and 60 votes, compacted through slot 40."""
     disk = opened_log()
-    peer = PeerLogRecord(Voter(2, 22), LogEnd(1, bytes(16)))
-    write_durably(disk, Persist((peer,), (VOTE,)))
-    for slot in range(1, 61):
+    for write in [peer_position(2), peer_position(3), *map(vote, range(1, 61)), *last_writes]:
+        write_durably(disk, write)
         disk.write()
         disk.has_space()
-        write_durably(disk, vote(slot))
-        if slot == 40:
-            compact(slot)
-    disk.write()
-    compact(60)
-    disk.stage(vote(61))
+        if write == vote(40):
+            compact(disk, 40)
+    return disk
+
+
+@pytest.mark.parametrize("writes", [[vote(61)], [peer_position(3, batch=2), vote(61)]])
+def test_write_that_survives_a_crash_may_be_followed_by_repeated_peer_records(writes):
+    disk = compacted_log()
+    compact(disk, 60)
+    for write in writes:
+        disk.stage(write)
     disk.write()
     disk.crash(AlwaysHighest(), power_cut=False)
     found = disk.load()
-    assert found.records[-2:] == [*vote(61).records, peer]
-    assert list(found.surviving_records) == list(vote(61).records)
+    assert found.records[-3] == vote(61).records[0]
+    assert {each.peer.node for each in found.records[-2:]} == {2, 3}
+    assert list(found.surviving_records) == records_of(*writes)
+
+
+@pytest.mark.parametrize("writes", [[vote(60)], [vote(30, ballot=2), peer_position(2)]])
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_lost_write_does_not_count_as_surviving_if_older_records_equal_it(writes, is_in_flight):
+    disk = compacted_log(peer_position(2), peer_position(3))
+    if not is_in_flight:
+        disk.stage(vote(29))  # it survives, but loading omits a compacted slot
+        disk.write()
+    for write in writes:
+        disk.stage(write)
+    disk.write()
+    disk.crash(AlwaysLowest() if is_in_flight else AlwaysHighest(), power_cut=False)
+    assert not disk.load().surviving_records
+
+
+def test_write_survives_a_crash_only_once():
+    disk = compacted_log()
+    disk.stage(vote(61))
+    disk.write()
+    disk.crash(AlwaysHighest(), power_cut=False)
+    assert list(disk.load().surviving_records) == records_of(vote(61))
+    disk.has_space()
+    write_durably(disk, peer_position(2, batch=2))
+    assert not disk.copy().load().surviving_records
 
 
 def test_log_that_skips_writes_is_detected_at_restart(
