@@ -52,7 +52,7 @@ def pytest_addoption(parser):
     options.addoption(
         "--first-seed",
         type=int,
-        help="Where the simulators' seeds begin. Default: random with --tier=all, otherwise 0.",
+        help="Where the simulators' seeds begin. Default: random in nightly tiers, otherwise 0.",
     )
 
 
@@ -72,7 +72,7 @@ def pytest_configure(config):
             f"--since: {options.since!r} is not in this clone; fetch it, or name another"
         )
     if options.first_seed is None:
-        options.first_seed = random.randrange(10**9) if options.tier == "all" else 0
+        options.first_seed = random.randrange(10**9) if options.tier in ("all", "alone") else 0
     options.changes = [[]]
     if options.tier == "ci":
         options.share = options.share or selection.share_of_commit()

@@ -282,10 +282,10 @@ def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) 
 @pytest.mark.alone  # the kills per minute depend on how fast a node restarts
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_default_faults_meets_coverage_targets(
-    name: str, tmp_path: Path
+    name: str, tmp_path: Path, first_seed: int
 ) -> None:
     out = tmp_path / "out"
-    ended = run("--workload", name, "--out", out)
+    ended = run("--workload", name, f"--seed={first_seed}", "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     told = result(out)
     assert told["done"] >= 5_000
@@ -297,12 +297,13 @@ def test_one_minute_run_under_default_faults_meets_coverage_targets(
 
 
 @pytest.mark.nightly
+@pytest.mark.alone  # the changes per minute depend on how fast a node starts
 @pytest.mark.parametrize("name", ["config", "register", "append"])
 def test_one_minute_run_under_churn_and_kills_meets_coverage_targets(
-    name: str, tmp_path: Path
+    name: str, tmp_path: Path, first_seed: int
 ) -> None:
     out = tmp_path / "out"
-    ended = run("--workload", name, "--nemesis", "churn,kill", "--out", out)
+    ended = run("--workload", name, "--nemesis", "churn,kill", f"--seed={first_seed}", "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     told = result(out)
     assert told["done"] >= 5_000
@@ -311,9 +312,11 @@ def test_one_minute_run_under_churn_and_kills_meets_coverage_targets(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", ["config", "register", "append"])
-def test_one_minute_run_under_corruption_loses_no_data(name: str, tmp_path: Path) -> None:
+def test_one_minute_run_under_corruption_loses_no_data(
+    name: str, tmp_path: Path, first_seed: int
+) -> None:
     out = tmp_path / "out"
-    ended = run("--workload", name, "--nemesis", "damage", "--out", out)
+    ended = run("--workload", name, "--nemesis", "damage", f"--seed={first_seed}", "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert result(out)["fault_counts"]["damage"]["damages"] >= CORRUPTIONS_MIN
 
