@@ -42,7 +42,7 @@ class Checkout:
         return done.returncode, re.findall("^ran (.*)", done.stdout, re.MULTILINE)
 
     def lists_of_passed_tests(self):
-        return [path.name for path in self.path.glob("build/**/*.tests")]
+        return [path.name for path in self.path.glob(".ci/**/*.tests")]
 
 
 @pytest.fixture
@@ -80,6 +80,25 @@ def test_jobs_resume_in_another_clone(checkout, tmp_path):
     other = Checkout(tmp_path / "second")
     subprocess.run(["git", "clone", "-q", checkout.path, other.path], check=True)
     assert other.release() == (0, ["--tier=alone", FILES[0]])
+
+
+def test_unfinished_job_keeps_its_passed_tests_in_git_until_it_passes(checkout, tmp_path):
+    checkout.commit({"failing": FILES[0]})
+    checkout.release()
+    checkout.commit({"failing": ""})
+    other = Checkout(tmp_path / "second")
+    subprocess.run(["git", "clone", "-q", checkout.path, other.path], check=True)
+    assert other.lists_of_passed_tests() == ["client.tests"]
+    assert other.release() == (0, FILES[:1])
+    assert other.lists_of_passed_tests() == []
+
+
+def test_passed_tests_are_forgotten_on_other_source(checkout):
+    checkout.commit({"failing": FILES[0]})
+    checkout.release()
+    checkout.commit({"paxos/node.py": "changed"})
+    checkout.release("dist")
+    assert checkout.lists_of_passed_tests() == []
 
 
 def test_jobs_start_again_on_other_source(checkout):
