@@ -61,9 +61,11 @@ class UpstreamRoutes:
         return self.target.cluster if isinstance(self.target, ClusterFile) else ""
 
     @asynccontextmanager
-    async def cluster(self, cluster_id: str, preferred: Sequence[str]) -> AsyncIterator[Client]:
-        """Open a client that tries the ``preferred`` URLs, and then the configured ones."""
-        urls = list(dict.fromkeys((*preferred, *self.urls)))
+    async def cluster(
+        self, cluster_id: str, preferred: Sequence[str], fallback: Sequence[str] = ()
+    ) -> AsyncIterator[Client]:
+        """Open a client that tries the ``preferred`` URLs, the configured ones and ``fallback``."""
+        urls = list(dict.fromkeys((*preferred, *self.urls, *fallback)))
         SystemRandom().shuffle(urls)  # to balance the load from edges
         # A configured URL may be a proxy, which the edge should not bypass while it works.
         urls.sort(key=lambda url: (url not in preferred, url not in self.urls))

@@ -65,6 +65,7 @@ class UpstreamView:
         self._members: tuple[str, ...] = ()
         self._advertised: set[str] = set()  # the configured URLs that a member has ever had
         self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
+        self._fallback: tuple[str, ...] = ()  # the members, while no URL responds at all
         self._stored: dict[str, Any] | None = None  # the content of the file
         self._clients: list[Client] = []  # those that are open
         self._has_store_failed = False
@@ -98,7 +99,7 @@ class UpstreamView:
     @asynccontextmanager
     async def open_client(self) -> AsyncIterator[Client]:
         """Open a client of the view's cluster. It learns the other members when it connects."""
-        async with self._routes.cluster(self.cluster_id, self._reachable) as client:
+        async with self._routes.cluster(self.cluster_id, self._reachable, self._fallback) as client:
             self._clients.append(client)
             try:
                 yield client
@@ -129,6 +130,8 @@ class UpstreamView:
             # An edge without a certificate takes any publicly trusted host for a proxy, so the
             # relay could name its own, and then confirm uploads and digests in the cluster's place.
             answers |= await self._survey(await self._ask_relay_for_members(), allows_proxies=False)
+        # After a move, only the members' errors name the cause, such as an expired certificate.
+        self._fallback = self._members if self.cluster_id and not answers else ()
         if (chosen := self._choose(answers)) is not None:
             urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
             self._confirm(chosen, tuple(urls))
@@ -191,7 +194,7 @@ class UpstreamView:
         # During an upgrade, some nodes of a cluster do not report its predecessors.
         if is_new or cluster.created_at > self.cluster.created_at:
             self.cluster = cluster
-        self._reachable = reachable
+        self._reachable, self._fallback = reachable, ()
         self._contact_event.set()
         self._contact_event = trio.Event()
 

@@ -88,6 +88,9 @@ async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_resta
         assert await sell(edge, "b") == 2
         assert await sales(edge) == ["a", "b"]
         await until(lambda: edge.status()["edge"]["moved_to"] == [new.url])
+    async with old.edge("relay") as edge:  # every host is down, but only the new one matters
+        await until(lambda: "no replica answered" in problems(edge))
+        assert f"{new.url}: cannot connect" in problems(edge)
     view = load_view(tmp_path / "relay", old.url)
     own_id = view.cluster_id
     async with old.up(data="staging"):  # the old host is reused, and the new one is down
