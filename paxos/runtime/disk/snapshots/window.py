@@ -6,6 +6,9 @@ example, it is 2.8 MB at 100 Mbit/s and 150 ms, and 8 KB on a nearby link of 1 M
 
 A delay alone does not tell a long link from a slow one. So the round trip is measured with a
 *probe*: a chunk of the minimum size that is sent while no other is in flight.
+
+Nor does one late chunk tell a queue from jitter, such as that of a mobile link or a busy CPU. A
+queue delays every chunk, so the window shrinks only as far as all recent chunks ask for.
 """
 
 from __future__ import annotations
@@ -35,6 +38,9 @@ CHUNKS_IN_FLIGHT_MAX = 16
 PROBE_INTERVAL_S = 10.0
 """Without new probes, a route that has become longer would look like a queue forever."""
 
+RECENT_S, RECENT_CHUNKS_MAX = 2.0, 16
+"""Which acknowledgments are recent. A link that slows down keeps its window at most this long."""
+
 
 class _SentChunk(NamedTuple):
     end: int
@@ -59,6 +65,8 @@ class ChunkWindow:
         self._probed_at = -math.inf
         self._needs_probe = True
         self._is_slow_start = True  # as in TCP, the window doubles until a queue forms
+        # When each chunk was acknowledged, and the window that it asked for.
+        self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_CHUNKS_MAX)
 
     def next_chunk_bytes(self) -> int:
         """Return the size of the chunk to send now, or 0 to wait for an acknowledgment."""
@@ -100,10 +108,10 @@ class ChunkWindow:
             self._window_bytes = self._window_bytes or INITIAL_WINDOW_BYTES
         else:
             self._round_trip_s = min(self._round_trip_s, elapsed_s)
-            self._resize(chunk.in_flight_bytes, elapsed_s)
+            self._resize(chunk.in_flight_bytes, elapsed_s, now)
         return True
 
-    def _resize(self, delivered_bytes: int, elapsed_s: float) -> None:
+    def _resize(self, delivered_bytes: int, elapsed_s: float, now: float) -> None:
         rate = delivered_bytes / elapsed_s
         link_bytes = rate * self._round_trip_s
         short_queue_bytes = min(rate * QUEUE_S, QUEUE_CHUNKS_MAX * self._chunk_bytes_max)
@@ -112,7 +120,10 @@ class ChunkWindow:
             target = math.inf
         if target < delivered_bytes:
             self._is_slow_start = False
-            self._window_bytes = max(target, CHUNK_MIN_BYTES)
+            wanted = max(target, CHUNK_MIN_BYTES)
         else:
             # A traffic shaper lets a small burst pass at any speed, so growth is limited.
-            self._window_bytes = max(self._window_bytes, min(target, 2 * delivered_bytes))
+            wanted = max(self._window_bytes, min(target, 2 * delivered_bytes))
+        self._recent.append((now, wanted))
+        largest = max(size for at, size in self._recent if now - at <= RECENT_S)
+        self._window_bytes = max(wanted, min(self._window_bytes, largest))

@@ -52,6 +52,22 @@ def test_jitter_is_not_taken_for_a_slow_link(round_trip_s, jitter_s):
     assert Download().run(120, 20, round_trip_s, jitter_s)[0] > 0.5
 
 
+@pytest.mark.parametrize(("round_trip_s", "jitter_s"), [(0.001, 0.3), (0.05, 0.15), (0.15, 0.3)])
+def test_jitter_above_the_round_trip_does_not_collapse_the_window(round_trip_s, jitter_s):
+    share, wait_s = Download().run(120, 20, round_trip_s, jitter_s)
+    assert share > 0.05  # the smallest window uses less than 0.01
+    assert wait_s < 0.1 + 2 * (round_trip_s + jitter_s)  # a late probe overstates the link
+
+
+@pytest.mark.parametrize("round_trip_s", [0.001, 0.02, 0.15])
+@pytest.mark.parametrize("mbit_per_s", [5, 10, 20, 50])
+def test_lasting_delay_is_not_taken_for_jitter(mbit_per_s, round_trip_s):
+    download = Download()
+    download.run(11, 100, round_trip_s)
+    download.run(8, mbit_per_s, round_trip_s)
+    assert download.run(30, mbit_per_s, round_trip_s)[1] < 0.1 + round_trip_s
+
+
 def test_link_that_slows_gets_a_short_queue_after_one_window():
     download = Download()
     download.run(15, 100, 0.15)
