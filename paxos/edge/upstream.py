@@ -15,6 +15,7 @@ from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.cluster.model import NodeEntry
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
+from paxos.transport import TransportError
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
 from transports.tls_only import is_encrypted
@@ -65,7 +66,7 @@ class UpstreamRoutes:
         self, cluster_id: str, preferred: Sequence[str], fallback: Sequence[str] = ()
     ) -> AsyncIterator[Client]:
         """Open a client that tries the ``preferred`` URLs, the configured ones and ``fallback``."""
-        urls = list(dict.fromkeys((*preferred, *self.urls, *fallback)))
+        urls = list(dict.fromkeys((*preferred, *self.urls, *filter(self._can_dial, fallback))))
         SystemRandom().shuffle(urls)  # to balance the load from edges
         # A configured URL may be a proxy, which the edge should not bypass while it works.
         urls.sort(key=lambda url: (url not in preferred, url not in self.urls))
@@ -81,6 +82,14 @@ class UpstreamRoutes:
         ) as client:
             client._identity.pin()  # a successor gets no upload before the edge has checked it
             yield client
+
+    def _can_dial(self, url: str) -> bool:
+        """Behind a proxy, members may have URLs for which this edge lacks a certificate."""
+        try:
+            self.transport_for(url)
+        except TransportError:
+            return False
+        return True
 
 
 def find_routes(

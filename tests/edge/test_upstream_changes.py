@@ -261,6 +261,23 @@ def store_view(directory, configured, cluster_id, member):
     (directory / FILE_NAME).write_text(json.dumps({**fields, "members": [member]}))
 
 
+@pytest.mark.parametrize(
+    ("upstream_scheme", "member_scheme"), [("wss", "tls"), ("wss", "tcp"), ("tcp", "unknown")]
+)
+@trio_test
+async def test_offline_edge_skips_a_member_for_which_it_has_no_transport(
+    tmp_path, upstream_scheme, member_scheme
+):
+    port = free_base_port(2)
+    upstream = f"{upstream_scheme}://127.0.0.1:{port}"
+    store_view(tmp_path, upstream, "ab" * 16, f"{member_scheme}://127.0.0.1:{port + 1}")
+    view = load_view(tmp_path, upstream)
+    assert view.members
+    await view.refresh()
+    async with view.open_client() as client:
+        assert list(client.endpoints) == [upstream]
+
+
 @pytest.mark.slow
 @trio_test
 async def test_remembered_address_is_trusted_for_a_successor_but_not_for_a_stranger(tmp_path):
