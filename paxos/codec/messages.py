@@ -110,6 +110,7 @@ from paxos.core.messages import (
     Supports,
     TakeOver,
     TakeSnapshot,
+    TakeTemporarySnapshot,
     TransferLeader,
     UrgentSubmit,
     Watch,
@@ -270,6 +271,7 @@ _REQUEST_SPECS: dict[int, CodecSpec] = {
     0x09: (TakeSnapshot, (check_integer,)),
     0x0C: (FindRequest, (check_integer, check_integer, check_integer)),
     0x0E: (SubscribeResults, (check_integer,)),
+    0x0F: (TakeTemporarySnapshot, (check_integer,)),
 }
 
 

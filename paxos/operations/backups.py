@@ -67,6 +67,9 @@ class BackupSource(Protocol):
     async def take_snapshot(self, url: str) -> SnapshotName:
         """Make one node take a snapshot now."""
 
+    async def take_snapshot_without_quorum(self, url: str) -> SnapshotName:
+        """Make one node take a snapshot, which is temporary if no majority confirms it."""
+
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:
@@ -331,11 +334,15 @@ async def download_state(
     required_slot = await _required_slot(cluster, discovery, node)
     cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
     last_error: AdminRefused | NoReplicaReachable | None = None
+    take_snapshot = cluster.take_snapshot if node is None else cluster.take_snapshot_without_quorum
     for member in _source_members(discovery, node):
         source = member._replace(url=discovery.url_of(member))
         try:
             return await _download_from_member(
-                cluster, source, required_slot, partial(download, cluster_id, source)
+                partial(take_snapshot, source.url),
+                source,
+                required_slot,
+                partial(download, cluster_id, source),
             )
         except (AdminRefused, NoReplicaReachable) as error:
             last_error = error
@@ -374,12 +381,11 @@ async def _required_slot(
 
 
 async def _download_from_member(
-    cluster: BackupSource,
+    take_snapshot: Callable[[], Awaitable[SnapshotName]],
     member: Member,
     required_slot: Slot,
     download: Callable[[SnapshotName], Awaitable[T]],
 ) -> T:
-    take_snapshot = partial(cluster.take_snapshot, member.url)
     attempts = DOWNLOAD_ATTEMPTS_MAX
     while True:
         name = await wait_for_snapshot(

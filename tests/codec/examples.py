@@ -78,6 +78,7 @@ from paxos.core.messages import (
     Supports,
     TakeOver,
     TakeSnapshot,
+    TakeTemporarySnapshot,
     TransferLeader,
     UrgentSubmit,
     Watch,
@@ -237,6 +238,9 @@ RECORDS_11 = (
     DecidedRecord(42, Value(None, b"", Change(LEVEL_11))),
 )
 """Records of format 6, with a change to feature level 11."""
+
+MESSAGES_12 = (TakeTemporarySnapshot(3),)
+"""The messages of feature level 12."""
 
 LEVEL_12 = Configuration(7, Quorums.majority([Voter(1, 101)]), feature=12)
 RECORDS_12 = (
@@ -429,6 +433,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Reconfigure, numbers, configurations()),
     st.builds(TransferLeader, numbers, numbers),
     st.builds(TakeSnapshot, numbers),
+    st.builds(TakeTemporarySnapshot, numbers),
     st.builds(AdminAnswer, numbers, statuses, numbers, texts),
     st.builds(FreshRead, numbers, st.just(Level.LINEARIZABLE), texts, blobs, numbers, numbers),
     st.builds(FreshAnswer, numbers, statuses, numbers, blobs, numbers),

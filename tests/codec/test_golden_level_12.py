@@ -5,6 +5,7 @@ from __future__ import annotations
 from paxos import codec
 from paxos.codec import snapshot
 from paxos.core.config import Governing
+from paxos.core.messages import TakeTemporarySnapshot
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from tests.codec.examples import LEVEL_11, LEVEL_12, RECORDS_12
 
@@ -20,3 +21,8 @@ def test_snapshot_with_a_change_to_level_12_is_in_a_format_that_release_0_10_ref
     data = b"".join(snapshot.encode(Snapshot(head, tuple)))
     assert data.startswith(b"paxsnap\x05")
     assert snapshot.verify([data]) == head
+
+
+def test_request_for_a_temporary_snapshot_has_its_own_tag():
+    assert codec.encode(TakeTemporarySnapshot(3)) == bytes.fromhex("0f 91 03")
+    assert codec.decode_client(bytes.fromhex("0f 91 03")) == TakeTemporarySnapshot(3)

@@ -21,6 +21,7 @@ from tests.codec.examples import (
     MESSAGES_9,
     MESSAGES_10,
     MESSAGES_11,
+    MESSAGES_12,
     MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
@@ -52,6 +53,7 @@ def test_golden_bytes_cover_every_message_and_record_type() -> None:
         *MESSAGES_9,
         *MESSAGES_10,
         *MESSAGES_11,
+        *MESSAGES_12,
     )
     assert {type(message) for message in messages} == set(MESSAGE_TYPES)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3)

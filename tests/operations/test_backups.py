@@ -64,6 +64,9 @@ class SnapshotSourceCluster(FakeCluster):
         data = b"".join(encode(state(through)))
         return SnapshotName(through, len(data), hashlib.blake2b(data, digest_size=16).digest())
 
+    async def take_snapshot_without_quorum(self, url):
+        return await self.take_snapshot(url)
+
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:

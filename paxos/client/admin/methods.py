@@ -302,7 +302,14 @@ class AdminMixin(ABC):
         required_slot = await backup.required_backup_slot(
             decided_through(statuses.values()), self.read_barrier, has_explicit_node=url is not None
         )
-        take_snapshot = partial(self.take_snapshot, source, timeout=timeout)
+        take_snapshot = partial(
+            admin.take_snapshot,
+            source,
+            self._get_transport,
+            cluster=self.cluster,
+            timeout=timeout,
+            may_be_temporary=url is not None,
+        )
         name = await backup.wait_for_snapshot(required_slot, take_snapshot, source, timeout)
         await admin.fetch_snapshot(
             source, name, sink, self._get_transport, cluster=self.cluster, timeout=timeout

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import trio
 
 from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
+from paxos.core.config import FEATURE_TEMPORARY_SNAPSHOT
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 from paxos.core.messages import (
@@ -31,8 +32,10 @@ from paxos.core.messages import (
     StatusAnswer,
     StatusRequest,
     TakeSnapshot,
+    TakeTemporarySnapshot,
     TransferLeader,
 )
+from paxos.core.serving.snapshots.coordinator import UNCONFIRMED_TEXT
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.net.urls import deduplicate_urls, format_url_errors, qualify_urls
 from paxos.transport import Transport
@@ -174,12 +177,20 @@ class _LeaderSearch:
 
 
 async def take_snapshot(
-    url: str, transport_for: TransportFor, *, cluster: str = "", timeout: float
+    url: str,
+    transport_for: TransportFor,
+    *,
+    cluster: str = "",
+    timeout: float,
+    may_be_temporary: bool = False,
 ) -> SnapshotName:
     """Make the node at ``url`` take a snapshot now and compact its log.
 
+    With ``may_be_temporary``, a node whose last results no majority confirms takes a snapshot that
+    can be downloaded, but is not stored.
+
     Returns:
-        The snapshot's name, once the snapshot is durable.
+        The snapshot's name, once the snapshot is complete.
 
     Raises:
         AdminRefused: The node cannot take a snapshot. The message gives the reason.
@@ -190,6 +201,7 @@ async def take_snapshot(
         with trio.move_on_after(timeout) as idle_scope:
             context = connect_to_node(url, transport_for, cluster=cluster)
             async with context as connection:
+                may_be_temporary &= connection.welcome.feature >= FEATURE_TEMPORARY_SNAPSHOT
                 connection.send(TakeSnapshot(1))
                 while True:
                     response = None
@@ -198,8 +210,11 @@ async def take_snapshot(
                     if isinstance(response, SnapshotOffer):
                         return response.name
                     if isinstance(response, AdminAnswer):
-                        raise AdminRefused(response.text)
-                    if response is None:  # a large state takes long, so ask whether it advances
+                        if not (may_be_temporary and response.text == UNCONFIRMED_TEXT):
+                            raise AdminRefused(response.text)
+                        connection.send(TakeTemporarySnapshot(3))
+                        may_be_temporary, idle_scope.deadline = False, trio.current_time() + timeout
+                    elif response is None:  # a large state takes long, so ask whether it advances
                         connection.send(StatusRequest(2))
                     elif isinstance(response, StatusAnswer):
                         saving = json.loads(response.document).get("saving")

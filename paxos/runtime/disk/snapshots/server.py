@@ -83,7 +83,16 @@ class SnapshotServer:
         self._downloads: dict[Fetcher, _Download] = {}  # the least recently served is first
         self._wakeup = trio.Event()
         self._next_send_at = 0.0  # when the bytes sent so far are within the rate limit
+        self._temporary: dict[SnapshotName, bytes] = {}  # at most one
         self.bytes_sent = 0
+
+    def keep_temporary(self, name: SnapshotName, data: bytes) -> None:
+        """Serve a snapshot that the storage does not hold, instead of the last. Thread-safe."""
+        self._temporary = {name: data}
+
+    def drop_temporary(self) -> None:
+        """Free the temporary snapshot, if any."""
+        self._temporary = {}
 
     def enqueue(self, fetcher: Fetcher, name: SnapshotName, offset: int) -> None:
         """Queue a chunk request. An empty chunk in response means the snapshot is unavailable."""
@@ -132,6 +141,8 @@ class SnapshotServer:
 
     async def _read(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Return a chunk, or empty bytes if the snapshot is missing or corrupt."""
+        if (data := self._temporary.get(name)) is not None:
+            return data[offset : offset + length]
         try:
             return await trio.to_thread.run_sync(self._storage.read_snapshot, name, offset, length)
         except LookupError:

@@ -1,8 +1,8 @@
 """Writing of snapshots to disk: the node's own, and those downloaded from peers.
 
 Invariants: ``SnapshotSaved`` and ``SnapshotFetched`` are emitted only after the snapshot is
-durable, and a download is accepted only if it matches the size and digest in its name. The replica
-decides when to take a snapshot and which to download.
+durable, unless the replica has asked for a temporary one. A download is accepted only if it matches
+the size and digest in its name. The replica decides when to take a snapshot and which to download.
 
 State machines are not thread-safe, so they are serialized in the node's thread, in short slices
 between event loop iterations. Disk writes run in worker threads. So does the restore of a large
@@ -112,6 +112,7 @@ class SnapshotSaver:
         self._emit = emit
         self._log = logger(node=node)
         self._pending: Snapshot | None = None
+        self._temporary_writer: SnapshotWriter | None = None
         self._pending_cache: tuple[SnapshotName, SnapshotCache] | None = None
         self._wakeup = trio.Event()
         self._bytes_done = 0
@@ -125,10 +126,15 @@ class SnapshotSaver:
             return None
         return Progress(self._pending.head.through, self._bytes_done, None)
 
-    def save(self, snapshot: Snapshot) -> None:
-        """Start saving a snapshot. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows."""
+    def save(self, snapshot: Snapshot, temporary_writer: SnapshotWriter | None = None) -> None:
+        """Start saving a snapshot. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows.
+
+        Args:
+            snapshot: The captured state.
+            temporary_writer: Receives the data instead of the storage.
+        """
         ensure(self._pending is None, "a second snapshot while one is being saved")
-        self._pending = snapshot
+        self._pending, self._temporary_writer = snapshot, temporary_writer
         self._bytes_done, self._slice_factor = 0, 1.0
         self._wakeup.set()
 
@@ -158,10 +164,12 @@ class SnapshotSaver:
     async def _save(self, snapshot: Snapshot) -> Event:
         through = snapshot.head.through
         started_at = trio.current_time()
-        self._log.info("snapshot begins", code="snapshot_started", through=through)
-        writer: SnapshotWriter | None = None
+        writer = self._temporary_writer
+        fields = {"through": through} | ({} if writer is None else {"temporary": True})
+        self._log.info("snapshot begins", code="snapshot_started", **fields)
         try:
-            writer = await trio.to_thread.run_sync(self._storage.begin_snapshot, through)
+            if writer is None:
+                writer = await trio.to_thread.run_sync(self._storage.begin_snapshot, through)
             pieces = snapshot_format.encode(snapshot)
             while (piece := await self._serialize_next_chunk(pieces)) is not None:
                 await trio.to_thread.run_sync(writer.write, piece)
@@ -191,7 +199,7 @@ class SnapshotSaver:
         self._log.info(
             "snapshot saved",
             code="snapshot_saved",
-            through=through,
+            **fields,
             size=name.size,
             took_s=elapsed_s,
         )

@@ -10,6 +10,7 @@ iteration.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING
@@ -21,6 +22,7 @@ from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.disk.snapshots.server import Fetcher, SnapshotServer
 from paxos.runtime.disk.snapshots.store import EmitEvent, Progress, SnapshotFetcher, SnapshotSaver
 from paxos.runtime.disk.snapshots.window import CHUNKS_IN_FLIGHT_MAX
+from paxos.storage.memory import MemorySnapshot
 
 if TYPE_CHECKING:
     from paxos.core.limits import Limits
@@ -82,8 +84,15 @@ class SnapshotTasks:
 
     # --- effects of the replica -------------------------------------------------------------------
 
-    def save(self, effect: SaveSnapshot) -> None:
-        """Start saving a snapshot."""
+    def save(self, effect: SaveSnapshot, *, is_temporary: bool) -> None:
+        """Start saving a snapshot. A temporary one stays in memory until the next save."""
+        if is_temporary:
+            memory = MemorySnapshot(
+                effect.snapshot.head.through, lambda: sys.maxsize, self._server.keep_temporary
+            )
+            self._saver.save(effect.snapshot._replace(cache=None), memory)
+            return
+        self._server.drop_temporary()
         self._fetcher.last_error = ""  # a node that has caught up may never download again
         self._saver.save(effect.snapshot)
 

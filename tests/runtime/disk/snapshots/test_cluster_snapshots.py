@@ -221,6 +221,33 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
             assert sum(map(len, got)) == name.size
 
 
+async def test_backup_of_a_survivor_with_unconfirmed_results_is_complete_but_not_stored(
+    memory_cluster, ledger_name, monkeypatch
+):
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        survivor = cluster.nodes[await cluster.leader() % 3 + 1]
+        url, others = cluster.file.urls[survivor.id], {1, 2, 3} - {survivor.id}
+        async with cluster.client(timeout=5) as client:
+            with monkeypatch.context() as patch:  # the peers' last votes are lost with them
+                for handler in ("on_vote", "on_confirmed"):
+                    patch.setattr(survivor._replica.confirmation.votes, handler, lambda *_: None)
+                await fill(client, ledger_name, 5)
+                await cluster.caught_up()
+                await cluster.kill(*others)
+                await trio.sleep(1)
+            data = bytearray()
+            name = await client.backup(data.extend, url)
+            backup = snapshot_format.read(name.size, lambda at, size: bytes(data[at : at + size]))
+            assert [p.chunk for p in backup.parts() if p.section == ledger_name] == commands(5)
+            assert survivor._storage.snapshots == ()
+            with pytest.raises(AdminRefused, match="no majority has confirmed"):
+                await client.take_snapshot(url)
+            await cluster.start(*others)
+            await until(lambda: survivor._storage.snapshots == (name,))
+            assert (await client.submit(ledger_name, b"next")).data == b"6"
+
+
 async def test_saved_snapshot_clears_the_error_of_a_failed_download(memory_cluster, ledger_name):
     async with memory_cluster() as cluster:
         await cluster.start()
