@@ -111,11 +111,11 @@ async def test_reported_age_bounds_actual_staleness_under_partitions(seed: int) 
             if isinstance(outcome, paxos.Done):
                 acknowledged.append((trio.current_time(), int(outcome.data)))
 
-    async def read(node: Any) -> None:
+    async def read(node: Any, max_age: float) -> None:
         while True:
             await trio.sleep(rng.random() / 5)
             try:
-                answer = await node.client.read(NAME, b"", max_age=rng.choice([0.1, 3]), timeout=1)
+                answer = await node.client.read(NAME, b"", max_age=max_age, timeout=1)
             except paxos.RequestRefused:
                 continue
             answers.append((trio.current_time(), answer.age, int(answer.data)))
@@ -123,7 +123,13 @@ async def test_reported_age_bounds_actual_staleness_under_partitions(seed: int) 
     async with three_embedded_nodes(seed) as (nodes, cut_off), trio.open_nursery() as nursery:
         for node in nodes:
             nursery.start_soon(write, node)
-            nursery.start_soon(read, node)
+            for max_age in (0.1, 3):  # a read that waits must not keep the other from being stale
+                nursery.start_soon(read, node, max_age)
+        for follower in nodes[1:]:  # random partitions alone may never leave a node behind
+            cut_off()
+            await trio.sleep(2)
+            cut_off(follower)
+            await trio.sleep(3)
         for _ in range(6):
             cut_off(rng.choice([None, *nodes]))
             await trio.sleep(4 * rng.random())
