@@ -196,7 +196,7 @@ async def take_snapshot(
         AdminRefused: The node cannot take a snapshot. The message gives the reason.
         NoReplicaReachable: The node made no progress for ``timeout`` seconds.
     """
-    progress = None
+    progress, unanswered = None, 1
     try:
         with trio.move_on_after(timeout) as idle_scope:
             context = connect_to_node(url, transport_for, cluster=cluster)
@@ -209,17 +209,22 @@ async def take_snapshot(
                         response = await connection.receive()
                     if isinstance(response, SnapshotOffer):
                         return response.name
+                    is_stuck = False
                     if isinstance(response, AdminAnswer):
-                        if not (may_be_temporary and response.text == UNCONFIRMED_TEXT):
+                        unanswered -= 1
+                        is_stuck = may_be_temporary and response.text == UNCONFIRMED_TEXT
+                        if not (is_stuck or unanswered):
                             raise AdminRefused(response.text)
-                        connection.send(TakeTemporarySnapshot(3))
-                        may_be_temporary, idle_scope.deadline = False, trio.current_time() + timeout
                     elif response is None:  # a large state takes long, so ask whether it advances
                         connection.send(StatusRequest(2))
                     elif isinstance(response, StatusAnswer):
                         saving = json.loads(response.document).get("saving")
+                        is_stuck = saving is None  # the refusal may come only after the timeout
                         if saving != progress:
                             progress, idle_scope.deadline = saving, trio.current_time() + timeout
+                    if is_stuck and may_be_temporary:
+                        connection.send(TakeTemporarySnapshot(3))
+                        may_be_temporary, unanswered = False, unanswered + 1
     except NodeConnectionFailed as error:
         raise NoReplicaReachable(format_url_errors({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")

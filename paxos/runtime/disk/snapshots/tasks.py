@@ -110,6 +110,7 @@ class SnapshotTasks:
 
     def drop_unfinished_before(self, slot: Slot) -> bool:
         """Try to end the work on snapshots before ``slot``. Return whether none is left."""
+        self._server.drop_temporary()
         saving = self._saver.progress
         return self._fetcher.drop_before(slot) and (saving is None or saving.through >= slot)
 

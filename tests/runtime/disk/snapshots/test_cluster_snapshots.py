@@ -221,8 +221,9 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
             assert sum(map(len, got)) == name.size
 
 
+@pytest.mark.parametrize("timeout_s", [2, 60])
 async def test_backup_of_a_survivor_with_unconfirmed_results_is_complete_but_not_stored(
-    memory_cluster, ledger_name, monkeypatch
+    timeout_s, memory_cluster, ledger_name, monkeypatch
 ):
     async with memory_cluster() as cluster:
         await cluster.start()
@@ -237,7 +238,7 @@ async def test_backup_of_a_survivor_with_unconfirmed_results_is_complete_but_not
                 await cluster.kill(*others)
                 await trio.sleep(1)
             data = bytearray()
-            name = await client.backup(data.extend, url)
+            name = await client.backup(data.extend, url, timeout=timeout_s)
             backup = snapshot_format.read(name.size, lambda at, size: bytes(data[at : at + size]))
             assert [p.chunk for p in backup.parts() if p.section == ledger_name] == commands(5)
             assert survivor._storage.snapshots == ()
