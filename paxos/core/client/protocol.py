@@ -88,7 +88,9 @@ MACHINE_NAME_LENGTH_MAX = 255
 
 
 _QUEUED_REASON = "too many requests were queued ahead of it"
-_SLOW_READ_REASON = "the query is slow, or its replica is; see that replica's log"
+_SLOW_READ_REASON = (
+    "the query is slow, or its replica is slow or reaches no majority; see that replica's log"
+)
 
 
 _URGENT_RESERVE_DIVISOR = 8
