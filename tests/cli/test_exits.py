@@ -128,10 +128,15 @@ def against_a_silent_replica(
 
 async def serve_silently(store: EdgeConfig | None, task_status: trio.TaskStatus[str]) -> None:
     url = "tcp://127.0.0.1:0"
-    with Poller() as doorbell:
+    with Poller() as doorbell, contextlib.ExitStack() as channels:
         transport = transports.transport_for(url)
         accepted: list[Channel] = []
-        async with transport.listen(url, doorbell, accepted.append) as listening:
+
+        def accept(channel: Channel) -> None:
+            accepted.append(channel)
+            channels.callback(channel.close)
+
+        async with transport.listen(url, doorbell, accept) as listening:
             task_status.started(listening)
             greeted: set[int] = set()
             while True:
