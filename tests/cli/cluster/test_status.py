@@ -7,13 +7,20 @@ from pathlib import Path
 import pytest
 
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
+from tests.waiting import wait_until
 
 
 @pytest.mark.slow
 def test_status_of_an_idle_cluster_shows_one_leader_and_equal_digests(
     cluster: Replicas,
 ) -> None:
+    sessions = max(row["sessions"] for row in cluster.status().values())
     assert cluster("config", "put", "status-test", "x").exit_code == 0
+    # The command exits without waiting for the slot that closes its session.
+    wait_until(
+        lambda: all(row["sessions"] <= sessions for row in cluster.status().values()),
+        "the session is closed",
+    )
     cluster.wait_equal()
     told = cluster("status", "--json")
     assert told.exit_code == 0
