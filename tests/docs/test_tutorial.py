@@ -46,7 +46,8 @@ def test_bug_that_chapter_2_suggests_gives_the_report_that_it_shows(tmp_path: Pa
     with console(tmp_path) as session:
         for name, text in files.items():
             (session.working_directory() / name).write_text(text, encoding="utf-8")
-        session.run([Command(report.line, "! pytest -q test_shop.py --paxos-budget 20", shown)])
+        command = "! pytest -q test_shop.py --paxos-budget 20 --paxos-seed 1"  # nearly any finds it
+        session.run([Command(report.line, command, shown)])
 
 
 @pytest.mark.slow
