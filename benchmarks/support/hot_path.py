@@ -137,7 +137,8 @@ class _Snapshots(SnapshotTasks):
     def in_flight(self) -> bool:
         return self._steps is not None
 
-    def save(self, effect: SaveSnapshot) -> None:
+    def save(self, effect: SaveSnapshot, *, is_temporary: bool) -> None:
+        assert not is_temporary  # the driver takes no backup
         self.begun += 1
         self._steps = self._save(effect.snapshot)
 
