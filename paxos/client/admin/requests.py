@@ -21,6 +21,7 @@ from paxos.core.config import FEATURE_TEMPORARY_SNAPSHOT
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 from paxos.core.messages import (
+    UNCONFIRMED_TEXT,
     AdminAnswer,
     Reconfigure,
     Redirect,
@@ -35,7 +36,6 @@ from paxos.core.messages import (
     TakeTemporarySnapshot,
     TransferLeader,
 )
-from paxos.core.serving.snapshots.coordinator import UNCONFIRMED_TEXT
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.net.urls import deduplicate_urls, format_url_errors, qualify_urls
 from paxos.transport import Transport
