@@ -63,6 +63,8 @@ def status(node) -> dict:
 
 async def archived(node) -> None:
     """Wait until the node has seen all its commands in the archive."""
+    slot = node.applied_through  # it enters the backlog only once it is confirmed to this node
+    await until(lambda: node.replica.confirmation.released_through >= slot)
     # The status rounds the lag, so a command that was just applied would not count.
     backlog = node.archiver.writer.backlog
     await until(lambda: not backlog.lag(trio.current_time() + 1) and not status(node)["error"])
