@@ -37,7 +37,9 @@ def snippet(text: str, module: str = "paxos.core.snippet") -> Source:
 
 def load(*packages: str) -> list[Source]:
     """Return every Python file below the named directories, in a stable order."""
-    return [_parse(path) for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
+    return [
+        parse_file(path) for package in packages for path in sorted((ROOT / package).rglob("*.py"))
+    ]
 
 
 def load_below(module: str) -> list[Source]:
@@ -48,7 +50,7 @@ def load_below(module: str) -> list[Source]:
 
 
 @cache
-def _parse(path: Path) -> Source:
+def parse_file(path: Path) -> Source:
     place = path.relative_to(ROOT)
     parts = place.with_suffix("").parts
     module = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
