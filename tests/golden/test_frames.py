@@ -38,6 +38,7 @@ from paxos.core.messages import (
     SubscribeResults,
     SubscribeVotes,
     Supports,
+    TakeTemporarySnapshot,
 )
 from tests.codec import examples
 from tests.golden import release
@@ -75,6 +76,7 @@ LATER = (
     Archived,
     Busy,
     Purged,
+    TakeTemporarySnapshot,
 )
 """Messages of later feature levels. They are never sent at a lower level, or to an older peer."""
 
