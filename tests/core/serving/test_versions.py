@@ -535,6 +535,20 @@ def test_snapshot_that_arrives_too_late_to_be_restored_is_not_compared():
     assert all(not r.status(fleet.now).dropped for r in fleet.replicas.values())
 
 
+def test_snapshot_that_outlasts_a_restore_of_its_slot_leaves_the_restored_digest():
+    outvoted, peer = running(Notes, Notes, Notes), running(Notes, Notes, Notes)
+    outvoted.write(b"a")
+    peer.write(b"b")
+    executor, other = outvoted.replicas[1].executor, peer.replicas[1].executor
+    through = other.applied_through
+    assert executor.applied_through == through
+    timeline = peer.replicas[1].agreement.configurations.governing(through + 1)
+    in_flight = executor.snapshot(timeline)
+    executor.restore(other.snapshot(timeline))
+    assert list(in_flight.parts())
+    assert executor.snapshot_digests.get(through) == other.snapshot_digests.get(through) is not None
+
+
 def test_only_the_latest_snapshot_digests_are_kept():
     fleet = running(Notes, Notes, Notes, limits=Limits(snapshot_entries=1))
     for _ in range(6):

@@ -194,7 +194,8 @@ class SnapshotSaver:
             if writer is not None:
                 writer.abandon()
             raise
-        self.last_error = ""
+        if self._temporary_writer is None:  # a temporary one says nothing about the disk
+            self.last_error = ""
         elapsed_s = round(trio.current_time() - started_at, 3)
         self._log.info(
             "snapshot saved",

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from paxos import codec
 from paxos.core.effects import SaveSnapshot, StoreChunk
+from paxos.core.events import Event, SnapshotSaved
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.disk.snapshots.server import Fetcher, SnapshotServer
@@ -63,7 +64,9 @@ class SnapshotTasks:
     ) -> None:
         self._connections = connections
         self.deferred_chunks: deque[tuple[Voter, SnapshotChunk]] = deque()
-        self._saver = SnapshotSaver(storage, options, node, emit)
+        self._emit = emit
+        self._is_saving_temporary = False
+        self._saver = SnapshotSaver(storage, options, node, self._on_save_ended)
         self._fetcher = SnapshotFetcher(
             storage, options, node, emit, wake, executor_factory, is_wanted=is_wanted
         )
@@ -85,16 +88,22 @@ class SnapshotTasks:
     # --- effects of the replica -------------------------------------------------------------------
 
     def save(self, effect: SaveSnapshot, *, is_temporary: bool) -> None:
-        """Start saving a snapshot. A temporary one stays in memory until the next save."""
+        """Start saving a snapshot. A temporary one stays in memory until another is saved."""
+        self._is_saving_temporary = is_temporary
         if is_temporary:
             memory = MemorySnapshot(
                 effect.snapshot.head.through, lambda: sys.maxsize, self._server.keep_temporary
             )
             self._saver.save(effect.snapshot._replace(cache=None), memory)
             return
-        self._server.drop_temporary()
         self._fetcher.last_error = ""  # a node that has caught up may never download again
         self._saver.save(effect.snapshot)
+
+    def _on_save_ended(self, event: Event) -> None:
+        # Not earlier: a download continues from the stored snapshot if it has the same name.
+        if isinstance(event, SnapshotSaved) and not self._is_saving_temporary:
+            self._server.drop_temporary()
+        self._emit(event)
 
     def save_cache(self, name: SnapshotName, snapshot: Snapshot) -> None:
         """After the restore of a stored snapshot, save the indexes that had to be built."""

@@ -244,8 +244,17 @@ async def test_backup_of_a_survivor_with_unconfirmed_results_is_complete_but_not
             assert survivor._storage.snapshots == ()
             with pytest.raises(AdminRefused, match="no majority has confirmed"):
                 await client.take_snapshot(url)
+            server, begin_snapshot = survivor._snapshots._server, survivor._storage.begin_snapshot
+            served_while_storing = []
+
+            def begin_and_record(through):
+                served_while_storing.extend(server._temporary)
+                return begin_snapshot(through)
+
+            monkeypatch.setattr(survivor._storage, "begin_snapshot", begin_and_record)
             await cluster.start(*others)
-            await until(lambda: survivor._storage.snapshots == (name,))
+            await until(lambda: survivor._storage.snapshots == (name,) and not server._temporary)
+            assert served_while_storing == [name]  # the majority's return aborts no download
             assert (await client.submit(ledger_name, b"next")).data == b"6"
 
 

@@ -30,7 +30,7 @@ from paxos.runtime.disk.snapshots import store as snapshots
 from paxos.runtime.disk.snapshots.store import SnapshotFetcher, SnapshotSaver, open_stored_snapshot
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Identity, StorageFailed
-from paxos.storage.memory import MemoryStorage
+from paxos.storage.memory import MemorySnapshot, MemoryStorage
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -184,6 +184,17 @@ async def test_snapshot_on_a_full_disk_fails_and_the_next_one_succeeds() -> None
         saver.save(snapshot([bytes(100_000)] * 30, through=9))
         assert isinstance(await heard.next(), SnapshotSaved)
         assert saver.last_error == ""
+
+
+async def test_temporary_snapshot_keeps_the_error_of_a_full_disk():
+    async with saving(loaded(MemoryStorage(IDENTITY, capacity=200_000))) as (saver, heard):
+        saver.save(snapshot([bytes(100_000)] * 3))
+        assert await heard.next() == SnapshotNotSaved(7)
+        saver.save(
+            snapshot([bytes(100_000)] * 3), MemorySnapshot(7, lambda: 2**30, lambda *_: None)
+        )
+        assert isinstance(await heard.next(), SnapshotSaved)
+        assert "full" in saver.last_error
 
 
 async def test_state_machine_exception_aborts_the_snapshot_and_records_the_reason() -> None:
