@@ -279,7 +279,11 @@ class History:
         classes = self._timeline.source.settings_at(last).machines
         names = dict.fromkeys([*classes, *self._factories])
         if machine is not None and machine not in names:
-            raise MachineInvalid(f"no state machine is named {machine!r}; use: {', '.join(names)}")
+            # A backup without settings holds the state of the user's machines, but no classes.
+            raise MachineInvalid(
+                f"no state machine is named {machine!r}; use: {', '.join(names)}. For one of"
+                f" your own, add --machine {machine}=MODULE:CLASS, or machines= in Python"
+            )
         replay = Replay(
             self._timeline, partial(self._make_machines, classes), slot, _ObservedExecutor
         )

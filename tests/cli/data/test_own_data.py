@@ -169,6 +169,12 @@ def test_development_copy_can_be_repeated_after_a_full_disk(root, tmp_path, monk
     assert run(line).exit_code == 0
 
 
+def test_state_in_a_backup_without_settings_asks_for_the_class(root):
+    line = f"inspect {root}/backup --state crm"
+    assert "add --machine crm=MODULE:CLASS" in run(line).stderr
+    assert "customers" in run(f"{line} {CLASSES}").stdout
+
+
 def test_backup_without_settings_needs_only_the_users_classes(root, tmp_path):
     line = f"restore {root}/backup {tmp_path} --replicas 1 --base-port {free_base_port(1)}"
     assert re.findall(r"--machine (\w+)", run(line).stderr) == ["crm"]
