@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 import tracemalloc
 from collections.abc import Callable
+from dataclasses import fields
 from typing import Any
 
 import msgpack
@@ -15,6 +16,7 @@ from hypothesis import strategies as st
 from paxos import codec
 from paxos.codec import INTEGER_MAX, ProtocolError
 from paxos.codec import configuration as configuration_codec
+from paxos.core.messages import Support, Supports
 from tests.codec.examples import (
     MESSAGES,
     MESSAGES_2,
@@ -115,14 +117,27 @@ def test_truncated_message_is_rejected_or_has_fewer_items(
     message: Any, data: st.DataObject
 ) -> None:
     frame = codec.encode(message)
-    cut = frame[: data.draw(st.integers(0, len(frame) - 1))]
+    _assert_rejected_or_fewer_items(message, frame[: data.draw(st.integers(0, len(frame) - 1))])
+
+
+def test_truncated_list_of_machines_is_rejected_or_has_fewer_items():
+    message = Supports(False, (Support("a", 1, 1, b""), Support("b", 1, 2, b"")))
+    frame = codec.encode(message)
+    for length in range(len(frame)):
+        _assert_rejected_or_fewer_items(message, frame[:length])
+
+
+def _assert_rejected_or_fewer_items(message, truncated):
     try:
-        found = codec.decode(cut)
+        found = codec.decode(truncated)
     except ProtocolError:
         return
     # List items are concatenated, so truncation between two items is undetectable.
-    listed = next(n for n in ("reports", "values", "commands", "results") if hasattr(found, n))
+    (listed,) = (
+        f.name for f in fields(found) if getattr(found, f.name) != getattr(message, f.name)
+    )
     fewer = getattr(found, listed)
+    assert isinstance(fewer, tuple | list)
     assert len(fewer) < len(getattr(message, listed))
     assert fewer == getattr(message, listed)[: len(fewer)]
 
