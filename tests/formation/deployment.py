@@ -126,6 +126,19 @@ class Deployment:
         assert status in (None, ended), self.log("command")
         return self.log("command")
 
+    def transfer_leadership(self, node: int) -> None:
+        """Repeat the transfer, which is refused until the leader has seen the node catch up."""
+
+        def transfer() -> bool:
+            words = ["transfer-leader", "--to", str(node), "--timeout", "60"]
+            self.launch("command", words, self.environment("a"))
+            status = self.exit_status("command")
+            self.kill(["command"])
+            assert status == 0 or "cannot lead now" in self.log("command"), self.log("command")
+            return status == 0
+
+        self.until(transfer)
+
     def log(self, name: str) -> str:
         return (self.root / f"{name}.log").read_text()
 

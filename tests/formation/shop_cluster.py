@@ -101,9 +101,7 @@ class ShopCluster:
         return self.status(name).get("role") == "leader"
 
     def make_leader(self, name: str) -> None:
-        """Transfer leadership, which is refused until the leader has seen the node catch up."""
-        words = "transfer-leader", "--to", str(self.node_id(name))
-        self.hosts.until(lambda: "cannot lead now" not in self.hosts.run("a", *words, status=None))
+        self.hosts.transfer_leadership(self.node_id(name))
         self.hosts.until(lambda: self.leads(name))
 
     def confirmation(self, name: str, field: str) -> Any:

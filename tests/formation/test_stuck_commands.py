@@ -99,7 +99,7 @@ def test_command_that_one_node_finished_is_kept(
     cluster, ids = hosts.healthy("abc")
     hosts.run("a", "policy", "--confirm", confirm)
     assert add_show(hosts, 1) == [1]
-    hosts.run("a", "transfer-leader", "--to", str(ids["a"]))
+    hosts.transfer_leadership(ids["a"])
     if confirm == "always":  # no second node can confirm the result
         with pytest.raises(paxos.OutcomeUnknown):
             add_show(hosts, TOO_MANY, timeout=5)

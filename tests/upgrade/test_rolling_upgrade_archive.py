@@ -33,7 +33,7 @@ def test_archive_of_a_mixed_cluster_restores_with_either_release(hosts: Deployme
         """Make a node the leader, and so the uploader, of one more write."""
         node = hosts.healthy("abc")[1][leader]
         if hosts.status(leader)["role"] != "leader":
-            hosts.run("a", "transfer-leader", "--to", str(node), "--timeout", "60")
+            hosts.transfer_leadership(node)
         key = f"key-{len(written)}"
         with paxos.blocking.open_client(urls, timeout=TIMEOUT_S) as client:
             written[key] = client.config.put(key, "kept").slot
