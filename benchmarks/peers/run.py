@@ -119,7 +119,10 @@ def _longest_pause_until_steady(report: Callable[[], Report]) -> float:
         longest_s = max(longest_s, second["pause_s"])
         if second["pause_s"] < 0.1 and second["done"] > 0.9 * ARRIVALS * second["seconds"]:
             return longest_s
-    raise ClusterFailed(f"writes did not resume within {RECOVERY_TIMEOUT_S:.0f} s")
+    raise ClusterFailed(
+        f"writes were not steady at {ARRIVALS} per second within {RECOVERY_TIMEOUT_S:.0f} s;"
+        f" the longest pause was {longest_s:.1f} s"
+    )
 
 
 def delayed_loads(servers: Servers, window_s: float, delayed: Delayed | None) -> list[Results]:
