@@ -7,7 +7,7 @@ import tracemalloc
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgpack import packb
 
@@ -119,12 +119,17 @@ json_trees = st.recursive(
 
 
 @given(document=json_trees)
+@example(document={"a": {"$text": "", "$content_type": " "}})
 def test_arbitrary_document_is_flattened_or_rejected_without_a_crash(document: object) -> None:
     try:
         entries = flatten(document)
     except client.RequestInvalid:
         return
-    list(client.import_commands(entries))
+    try:
+        list(client.import_commands(entries))
+    except client.RequestInvalid as error:
+        # `flatten` validates the paths, and leaves the content types to the commands.
+        assert any(str(error).startswith(f"{entry.key}: bad content type") for entry in entries)
 
 
 @given(text=st.text(max_size=30) | st.binary(max_size=30))
