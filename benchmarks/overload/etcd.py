@@ -137,7 +137,9 @@ class EtcdMembers:
         began = trio.current_time()
         index = await trio.to_thread.run_sync(self._servers.applied, await self.leader() - 1)
         for node in NODES:
-            await trio.to_thread.run_sync(self._servers.wait_until_applied, node - 1, index)
+            await trio.to_thread.run_sync(
+                self._servers.wait_until_applied, node - 1, index, RECOVERY_TIMEOUT_S
+            )
         # If no renewal comes, ``_hold_lease`` counts a lost lease. That is a result, not a failure.
         while min(self._renewed_at.values()) < began:
             if trio.current_time() > began + RECOVERY_TIMEOUT_S:

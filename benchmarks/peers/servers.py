@@ -120,14 +120,18 @@ class Servers:
         """Wait until a node serves, and return its applied log position."""
         return self._owned.wait_for(partial(self._store.applied, node), f"answer of node {node}")
 
-    def wait_until_applied(self, node: int, through: int) -> None:
+    def wait_until_applied(
+        self, node: int, through: int, timeout_s: float = START_TIMEOUT_S
+    ) -> None:
         """Wait until a node serves and has applied the log up to ``through``."""
 
         def has_caught_up() -> bool | None:
             applied = self._store.applied(node)
             return True if applied is not None and applied >= through else None
 
-        self._owned.wait_for(has_caught_up, f"catch-up of node {node}", step_s=0.01)
+        self._owned.wait_for(
+            has_caught_up, f"catch-up of node {node}", step_s=0.01, timeout_s=timeout_s
+        )
 
     def port(self, node: int) -> int:
         """Return the port on which a node serves clients."""

@@ -78,18 +78,25 @@ class Children:
         for process in reversed(tuple(self._running)):
             self.end(process)
 
-    def wait_for(self, ask: Callable[[], T | None], what: str, step_s: float = 0.05) -> T:
+    def wait_for(
+        self,
+        ask: Callable[[], T | None],
+        what: str,
+        step_s: float = 0.05,
+        timeout_s: float = START_TIMEOUT_S,
+    ) -> T:
         """Poll until there is a result, retrying after connection errors.
 
         Args:
             ask: Returns the result, or None.
             what: A description for the error message.
             step_s: The polling interval.
+            timeout_s: How long to poll.
 
         Raises:
             ClusterFailed: A process exited, or the wait timed out.
         """
-        deadline = time.monotonic() + START_TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             try:
                 answer = ask()
@@ -100,7 +107,7 @@ class Children:
             if any(process.poll() is not None for process in self._running):
                 raise ClusterFailed(f"no {what}, a process ended: {self.last_log_lines()}")
             time.sleep(step_s)
-        raise ClusterFailed(f"no {what} after {START_TIMEOUT_S:.0f} s: {self.last_log_lines()}")
+        raise ClusterFailed(f"no {what} after {timeout_s:.0f} s: {self.last_log_lines()}")
 
     def last_log_lines(self) -> str:
         """Return the last line of each log."""
