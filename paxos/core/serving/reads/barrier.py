@@ -2,13 +2,20 @@
 
 A read may be served when both conditions hold (invariant 11):
 
-- *In a heartbeat round that began after the read arrived*, a phase-2 quorum has confirmed that it
-  has promised nothing above the leader's ballot. A read never joins a round in progress.
+- *In a heartbeat round that began after the read arrived*, a phase-2 quorum of each configuration
+  that was live *when the round began* has confirmed that it has promised nothing above the leader's
+  ballot. A read never joins a round in progress.
 - This node has applied everything that could have completed before the read: all slots that phase 1
   reported, and all slots that any node may have learned at this ballot when the round began.
 
 One round serves all reads that were waiting when it began, and several rounds may be in flight. The
 barrier uses no clock. It only returns the reads that may be served, and the slot that they require.
+
+**Membership changes.** A round fixes its slot when it begins, so only the voters of that time can
+rule out a later write. Suppose that three voters grow to five, and two old voters elect another
+leader, which acknowledges a write. The two new voters and the old leader know of no higher ballot,
+and are a quorum of five, but must not confirm a round that began under three. Former voters may
+never respond, so a round begins again once a configuration of its own has ended.
 
 **Full disks.** A follower may have learned a slot that is still in flight at the leader, so a round
 normally requires that slot. If too many disks are full, it may never be decided. A voter with a
@@ -52,13 +59,21 @@ class RemoteBarrierRequest(NamedTuple):
 
 @dataclass(slots=True)
 class _Round:
-    """A round in flight. It began with heartbeat ``number``."""
+    """A round in flight. It began with heartbeat ``number``, when ``live`` were live."""
 
     number: int
     required_slot: Slot
+    live: tuple[Configuration, ...]
     reads: list[PendingRead]
     requests: dict[NodeId, RemoteBarrierRequest]
     confirmed_voters: set[Voter] = field(default_factory=set)
+
+
+class StuckSlot(NamedTuple):
+    """The first undecided slot, which full disks may keep from being decided, and its voters."""
+
+    slot: Slot
+    configuration: Configuration
 
 
 class ReadBarrier:
@@ -103,32 +118,37 @@ class ReadBarrier:
         """Queue a replica's barrier request for the next round."""
         self._queued_requests[request.node] = request
 
-    def begin(self, number: int, required_slot: Slot) -> None:
+    def begin(self, number: int, required_slot: Slot, live: tuple[Configuration, ...]) -> None:
         """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
         self._rounds.append(
-            _Round(number, required_slot, self._queued_reads, self._queued_requests)
+            _Round(number, required_slot, live, self._queued_reads, self._queued_requests)
         )
         self._queued_reads, self._queued_requests = [], {}
+
+    def requeue_outdated(self, oldest_live: Configuration) -> None:
+        """Queue the reads again whose round needs the voters of a configuration that has ended."""
+        reads: list[PendingRead] = []
+        requests: dict[NodeId, RemoteBarrierRequest] = {}
+        while self._rounds and self._rounds[0].live[0].version < oldest_live.version:
+            outdated = self._rounds.popleft()
+            reads += outdated.reads
+            requests |= outdated.requests
+        self._queued_reads = reads + self._queued_reads
+        self._queued_requests = requests | self._queued_requests
 
     def on_missing_slot(self, voter: Voter, number: int, slot: Slot) -> None:
         """Record that a voter had not voted for ``slot`` when it answered heartbeat ``number``."""
         self._missing_slots[voter] = max(self._missing_slots.get(voter, (0, 0)), (number, slot))
 
     def confirm(
-        self,
-        voter: Voter,
-        number: int,
-        live: tuple[Configuration, ...],
-        stuck_after: Slot | None = None,
+        self, voter: Voter, number: int, stuck: StuckSlot | None = None
     ) -> tuple[Slot, list[PendingRead | RemoteBarrierRequest]]:
         """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
 
         Args:
             voter: The sender of the response.
             number: The number of the heartbeat.
-            live: The live configurations. The first is that of the first undecided slot.
-            stuck_after: The end of the decided prefix, if full disks may keep it from growing. A
-                round that requires a later slot then lasts until it can skip that slot.
+            stuck: If given, a round that requires that slot lasts until it can skip it.
 
         Returns:
             The slot that must be applied first, and the reads and barrier requests that are now
@@ -139,18 +159,22 @@ class ReadBarrier:
             if each.number <= number:
                 each.confirmed_voters.add(voter)
         confirmed_reads: list[PendingRead | RemoteBarrierRequest] = []
-        while rounds and all(c.quorums.is_phase2(rounds[0].confirmed_voters) for c in live):
-            if stuck_after is not None and rounds[0].required_slot > stuck_after:
-                if self._may_be_chosen(stuck_after + 1, rounds[0].number, live[0]):
+        while rounds:
+            oldest = rounds[0]
+            if not all(c.quorums.is_phase2(oldest.confirmed_voters) for c in oldest.live):
+                break
+            if stuck is not None and oldest.required_slot >= stuck.slot:
+                if self._may_be_chosen(stuck, oldest.number):
                     break
-                rounds[0].required_slot = stuck_after
-            oldest = rounds.popleft()
+                oldest.required_slot = stuck.slot - 1
+            rounds.popleft()
             required_slot = oldest.required_slot
             confirmed_reads += [*oldest.reads, *oldest.requests.values()]
         return required_slot, confirmed_reads
 
-    def _may_be_chosen(self, slot: Slot, number: int, configuration: Configuration) -> bool:
-        """Whether a quorum may have accepted ``slot`` before heartbeat ``number`` was sent."""
+    def _may_be_chosen(self, stuck: StuckSlot, number: int) -> bool:
+        """Whether a quorum may have accepted the slot before heartbeat ``number`` was sent."""
+        slot, configuration = stuck
         lacking = {
             voter
             for voter, (answered, missing) in self._missing_slots.items()

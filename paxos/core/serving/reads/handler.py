@@ -39,7 +39,7 @@ from paxos.core.messages import (
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest
+from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest, StuckSlot
 from paxos.core.serving.reads.queries import QueryRunner
 from paxos.core.serving.reads.staleness import StalenessTracker, TimedRead, with_arrival_time
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
@@ -189,8 +189,13 @@ class ReadHandler:
             self._send_heartbeats(now, out)
         else:
             out.extend(heartbeats)
-        self.barrier.begin(self._elector.number, self._agreement.barrier_slot)
+        live = self._configurations.live(through)
+        self.barrier.begin(self._elector.number, self._agreement.barrier_slot, live)
         self.confirm(self._me, self._elector.number, now, out)
+
+    def on_heartbeat_due(self) -> None:
+        """Repeat the rounds that wait for former voters, which get no more heartbeats."""
+        self.barrier.requeue_outdated(self._configurations.at(self._learner.decided_through + 1))
 
     def on_heartbeat_response(
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
@@ -202,10 +207,11 @@ class ReadHandler:
 
     def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
         """Count a voter's confirmation of heartbeat ``number``. With a quorum, serve the reads."""
-        through = self._learner.decided_through
-        live = self._configurations.live(through)
-        stuck_after = None if self._proposer.leading else through
-        required_slot, confirmed_reads = self.barrier.confirm(voter, number, live, stuck_after)
+        stuck = None
+        if not self._proposer.leading:
+            slot = self._learner.decided_through + 1
+            stuck = StuckSlot(slot, self._configurations.at(slot))
+        required_slot, confirmed_reads = self.barrier.confirm(voter, number, stuck)
         if not confirmed_reads:
             return
         self._blocked_since = math.inf

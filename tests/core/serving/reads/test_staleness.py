@@ -411,10 +411,9 @@ def test_barrier_responds_only_to_the_latest_request_of_each_replica() -> None:
     ):
         barrier.add_remote_request(question)
     assert (len(barrier), barrier.needs_round) == (2, True)
-    barrier.begin(1, 5)
+    barrier.begin(1, 5, (Configuration(1, Quorums.majority([voter])),))
     barrier.add_remote_request(RemoteBarrierRequest(3, 8))
-    alone = (Configuration(1, Quorums.majority([voter])),)
-    assert barrier.confirm(voter, 1, alone) == (
+    assert barrier.confirm(voter, 1) == (
         5,
         [RemoteBarrierRequest(2, 8), RemoteBarrierRequest(3, 7)],
     )
