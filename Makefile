@@ -118,11 +118,11 @@ fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
 .PHONY: platforms
-platforms:  ## Run the deployment files under real Docker, systemd and Kubernetes, as root: make platforms ONLY=compose
-	PYTHON=$(PYTHON) tests/deploy/platforms/run.sh $(ONLY)
+platforms: $(VENV)/.dev  ## Run the deployment files under real Docker, systemd and Kubernetes, as root: make platforms ONLY=compose
+	PYTHON=$(abspath $(PY)) tests/deploy/platforms/run.sh $(ONLY)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/internals/performance.md (one to two hours).
+bench: $(VENV)/.bench $(VENV)/.dev  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/internals/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.
 	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
 		status=$$?; PATH="$(abspath $(BENCHED))/bin:$$PATH" \
@@ -133,7 +133,7 @@ bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQ
 		$(BENCHED)/bin/python -m benchmarks.web --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.restarts --page \
-			--release "$$(ls tests/golden/multipaxos-*.whl | sort -V | tail -n 1)" || status=$$?; \
+			--release "$$($(PY) -m tests.golden.release latest)" || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.distance --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload --page && exit $$status
 
@@ -192,8 +192,9 @@ $(VENV)/.docs: $(VENV)/.dev
 	$(INSTALL) --editable '.[docs]'
 	@touch $@
 
+# Tests build the wheels of earlier releases with hatchling, and have no network to fetch it.
 $(VENV)/.dev: $(VENV)/.made pyproject.toml
-	$(INSTALL) --editable '.[test,dev,etcd,formats,s3,schemas,secure]'
+	$(INSTALL) --editable '.[test,dev,etcd,formats,s3,schemas,secure]' hatchling
 	@touch $(VENV)/.runtime $@
 
 # What the README, the quickstart and the tutorial install. Their tests have no network.

@@ -1,6 +1,6 @@
 """Writes per second at an embedded leader and follower, in turns with an earlier release.
 
-    python -m benchmarks.regression tests/golden/multipaxos-0.10.0-py3-none-any.whl
+    python -m benchmarks.regression "$(python -m tests.golden.release latest)"
 
 Each round bootstraps two clusters of three processes on loopback, each at the highest feature level
 of its code. They take short turns, because the speed of a shared host can halve within seconds.
@@ -112,7 +112,7 @@ def table(samples: Samples) -> str:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the comparison."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("wheel", type=Path, help="the release's wheel, as in tests/golden")
+    parser.add_argument("wheel", type=Path, help="from `python -m tests.golden.release VERSION`")
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--pairs", type=int, default=10, help="of turns, per row and round")
     parser.add_argument("--in-flight", type=int, nargs="+", default=LEVELS, metavar="N")

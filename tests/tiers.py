@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import selection
+from tests.golden.wheels import CommitMissing
 
 GROUPS_BY_TIER = {
     "fast": {"fast"},
@@ -113,6 +114,23 @@ def pytest_collection_modifyitems(config, items):
         items[:] = [item for item in items if item in chosen]
     # Start long tests first, so that no worker is idle at the end of the run.
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    """Skip a test that needs a release's commit, so that ``make test`` passes without history.
+
+    The other tiers are the gates of a commit or a release, so there the test fails.
+    """
+    try:
+        return (yield)
+    except CommitMissing as error:
+        if item.config.option.tier not in (None, "fast"):
+            raise
+        pytest.skip(str(error))
+
+
+pytest_runtest_setup = pytest_runtest_call  # a fixture may need the commit too
 
 
 def select(items, tier, share=None, changes=((),)):

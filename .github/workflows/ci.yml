@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the history says which slow tests have a changed subject
+          fetch-depth: 0 # the history has the releases, and says which slow tests have a changed subject
       - uses: ./.github/actions/set-up
         with:
           python: ${{ matrix.python }}

@@ -14,6 +14,8 @@ jobs:
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the wheels of earlier releases are built from their commits
       - uses: ./.github/actions/set-up
         with:
           python: "3.11"

@@ -107,7 +107,9 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     if options.directory is not None and not options.directory.is_dir():
         parser.error(f"--directory must exist, but {options.directory} is not a directory")
     if (wheel := options.release) and not (wheel.match("multipaxos-*.whl") and wheel.is_file()):
-        parser.error(f"--release takes a wheel like those in tests/golden, not {wheel}")
+        parser.error(
+            f"--release takes a wheel from `python -m tests.golden.release VERSION`, not {wheel}"
+        )
     return options
 
 

@@ -5,6 +5,7 @@ import zipfile
 
 from docs.public_names import PACKAGES
 from tests.docs.pages import CHAPTERS, ROOT
+from tests.golden import release
 
 DOCS = ROOT / "docs"
 CITATION = re.compile(rb"docs/[\w/-]+\.md")
@@ -31,8 +32,8 @@ def test_source_cites_only_existing_pages() -> None:
 
 def test_page_that_a_release_cites_exists_or_is_listed_as_moved() -> None:
     sources = []
-    for path in (ROOT / "tests/golden").glob("*.whl"):
-        with zipfile.ZipFile(path) as wheel:
+    for recorded in release.RELEASES:
+        with zipfile.ZipFile(recorded.wheel) as wheel:
             sources += [wheel.read(name) for name in wheel.namelist() if name.endswith(".py")]
     page = (DOCS / "moved-pages.md").read_text("utf-8")
     assert missing_pages(sources) <= set(re.findall(r"^\| `(.+?)` \| \[", page, re.MULTILINE))

@@ -14,7 +14,7 @@ from tests.golden.make_edges import SITES, Site, open_site
 
 WAIT_S = 60.0
 
-APPLIED_IN_BATCHES = {("0.9.0", "alternating"): 7, ("0.10.0", "alternating"): 7}
+APPLIED_IN_BATCHES = {(each.version, "alternating"): 7 for each in release.SINCE_0_9}
 """An edge that uploads in batches stopped only after the cluster had applied the whole batch."""
 
 

@@ -73,7 +73,10 @@ def test_recorded_node_recovers_state_policy_and_purge_and_continues_like_the_re
         state = await library.take_inventory(client)
         assert state == recording.contents["state"]
         day_us = 86_400 * 10**6
-        assert state["rules"] == ["archive archive", f"retention {20 * day_us}", "revoked C0FFEE"]
+        rules = ["archive archive", f"retention {20 * day_us}", "revoked C0FFEE"]
+        if recording.release in release.SINCE_1_0:  # its new clusters store this default
+            rules.insert(1, "confirm always")
+        assert state["rules"] == rules
         assert state["overridden rules"] == [f"retention {30 * day_us}"]
         await assert_retries_change_nothing(client, recording.contents)
         assert await library.run_round(client, 4) == recording.contents["next round"]

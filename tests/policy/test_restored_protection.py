@@ -60,11 +60,12 @@ def hosts(tmp_path):
     deployment.kill(list(deployment.processes))
 
 
-def test_archive_of_the_latest_release_continues_with_its_later_revocations(hosts, tmp_path):
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
+def test_archive_of_a_release_continues_with_its_later_revocations(hosts, tmp_path, recorded):
     pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     hosts.use_tls()
     old = {
-        "PYTHONPATH": str(release.LATEST.unpack(tmp_path / "old")),
+        "PYTHONPATH": str(recorded.unpack(tmp_path / "old")),
         "PYTHONSAFEPATH": "1",
     }
     hosts.launch("a", ["serve"], hosts.environment("a") | old)

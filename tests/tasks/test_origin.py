@@ -71,7 +71,7 @@ def test_release_0_8_0_and_this_tree_understand_each_others_calls(tmp_path: Path
     old_call, declined = subprocess.check_output(
         [sys.executable, "-c", OLD_SIDE, *calls],
         cwd=tmp_path,
-        env=release.environment(release.GOLDEN / "multipaxos-0.8.0-py3-none-any.whl"),
+        env=release.environment(release.V0_8.wheel),
         text=True,
     ).splitlines()
     assert declined == "['', 'sms']"

@@ -24,9 +24,6 @@ pytestmark = [
 NOISE = 0.001
 """How much two counts of the same code may differ: trio orders equal deadlines by address."""
 
-ALLOWANCES = {"0.10.0": 0.003}
-"""Accepted growth over a release. Since 0.10.0, the executor stores its current command."""
-
 SLOWDOWN = """
 def _apply_slowly(*arguments, apply=Machine.apply):
     for _ in range(100 if b"Insert" in arguments[1] else 15):
@@ -65,11 +62,11 @@ def describe(load, before, after):
     )
 
 
-def find_regressions(released, costs, allowance=0):
+def find_regressions(released, costs):
     return [
         describe(load, before, costs[load])
         for load, before in released.items()
-        if costs[load].total() > before.total() * (1 + NOISE + allowance)
+        if costs[load].total() > before.total() * (1 + NOISE)
     ]
 
 
@@ -89,7 +86,7 @@ def test_embedded_typed_requests_cost_no_more_than_in_the_latest_release(release
     costs = measure(ROOT, mode)
     for load, before in released.items():
         print(f"{mode},", describe(load, before, costs[load]))
-    assert not find_regressions(released, costs, ALLOWANCES.get(release.LATEST.version, 0))
+    assert not find_regressions(released, costs)
 
 
 def test_planted_slowdown_fails_the_gate_and_the_other_counts_repeat(released, mode, tmp_path):

@@ -175,9 +175,12 @@ def test_embedded_clients_are_linearizable_under_kills_and_partitions(tmp_path, 
 
 
 @each_duration
-def test_embedded_clients_are_linearizable_during_a_rolling_upgrade(tmp_path, unpacked, seconds):
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
+def test_embedded_clients_are_linearizable_during_a_rolling_upgrade(
+    tmp_path, unpacked, recorded, seconds
+):
     async def run():
-        async with open_sites(tmp_path, unpacked(release.LATEST)) as sites:
+        async with open_sites(tmp_path, unpacked(recorded)) as sites:
             for node in NODES:
                 sites.kill(node)
                 sites.code[node] = THIS_TREE

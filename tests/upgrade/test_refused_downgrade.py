@@ -30,6 +30,9 @@ from tests.upgrade.rolling import (
 pytestmark = pytest.mark.slow
 
 
+AT_A_LOWER_LEVEL = [each for each in release.SINCE_0_8 if each.features[-1] < FEATURE]
+"""A release at this tree's level has nothing to refuse; see ``test_rolling_upgrade.py``."""
+
 DOWNGRADE_ERROR = "start the version that wrote it"
 """The older release's error text."""
 
@@ -116,7 +119,7 @@ def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
 
 @pytest.mark.parametrize("storage", release.STORAGES)
 @pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
-@pytest.mark.parametrize("recorded", release.SINCE_0_8, ids=lambda each: each.version)
+@pytest.mark.parametrize("recorded", AT_A_LOWER_LEVEL, ids=lambda each: each.version)
 def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_directory(
     tmp_path: Path,
     unpacked: Callable[[release.Release], Path],
@@ -161,7 +164,7 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
     trio.run(downgrade)
 
 
-@pytest.mark.parametrize("recorded", release.SINCE_0_8, ids=lambda each: each.version)
+@pytest.mark.parametrize("recorded", AT_A_LOWER_LEVEL, ids=lambda each: each.version)
 def test_release_refuses_a_cluster_that_was_created_at_a_later_level(
     tmp_path: Path, unpacked: Callable[[release.Release], Path], recorded: release.Release
 ) -> None:

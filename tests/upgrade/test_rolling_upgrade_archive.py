@@ -1,4 +1,4 @@
-"""An archive that the latest release and this tree write together, during a rolling upgrade."""
+"""An archive that a release and this tree write together, during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ def hosts(tmp_path):
 
 
 @pytest.mark.slow
-def test_archive_of_a_mixed_cluster_restores_with_either_release(hosts: Deployment, unpacked):
-    old, location = unpacked(release.LATEST), str(hosts.root / "archive")
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
+def test_archive_of_a_mixed_cluster_restores_with_either_release(
+    hosts: Deployment, unpacked, recorded
+):
+    old, location = unpacked(recorded), str(hosts.root / "archive")
     hosts.variables["PAXOS_ARCHIVE"] = location
     urls, written = hosts.listed("abc").split(","), {}
 

@@ -157,6 +157,7 @@ class Deployment:
     ("recorded", "storage"),
     [
         pytest.param(release.V0_3, "sqlite", id="0.3.0"),
+        pytest.param(release.V0_10, "segments", id="0.10.0", marks=pytest.mark.gate),
         pytest.param(release.LATEST, "segments", id="latest", marks=pytest.mark.gate),
     ],
 )

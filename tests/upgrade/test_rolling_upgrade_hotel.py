@@ -1,4 +1,4 @@
-"""A rolling upgrade from the latest release with sets, time zones, keys and enqueued tasks."""
+"""A rolling upgrade from a release with sets, time zones, keys and enqueued tasks."""
 
 from __future__ import annotations
 
@@ -31,15 +31,16 @@ trio.run(main)
 """
 
 
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
 def test_keys_hold_and_an_old_worker_runs_each_enqueued_task_once_through_an_upgrade(
-    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+    tmp_path: Path, unpacked: Callable[[release.Release], Path], recorded: release.Release
 ) -> None:
-    old = unpacked(release.LATEST)
+    old = unpacked(recorded)
     rolling = bootstrap_with_old_release(
         tmp_path,
         old,
         "segments",
-        feature=release.LATEST.features[-1],
+        feature=recorded.features[-1],
         entries=500,
         machines=[f"{name}={hotel.__name__}:{f.__name__}" for name, f in hotel.MACHINES.items()],
     )

@@ -16,6 +16,7 @@ for tool in mmdebstrap micromamba; do
     command -v $tool >/dev/null || refuse "install $tool first"
 done
 
+released=$(cd "$repository" && "$PYTHON" -m tests.golden.release 0.10.0) # the sandbox has no history
 mkdir -p "$cache" && cd "$cache"
 bash "$here/download.sh" "$repository"
 
@@ -26,7 +27,8 @@ for scenario in ${*:-$all}; do
     rm -rf "$scenario"
     cp -a machine "$scenario"
     cp -a base.tar wheels "$scenario"
-    mkdir "$scenario/repository"
+    mkdir "$scenario/repository" "$scenario/released"
+    cp "$released" "$scenario/released"
     git -C "$repository" ls-files -z | tar -c -C "$repository" --null -T - | tar -x -C "$scenario/repository"
     if "$PYTHON" "$here/sandbox.py" "$scenario" \
         "cd /repository/tests/deploy/platforms; . ./common.sh; . scenarios/$scenario.sh"; then

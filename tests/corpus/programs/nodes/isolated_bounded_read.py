@@ -58,6 +58,7 @@ async def main():
 
 trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.001))
 
+# Wrong in: 1.0.0
 # Output:
 # 0
 # True

@@ -7,9 +7,7 @@ identity() { paxos status --json | grep -oE '"(cluster_id|incarnation)": *[^,]+'
 step "build"
 follow image /repository
 image=$(sed -n 's/^ *image: //p' /repository/examples/deploy/kubernetes.yaml)
-mkdir /released
 tar -xf /repository/tests/golden/examples-0.10.0.tar.gz -C /released --no-same-owner
-cp /repository/tests/golden/multipaxos-0.10.0-*.whl /released
 docker build -t multipaxos:0.10.0 -f - /released <<DOCKERFILE
 FROM $image
 USER 0
