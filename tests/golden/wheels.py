@@ -15,6 +15,7 @@ import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+CACHE = ROOT / "build" / "wheels"
 
 
 class WheelError(Exception):
@@ -25,19 +26,23 @@ class CommitMissing(WheelError):
     """This tree lacks the history that has the release's commit."""
 
 
-def get_wheel(version: str, commit: str, digest: str, root: Path = ROOT) -> Path:
-    """Return the wheel of ``commit`` in the repository ``root``, whose code must have ``digest``.
+class WrongCode(WheelError):
+    """The rebuilt wheel does not have the release's digest."""
+
+
+def get_wheel(version: str, commit: str, digest: str, cache: Path = CACHE) -> Path:
+    """Return the wheel of ``commit``, whose code must have ``digest``.
 
     Parallel callers need no lock: each builds its own copy, and publishes it with a rename.
     """
-    cached = root / "build" / "wheels" / digest / f"multipaxos-{version}-py3-none-any.whl"
+    cached = cache / digest / f"multipaxos-{version}-py3-none-any.whl"
     if cached.exists():
         return cached
     with tempfile.TemporaryDirectory() as source:
-        _export(root, version, commit, Path(source))
+        _export(version, commit, Path(source))
         built = _build(version, Path(source))
         if (found := code_digest(built)) != digest:
-            raise WheelError(
+            raise WrongCode(
                 f"the code that was built from {commit} has the digest {found}, but release"
                 f" {version} has {digest}. If you are recording it, copy the first to"
                 " tests/golden/release.py. Otherwise, check the commit and hatchling's version"
@@ -62,10 +67,10 @@ def code_digest(wheel: Path) -> str:
     return digest.hexdigest()[:32]
 
 
-def _export(root: Path, version: str, commit: str, directory: Path) -> None:
+def _export(version: str, commit: str, directory: Path) -> None:
     command = ["git", "-c", "core.autocrlf=false", "archive", commit]
     try:
-        archive = subprocess.run(command, cwd=root, capture_output=True, check=True).stdout
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (FileNotFoundError, subprocess.CalledProcessError) as error:
         cause = "git is not installed" if isinstance(error, OSError) else error.stderr.decode()
         raise CommitMissing(
