@@ -277,6 +277,9 @@ class Leases:
         self._call_soon(partial(self._start, handle))
         return handle
 
+    def _is_any_held(self) -> bool:
+        return bool(self._active_leases)
+
     def _start(self, handle: KeptLease) -> None:
         self._active_leases.add(handle)
         self._start_task(partial(self._run, handle))

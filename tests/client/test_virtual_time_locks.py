@@ -24,3 +24,13 @@ async def test_lock_outlasts_its_lease_and_a_burst_of_its_holders_writes(autojum
         with trio.move_on_after(25):
             async with rival.lock("job"):
                 pytest.fail("two clients hold the lock")
+
+
+async def test_client_tells_its_leader_probe_whether_it_holds_leases(autojump_clock):
+    async with open_shaped_cluster() as cluster, cluster.open_client() as client:
+        assert not client._core.holds_leases()
+        async with client.lock("job"):
+            await trio.sleep(1)
+            assert client._core.holds_leases()
+        await trio.sleep(1)
+        assert not client._core.holds_leases()

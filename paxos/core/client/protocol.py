@@ -47,6 +47,7 @@ from paxos.core.client.events import (
     is_too_large,
 )
 from paxos.core.client.failover import FailoverPolicy
+from paxos.core.client.leader_probe import LeaderProbe
 from paxos.core.client.options import ClientOptions as ClientOptions
 from paxos.core.client.queries import Query, QueryTable
 from paxos.core.client.requests import Request, Session
@@ -101,6 +102,8 @@ _DEFAULT_OPTIONS = ClientOptions()
 
 _LINEARIZABLE = Level.LINEARIZABLE
 
+_NOT_PAUSED = -math.inf
+
 
 _get_sent_requests = attrgetter("sent")
 
@@ -142,6 +145,9 @@ class Client:
         rng: Generates nonces and backoff jitter.
         options: Limits and timeouts.
 
+    Attributes:
+        holds_leases: Returns whether the caller is renewing leases; see ``leader_probe``.
+
     Raises:
         ValueError: ``endpoints`` is empty.
     """
@@ -153,6 +159,7 @@ class Client:
             raise ValueError("a client needs at least one endpoint")
         self._rng = rng
         self._options = options
+        self.holds_leases: Callable[[], bool] = lambda: False
         self._seen_through: Slot = 0
         # Tokens below _first_unflushed_token may be sent. The rest wait for flush().
         self._next_token = 1
@@ -175,13 +182,15 @@ class Client:
         self._is_opening_session = False  # whether OpenSession was sent on this connection
         # Whether a numbered request may need to be sent on this connection.
         self._needs_resend = False
-        self._submit_paused_until = -math.inf  # after Overloaded, submit nothing before this time
+        self._submit_paused_until = _NOT_PAUSED  # after Overloaded, submit nothing before this time
         self._window = SendWindow()
         # These two start as configured, and follow the replicas' limits.
         self._window_max = options.window_max
         self._submission_bytes_max = options.submission_bytes_max
         self._queries = QueryTable()
-        self._query_paused_until = -math.inf  # after a refused read, send no read before this time
+        self._query_paused_until = (
+            _NOT_PAUSED  # after a refused read, send no read before this time
+        )
         self._throttled_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
@@ -195,6 +204,9 @@ class Client:
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
         # Whether the replica is presumed to lead; cleared by a refused read.
         self._is_connected_to_leader = False
+        # None once this connection has had its probe, or has had a command answered. A node that
+        # stops leading redirects the clients whose commands it has taken.
+        self._leader_probe: LeaderProbe | None = None
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
         self._response_handlers: dict[
@@ -490,10 +502,10 @@ class Client:
         if self._state is _ConnectionState.DISCONNECTED:
             return min(due, self._dial_at) if self._outstanding_requests else due
         if self._state is _ConnectionState.UP:
-            # _run_due_work() has already reset any expired pause to -inf.
-            if -math.inf < self._submit_paused_until < due:
+            # _run_due_work() has already reset any expired pause.
+            if _NOT_PAUSED < self._submit_paused_until < due:
                 due = self._submit_paused_until
-            if -math.inf < self._query_paused_until < due:
+            if _NOT_PAUSED < self._query_paused_until < due:
                 due = self._query_paused_until
         idle_deadline = self._response_deadline()
         if self._queries.watches:
@@ -512,11 +524,13 @@ class Client:
             return  # Invalid: this session's request numbers are already in use.
         self._nonce, self._is_opening_session = 0, False
         self._session = self._sessions[message.session] = Session(message.session)
+        self._leader_probe = None
         self._reset_retry_state()
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
         session = self._sessions.get(message.session)
         if session is not None:
+            self._leader_probe = None
             self._reset_retry_state()
             self._end_requests(session, message.results, now, out)
 
@@ -662,7 +676,7 @@ class Client:
             out.append(Ended(token, Refused(reason)))
             return
         pending.reason = reason
-        is_retry_scheduled = self._query_paused_until != -math.inf
+        is_retry_scheduled = self._query_paused_until != _NOT_PAUSED
         keep_connection = is_retry_scheduled or self._should_keep_connection(pending, now)
         self._queries.requeue(token)
         if not keep_connection:
@@ -709,6 +723,8 @@ class Client:
                 # The margin leaves room for the reserve of urgent commands.
                 self._window_max = min(self._options.window_max, max(1, limit * 4 // 5))
             self._is_connected_to_leader = True
+            # A client without a session holds no lease, and its OpenSession acts as the probe.
+            self._leader_probe = LeaderProbe() if self._sessions or self.holds_leases() else None
             self._idle_since, self._probed_at = now, math.inf
 
     def _reset_retry_state(self) -> None:
@@ -771,7 +787,7 @@ class Client:
         self._needs_resend = True
         self._is_opening_session = False
         self._queries.on_disconnected()
-        self._submit_paused_until = self._query_paused_until = -math.inf
+        self._submit_paused_until = self._query_paused_until = _NOT_PAUSED
         self._throttled_since = math.inf
         self._is_connected_to_leader = False
         self._state = _ConnectionState.DISCONNECTED
@@ -804,6 +820,8 @@ class Client:
         if self._state is _ConnectionState.UP:
             idle, has_no_watches = response_deadline == math.inf, not self._queries.watches
             self._send(now, out)
+            if self._leader_probe and self._leader_probe.insert(out, self.holds_leases()):
+                self._leader_probe = None
             if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
                 self._idle_since, self._probed_at = now, math.inf
@@ -892,13 +910,13 @@ class Client:
         if self._queries.canceled:
             self._queries.send_cancellations(out)
         if now >= self._query_paused_until:
-            self._query_paused_until = -math.inf
+            self._query_paused_until = _NOT_PAUSED
             if self._queries.unsent:
                 sent_at = now + self._suspended_s
                 feature = self._replica_feature_level
                 self._queries.send(self._first_unflushed_token, sent_at, feature, out)
         if now >= self._submit_paused_until:
-            self._submit_paused_until = -math.inf
+            self._submit_paused_until = _NOT_PAUSED
             if self._unsent_requests or self._needs_resend:
                 self._send_requests(now, out)
         if self._urgent_tokens and self._session is not None:

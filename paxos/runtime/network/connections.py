@@ -343,7 +343,8 @@ class ConnectionManager:
         self._has_lingering = trio.Event()
         self._transport_scope = trio.CancelScope()
         """Surrounds the transport's tasks. It is shielded while a channel lingers."""
-        self._last_client_id = 0
+        self.last_client_id = 0
+        """The ID of the newest client. IDs ascend, and are never reused."""
         self._now = 0.0
         """When the current event loop iteration started."""
         self.has_slow_upload = False
@@ -672,6 +673,10 @@ class ConnectionManager:
             and not connection.is_operator
         ]
 
+    def is_upload_slow(self, client: ClientId) -> bool:
+        """Whether a client has been sending one frame for longer than ``SLOW_UPLOAD_S``."""
+        return self._now - self._clients[client].partial_since > SLOW_UPLOAD_S
+
     def standby_channel(self, node: NodeId) -> StandbyChannel | None:
         """Return a peer's channel, if the standby thread can send on it now."""
         connection = self._peers.get(node)
@@ -885,12 +890,12 @@ class ConnectionManager:
     def _admit_client(self, connection: Connection) -> None:
         self._limits.add_client(connection)
         connection.replied_at = connection.received_at  # the ``Welcome`` counts as a response
-        self._last_client_id += 1
-        connection.origin = self._last_client_id
-        self._clients[self._last_client_id] = connection
-        self.events.append(ClientUp(self._last_client_id))
+        self.last_client_id += 1
+        connection.origin = self.last_client_id
+        self._clients[self.last_client_id] = connection
+        self.events.append(ClientUp(self.last_client_id))
         self._log.debug(
-            "client connected", client=self._last_client_id, remote=connection.channel.remote
+            "client connected", client=self.last_client_id, remote=connection.channel.remote
         )
 
     def _admit_peer(self, connection: Connection, peer: Voter, boot_id: int, settings: str) -> None:

@@ -22,6 +22,7 @@ from paxos.core.client.events import (
     Transmit,
     Unknown,
 )
+from paxos.core.client.leader_probe import LEADER_PROBE
 from paxos.core.client.protocol import Client
 from paxos.core.client.send_window import (
     BYTES_MAX,
@@ -248,7 +249,8 @@ def test_pause_of_a_failover_does_not_shrink_the_window():
     s.submit(*[b"c"] * 1000)
     assert count_sent(s.flush()) == COMMANDS_MIN - 1
     s.handle(Disconnected(A))
-    assert count_sent(s.handle(Connected(B))) == 1001
+    probe, *resent = s.handle(Connected(B))
+    assert (probe, count_sent(resent)) == (Transmit(LEADER_PROBE), 1001)
 
 
 def test_rejected_commands_do_not_shrink_the_window():

@@ -6,6 +6,7 @@ import pytest
 
 from paxos import codec
 from paxos.core.client.events import Connected, Disconnected, Ended, Transmit
+from paxos.core.client.leader_probe import LEADER_PROBE
 from paxos.core.client.send_window import INITIAL_BYTES
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
 from paxos.core.config import FEATURE_URGENT_SUBMIT
@@ -131,4 +132,5 @@ def test_renewal_is_resent_before_the_uploads_that_preceded_it():
     s.submit(BULK, BULK, UrgentCommand(b"renew"))
     assert sent(s.flush()) == b"bbR"
     s.handle(Disconnected(A))
-    assert sent(s.handle(Connected(B))) == b"Rbb"
+    probe, *resent = s.handle(Connected(B))
+    assert (probe, sent(resent)) == (Transmit(LEADER_PROBE), b"Rbb")
