@@ -20,6 +20,7 @@ class Incidents(NamedTuple):
     elections: int
     lost_locks: int
     log_lines: Sequence[str] = ()  # those that may explain them
+    lock_holders: Sequence[int] = ()  # the node of each lost lock, if the cluster tells
 
 
 class Cluster(Protocol):

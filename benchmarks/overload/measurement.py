@@ -24,6 +24,7 @@ class Measurement:
         failover_s: The median time from a SIGKILL until a write succeeds.
         pause_ratio: How long a migration paused writes, divided by its duration.
         link_ratio: The rate of acknowledged bulk data, divided by the link's rate.
+        slow_node: The node whose uplink is too slow for its own client to keep a lock.
     """
 
     incidents: Incidents = field(default_factory=lambda: Incidents(0, 0))
@@ -32,6 +33,12 @@ class Measurement:
     failover_s: float | None = None
     pause_ratio: float | None = None
     link_ratio: float | None = None
+    slow_node: int | None = None
+
+    @property
+    def slow_node_locks(self) -> int | None:
+        """How many of the lost locks belonged to the slow node's own client."""
+        return None if self.slow_node is None else self.incidents.lock_holders.count(self.slow_node)
 
     @property
     def longest_wait_s(self) -> float:

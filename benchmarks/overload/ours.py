@@ -148,12 +148,13 @@ class Services:
 
     async def take_incidents(self) -> Incidents:
         """See ``Cluster``."""
-        lines = [line for node in NODES for line in self._new_log_lines(node)]
-        events = [json.loads(line) for line in lines if line.startswith(b"{")]
+        lines = [(node, line) for node in NODES for line in self._new_log_lines(node)]
+        events = [json.loads(line) | {"node": node} for node, line in lines if line[:1] == b"{"]
         events.sort(key=lambda event: event["timestamp"])
         counts = Counter(event["event"] for event in events)
         reasons = [json.dumps(event) for event in events if event["event"] in EXPLAINING_EVENTS]
-        return Incidents(counts[CAMPAIGN], counts[LOCK_LOST], reasons)
+        holders = [event["node"] for event in events if event["event"] == LOCK_LOST]
+        return Incidents(counts[CAMPAIGN], len(holders), reasons, holders)
 
     def _new_log_lines(self, node: int) -> list[bytes]:
         with self._logs[node].open("rb") as log:

@@ -15,7 +15,7 @@ from benchmarks.peers.figures import OURS, Record, Samples
 from benchmarks.support.machine import description
 
 HEADS = (
-    *("scenario", "cluster", "elections", "lost locks", "longest wait, s"),
+    *("scenario", "cluster", "elections", "lost locks", tables.SLOW_NODE_LOCKS, "longest wait, s"),
     *("done", "refused", "unknown", "median failover, s", "pause / duration", "rate / link"),
 )
 
@@ -35,6 +35,7 @@ class Row(NamedTuple):
             self.cluster,
             str(figures.incidents.elections),
             str(figures.incidents.lost_locks),
+            "" if figures.slow_node_locks is None else str(figures.slow_node_locks),
             f"{figures.longest_wait_s:.2f}",
             *(f"{outcomes[each]:,}" if outcomes else "" for each in ("done", "refused", "unknown")),
             *map(page.times, (figures.failover_s, figures.pause_ratio, figures.link_ratio)),
@@ -47,6 +48,7 @@ class Row(NamedTuple):
             tables.WAIT: figures.longest_wait_s,
             tables.ELECTIONS: figures.incidents.elections,
             tables.LOST_LOCKS: figures.incidents.lost_locks,
+            tables.SLOW_NODE_LOCKS: figures.slow_node_locks,
             tables.FAILOVER: figures.failover_s,
             tables.PAUSE: figures.pause_ratio,
             tables.LINK: figures.link_ratio,
@@ -59,12 +61,15 @@ class Row(NamedTuple):
         }
 
     def losses(self) -> Iterator[str]:
-        """Yield what fails the run: a lost lock, or an election although the leader was healthy."""
+        """Yield what fails the run: a lost lock, or an election although the leader was healthy.
+
+        The client behind a bad uplink cannot reach the new leader, so its lock does not count.
+        """
         incidents = self.measurement.incidents
         if self.cluster != Etcd.name:
             if incidents.elections and not self.scenario.is_fault:
                 yield self._describe("the leader was lost")
-            if incidents.lost_locks:
+            if incidents.lost_locks > (self.measurement.slow_node_locks or 0):
                 yield self._describe("a lock was lost")
 
     def missed_targets(self) -> Iterator[str]:

@@ -163,6 +163,8 @@ async def _trickling_leader(cluster: Cluster) -> Measurement:
         with cluster.hosts.limited(TRICKLE_MBIT_PER_S, lambda sender, _: sender == leader):
             nursery.start_soon(write)
             await trio.sleep(DEGRADED_S)
+    if isinstance(cluster, Services):
+        measurement.slow_node = leader
     return measurement
 
 

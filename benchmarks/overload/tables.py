@@ -8,6 +8,7 @@ from benchmarks.peers.figures import Samples
 
 WAIT, ELECTIONS, LOST_LOCKS = "longest wait of a small write, s", "elections", "lost locks"
 FAILOVER, PAUSE, LINK = "median failover, s", "pause / duration", "rate / link"
+SLOW_NODE_LOCKS = "of these, on the slow node"
 ETCD = "etcd"
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.overload import links, report
+from benchmarks.overload import links, report, tables
 from benchmarks.overload.cluster import Incidents
 from benchmarks.overload.measurement import Measurement
 from benchmarks.overload.scenarios import SCENARIOS
@@ -44,6 +44,14 @@ def test_run_fails_if_our_cluster_loses_a_lock_or_a_healthy_leader(
     group: str, cluster: str, incidents: Incidents, losses: int
 ) -> None:
     assert len(list(row(group, cluster, incidents=incidents).losses())) == losses
+
+
+@pytest.mark.parametrize(("holders", "own", "losses"), [([2], 1, 0), ([1], 0, 1), ([2, 3], 1, 1)])
+def test_lock_of_the_slow_node_is_reported_separately(holders, own: int, losses: int) -> None:
+    measured = row("degraded", incidents=Incidents(1, len(holders), (), holders), slow_node=2)
+    cells = dict(zip(report.HEADS, measured.cells(), strict=True))
+    assert (cells["lost locks"], cells[tables.SLOW_NODE_LOCKS]) == (str(len(holders)), str(own))
+    assert len(list(measured.losses())) == losses
 
 
 def test_figure_beyond_its_target_is_reported_as_missed() -> None:
