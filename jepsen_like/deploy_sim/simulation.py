@@ -49,7 +49,7 @@ REQUIRED_EVENTS: Final = (
     ),
     *("edit", "rollback", "crash", "partition", "all restart after an answer", "member replaced"),
     *("abstaining", "outvoted", "refused", "results chosen", "previous code started"),
-    *("snapshot in a dispute", "rejoined by snapshot", "served without a minority"),
+    *("rejoined by snapshot", "served without a minority", "read without a majority"),
 )
 """The events that a range of seeds must reach."""
 
@@ -102,6 +102,7 @@ class _Run:
         self._stateful = [n for n, part in enumerate(shape, 1) if part != "w"]
         self._seen = b""  # the longest text that a client has received
         self._app_requests: set[int] = set()
+        self._session_reads: set[int] = set()
         self._refused: set[int] = set()
         self._checked_count = 0  # of the replies
         self._early_slot, self._early_code = 0, FIRST_CODE  # of the last unconfirmed answer
@@ -141,6 +142,9 @@ class _Run:
                 self._refused.add(number)
                 if len(self._codes) == 1:
                     raise Violation("availability", f"node {node} holds equal code: {text!r}")
+            return
+        if number in self._session_reads and number in self._cluster.isolated_reads:
+            self._note("read without a majority", f"at node {node}: {text!r}")
             return
         self._note("answer", f"of node {node} at slot {slot}: {text!r}")
         if not (text.startswith(self._seen) or self._seen.startswith(text)):
@@ -241,7 +245,9 @@ class _Run:
         for node in sorted(cluster.replicas.keys() & self._stateful):
             is_linearizable = node == cluster.leader and self._rng.random() < 0.3
             level = Level.LINEARIZABLE if is_linearizable else Level.SESSION
-            self._app_requests.add(cluster.read(node, level))
+            self._app_requests.add(number := cluster.read(node, level))
+            if not is_linearizable:
+                self._session_reads.add(number)
             if node not in self._watches or self._rng.random() < 0.1:  # a redirect drops a watch
                 self._watches[node] = cluster.watch(node, self._seen)
                 self._app_requests.add(self._watches[node])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from paxos.core.config import Configuration
@@ -24,11 +24,24 @@ class Presence(NamedTuple):
 
 
 def reason_to_confirm(
-    configuration: Configuration, me: Voter, present: Mapping[Voter, Presence], is_always: bool
+    configurations: Iterable[Configuration],
+    me: Voter,
+    present: Mapping[Voter, Presence],
+    is_always: bool,
 ) -> str:
-    """Return why this node may run other code than a quorum, or "" if nothing suggests it."""
+    """Return why this node may run other code than a quorum, or "" if nothing suggests it.
+
+    ``configurations`` are those of all unconfirmed slots, because removed voters still confirm the
+    last slots that they govern.
+    """
     if is_always:
         return ALWAYS_REASON
+    return next(filter(None, (_reason_among(each, me, present) for each in configurations)), "")
+
+
+def _reason_among(
+    configuration: Configuration, me: Voter, present: Mapping[Voter, Presence]
+) -> str:
     for voter in (me, *configuration.voters):
         if (each := present.get(voter)) is None:
             return f"node {voter.node} is absent"

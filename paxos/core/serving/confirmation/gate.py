@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from paxos.core.effects import Effect, Reply
 from paxos.core.ids import ClientId, Slot
+from paxos.core.messages import Read
 
 OPEN: Slot = sys.maxsize
 CLOSED: Slot = -1
@@ -16,15 +17,21 @@ CLOSED: Slot = -1
 DISAGREEMENT_TEXT = "the replicas disagree on the result of"
 """How a refusal begins while users' machines are held. Edges recognize it: never reword it."""
 
+ISOLATION_TEXT = "cannot confirm its results without a majority"
+"""A part of the refusal at an isolated node. Clients recognize it and retry: never reword it."""
+
 RESPONSE_OVERHEAD_BYTES = 256
 """What a held response counts besides its data, so that many small ones reach the limit too."""
 
 
-class _HeldResponse(NamedTuple):
+class HeldResponse(NamedTuple):
+    """A response that depends on ``slot``. ``read`` is its request, unless that is no read."""
+
     slot: Slot
     number: int  # keeps the responses of one slot in order
     reply: Reply
     size: int
+    read: Read | None
 
 
 class ResponseGate:
@@ -37,6 +44,8 @@ class ResponseGate:
         open_through: What depends on no later slot may leave. It is ``OPEN`` while confirmation is
             inactive, and ``CLOSED`` on an outvoted node.
         refusal: Why users' machines are held, or "". No confirmation is to be expected then.
+        isolation: Why no confirmation can reach this node, or "". It then holds no read.
+        allows_stale_reads: Whether it is isolated, and answers ``max_age`` and session reads.
         has_successor: Whether this node is outvoted and another can lead, so clients should retry.
         is_full: Whether the held responses have reached their limit.
         held: The responses. Treat it as read-only.
@@ -46,9 +55,9 @@ class ResponseGate:
 
     def __init__(self, bytes_max: int) -> None:
         self.open_through = OPEN
-        self.refusal = ""
-        self.has_successor = False
-        self.held: list[_HeldResponse] = []
+        self.refusal = self.isolation = ""
+        self.has_successor = self.allows_stale_reads = False
+        self.held: list[HeldResponse] = []
         self.history = 0
         self._bytes_max = bytes_max
         self._size, self.is_full = 0, False
@@ -57,11 +66,11 @@ class ResponseGate:
     def _set_size(self, size: int) -> None:
         self._size, self.is_full = size, size >= self._bytes_max
 
-    def hold(self, slot: Slot, reply: Reply, size: int) -> None:
+    def hold(self, slot: Slot, reply: Reply, size: int, read: Read | None = None) -> None:
         """Keep a response with ``size`` bytes of data until ``slot`` is confirmed."""
         size += RESPONSE_OVERHEAD_BYTES
         self._set_size(self._size + size)
-        heappush(self.held, _HeldResponse(slot, next(self._numbers), reply, size))
+        heappush(self.held, HeldResponse(slot, next(self._numbers), reply, size, read))
 
     def release(self, out: list[Effect]) -> None:
         """Send the responses through ``open_through``."""
@@ -83,6 +92,15 @@ class ResponseGate:
 
     def forget(self, client: ClientId) -> None:
         """Drop the responses of a disconnected client."""
-        self.held = [each for each in self.held if each.reply.client != client]
-        self._set_size(sum(each.size for each in self.held))
-        heapify(self.held)
+        self._keep([each for each in self.held if each.reply.client != client])
+
+    def take_reads(self) -> list[tuple[Read, HeldResponse]]:
+        """Remove and return the responses to reads, in order."""
+        taken = [(each.read, each) for each in sorted(self.held) if each.read]
+        self._keep([each for each in self.held if not each.read])
+        return taken
+
+    def _keep(self, held: list[HeldResponse]) -> None:
+        self.held = held
+        self._set_size(sum(each.size for each in held))
+        heapify(held)

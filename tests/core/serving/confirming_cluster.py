@@ -1,0 +1,83 @@
+"""A deployed cluster with shortcuts for the tests of confirmation."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from jepsen_like.deploy_sim.cluster import (
+    APP,
+    COMMON,
+    RARE,
+    DeployedCluster,
+    make_configuration,
+)
+from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.core.messages import (
+    Computed,
+    Redirect,
+    Status,
+)
+from paxos.core.serving.confirmation.coordinator import TIE_HEARTBEATS
+from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
+    POLICY_MACHINE,
+    policy_command,
+)
+
+
+class Cluster(DeployedCluster):
+    def __init__(self, parts="vvv", write_quorum=0, feature=FEATURE_CONFIRMATION, **options):
+        super().__init__(
+            replace(make_configuration(parts, write_quorum), feature=feature), **options
+        )
+        self.wait(3)
+        self.first = self.leader
+        self.second, self.third, *self.rest = [*(n for n in self.codes if n != self.first), 0, 0]
+
+    def ask(self, command=COMMON, machine=APP):
+        number = self.write(command, machine)
+        self.wait(2)
+        return self.outcome(number)
+
+    def ask_without_votes(self, command=COMMON, machine=APP):
+        number = self.write(command, machine)
+        self.settle(is_no_vote)
+        return number
+
+    def standings(self):
+        return [self.statuses()[n].standing for n in (self.first, self.second, self.third)]
+
+    def redirects(self):
+        return [node for node, _, reply in self.replies if isinstance(reply, Redirect)]
+
+    def keep(self, node):
+        choice = self.plan(node)
+        self.write(choice.command, POLICY_MACHINE)
+        self.wait(20)
+        return choice.losses
+
+
+def is_no_vote(in_flight):
+    return type(in_flight.message) is not Computed
+
+
+def done(text):
+    return Status.DONE, text
+
+
+def make_active(parts="vvv", **options):
+    cluster = Cluster(parts, **options)
+    cluster.ask(policy_command(add=[ALWAYS_CONFIRM]), POLICY_MACHINE)
+    return cluster
+
+
+def make_tie(parts="vvv", **options):
+    """The leader runs "a", the second node "b", and the third is down."""
+    cluster = Cluster(parts, **options)
+    assert cluster.ask() == done(b".")
+    cluster.deploy(cluster.second, b"b")
+    cluster.wait(2)
+    cluster.kill(cluster.third)
+    assert cluster.ask(RARE) is None
+    cluster.wait(TIE_HEARTBEATS + 10)
+    return cluster
