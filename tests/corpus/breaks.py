@@ -79,9 +79,4 @@ BREAKS = {
         "hello",
         "The library might have made that change, and a rejected command's change must not leak.",
     ),
-    "nodes/isolated_bounded_read": Break(
-        V0_10,
-        "RequestRefused",
-        "New clusters confirm always, and an unconfirmed result could still change.",
-    ),
 }
