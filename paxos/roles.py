@@ -3,6 +3,9 @@
 The roles do no I/O and have no clock. Their methods return ``Send`` and ``Persist`` effects, which
 the program performs. Each role wraps the class in ``paxos.core.consensus`` that a replica runs,
 without the replica's batching, timestamps, compaction and membership changes.
+
+The program's timer repeats requests, and cannot know whether a large message is lost or still in a
+send queue. So the roles limit what they repeat; see ``paxos.support.repeat_pacer``.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ from paxos.core.messages import (
     Prepare,
     Promise,
 )
+from paxos.support.repeat_pacer import RepeatPacer
 
 __all__ = [
     "Acceptor",
@@ -76,16 +80,28 @@ class Acceptor:
         _check_records(records)
         votes = replay(each for each in records if not isinstance(each, DecidedRecord))
         self._core = CoreAcceptor(votes, DEFAULT_LIMITS.promise_bytes_max)
+        self._answered_ballot, self._pacer = BALLOT_ZERO, RepeatPacer()
 
     def handle(self, *, sender: int, message: PeerMessage) -> list[Send | Persist]:
         """Vote on a ``Prepare`` or ``Accept`` from the node ``sender``. Ignore other messages."""
         _check_message(sender, message)
         match message:
-            case Prepare():
+            case Prepare() if self._should_answer(message):
                 return _narrow(self._core.handle_prepare(message, 0, BALLOT_ZERO, clock=0))
             case Accept():
                 return _narrow(self._core.handle_accept(message, 0, BALLOT_ZERO) or [])
         return []
+
+    def _should_answer(self, prepare: Prepare) -> bool:
+        """Pace repeated promises, because each reports every value that the candidate lacks."""
+        core = self._core
+        if prepare.ballot < core.promised:
+            return True  # with a Nack
+        if prepare.ballot != self._answered_ballot:
+            self._answered_ballot, self._pacer = prepare.ballot, RepeatPacer()
+            return True
+        entries = map(core.entry_at, core.slots_above(prepare.after))
+        return self._pacer.admit(_size(entry.value for entry in entries if entry))
 
 
 class Learner:
@@ -95,7 +111,7 @@ class Learner:
     decided.
 
     Args:
-        node: This node's ID, from 1.
+        node: This node's ID, from 1 to ``2**63 - 1``.
         acceptors: The IDs of the nodes that vote. They must be the same on every node, and must
             never change.
         records: All records that this node has persisted, in order. Empty at the first start.
@@ -127,6 +143,8 @@ class Learner:
         self._core = CoreLearner(self._configurations)
         self._values: dict[Slot, Value] = {}
         self._has_proposer = False
+        # For each peer, the slots of the last answer to its CatchUp, and the pace of repeats.
+        self._answers: dict[int, tuple[range, RepeatPacer]] = {}
         decided = {each.slot: each.value for each in records if isinstance(each, DecidedRecord)}
         identity = f"node {node} with the acceptors {[each.node for each in self._acceptors]}"
         stored = decided.pop(_IDENTITY_SLOT, None)
@@ -173,8 +191,18 @@ class Learner:
                 if before < self.decided_through < sender_through:
                     effects.append(Send(sender, CatchUp(self.decided_through)))
             case CatchUp(after) if after < self.decided_through:
-                effects = [Send(sender, self._decisions_after(after))]
+                effects = self._answer_catch_up(sender, after)
         return effects
+
+    def _answer_catch_up(self, peer: int, after: Slot) -> list[Send | Persist]:
+        sent, pacer = self._answers.get(peer) or (range(0), RepeatPacer())
+        if after + 1 not in sent:
+            pacer = RepeatPacer()
+        elif not pacer.admit(_size(self._values[slot] for slot in range(after + 1, sent.stop))):
+            return []
+        decided = self._decisions_after(after)
+        self._answers[peer] = range(after + 1, after + 1 + len(decided.values)), pacer
+        return [Send(peer, decided)]
 
     def _learn(self, decisions: Iterable[tuple[Slot, Value]]) -> list[Send | Persist]:
         records = []
@@ -219,6 +247,10 @@ class Proposer:
         self._learner = learner
         recovered = replay(records)
         self._highest_ballot = recovered.promised
+        # These two are by acceptor, and belong to the current ballot. The first holds the slots
+        # that were repeated last, and the second ``Promise.through`` by ``Promise.above``.
+        self._repeats: dict[int, tuple[set[Slot], RepeatPacer]] = {}
+        self._promise_parts: dict[int, dict[Slot, Slot]] = {}
         self._core = CoreProposer(
             learner._me, learner._configurations, recovered.issued, DEFAULT_LIMITS, DEFAULT_TIMING
         )
@@ -246,6 +278,7 @@ class Proposer:
         effects = self._core.campaign(self._highest_ballot, through, {}, _NO_TIME)
         # A resent Prepare is in a ``Persist`` too, so it cannot overtake the ballot's record.
         self._core.issuing = False
+        self._repeats, self._promise_parts = {}, {}
         self._learner._core.count_at(self._core.ballot)
         return _narrow(effects)
 
@@ -271,17 +304,35 @@ class Proposer:
         return self._send_proposals()
 
     def resend(self) -> list[Send | Persist]:
-        """Repeat every unanswered ``Prepare`` and ``Accept``, if any. Call it periodically."""
+        """Repeat every unanswered ``Prepare`` and ``Accept``, if any. Call it periodically.
+
+        Large values are repeated at once the first time, and after that only at some calls.
+        """
         core, learner = self._core, self._learner
         for slot in [slot for slot in core.in_flight if slot in learner._values]:
             if not core.handle_decided(slot, learner._values[slot]):
                 core.stop()
-        through = _NO_WATERMARK if self.is_leader else learner.decided_through
-        return [
-            effect
-            for acceptor in learner._acceptors
-            for effect in _narrow(core.resend_to(acceptor, learner._core.votes, through))
-        ]
+        repeat = self._repeat_accepts if self.is_leader else self._repeat_prepare
+        return [effect for acceptor in learner._acceptors for effect in repeat(acceptor)]
+
+    def _repeat_prepare(self, acceptor: Voter) -> list[Send | Persist]:
+        """Ask only for the rest of a promise whose first parts have arrived."""
+        after = self._learner.decided_through
+        for above, through in sorted(self._promise_parts.get(acceptor.node, {}).items()):
+            if above <= after < through:
+                after = through
+        return _narrow(self._core.resend_to(acceptor, self._learner._core.votes, after))
+
+    def _repeat_accepts(self, acceptor: Voter) -> list[Send | Persist]:
+        core, votes = self._core, self._learner._core.votes
+        missing = {slot for slot in core.in_flight if acceptor not in votes[slot]}
+        repeated, pacer = self._repeats.get(acceptor.node) or (set(), RepeatPacer())
+        if not (unanswered := repeated & missing):
+            pacer = RepeatPacer()
+        if not pacer.admit(_size(core.in_flight[slot].value for slot in unanswered)):
+            return []
+        self._repeats[acceptor.node] = missing, pacer
+        return _narrow(core.resend_to(acceptor, votes, _NO_WATERMARK))
 
     def handle(self, *, sender: int, message: PeerMessage) -> list[Send | Persist]:
         """Count a ``Promise``, or step down if the message shows a higher ballot.
@@ -293,6 +344,8 @@ class Proposer:
         match message:
             case Promise() if self.is_campaigning:
                 through = self._learner.decided_through
+                if message.ballot == self._core.ballot and message.through is not None:
+                    self._promise_parts.setdefault(sender, {})[message.above] = message.through
                 self._core.handle_promise(_voter(sender), message, through, _NO_TIME)
                 if self._core.start_leading(through):
                     return self._send_proposals()
@@ -345,9 +398,18 @@ def encode_record(record: Record) -> bytes:
 
 
 def _voter(node: object) -> Voter:
-    if not isinstance(node, int) or node < 1:
+    if not isinstance(node, int) or isinstance(node, bool) or node < 1:
         raise ValueError(f"a node ID must be an integer from 1, not {node!r}")
+    if node > INTEGER_MAX:
+        raise ValueError(
+            f"a node ID must be below 2**63, not {node}, because records and messages could not be"
+            " decoded: number the nodes from 1, or keep 63 bits of a random ID"
+        )
     return Voter(node, incarnation=1)
+
+
+def _size(values: Iterable[Value]) -> int:
+    return sum(map(encoded_size, values))
 
 
 def _check_records(records: Sequence[Record]) -> None:

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from paxos import roles
+from paxos.core.messages import CatchUp
 from paxos.roles import Acceptor, Learner, NotLeader, Persist, Proposer
 
 IDS = (1, 2, 3)
@@ -109,6 +110,36 @@ def test_resend_recovers_from_lost_messages_in_both_phases():
     assert cluster.learners[3].read() == {1: b"a"}
 
 
+@pytest.mark.parametrize("size", [1, 2**21])
+def test_one_call_of_the_timer_repairs_each_loss_whatever_its_size(size):
+    cluster, value = Cluster(), bytes(size)
+    cluster.campaign(1)
+    for slot in (1, 2, 3):
+        cluster.propose(1, value, lost=(2, 3))
+        cluster.tick(1)
+        cluster.settle(lost=[3])
+        assert cluster.learners[2].decided_through == slot
+        cluster.tick(3)
+        cluster.settle(lost=[3])  # the answers
+        cluster.tick(3)
+        cluster.settle()
+        assert cluster.learners[3].decided_through == slot
+    cluster.propose(1, value, value, lost=[3])
+    cluster.campaign(3, lost=[3])  # the promises
+    cluster.perform(3, cluster.proposers[3].resend())
+    cluster.settle()
+    assert cluster.learners[3].decided_through == 5
+
+
+def test_largest_node_id_survives_the_network_and_a_restart():
+    ids = (1, 2, 2**63 - 1)
+    cluster = Cluster(ids, ids)
+    cluster.campaign(ids[2])
+    cluster.propose(ids[2], b"a")
+    cluster.restart(ids[2])
+    assert cluster.learners[ids[2]].read() == {1: b"a"}
+
+
 def test_ballot_is_not_sent_before_it_is_durable_or_reused_after_a_restart():
     cluster = Cluster()
     first = cluster.proposers[1].campaign()
@@ -186,6 +217,11 @@ def test_replaced_leader_that_only_learns_another_value_steps_down():
         (lambda _: Acceptor(records=iter([])), TypeError, "must be a list"),
         (lambda _: Acceptor(records=[b"x"]), TypeError, "decode_record"),
         (lambda _: Learner(node=0, acceptors=IDS, records=[]), ValueError, "from 1, not 0"),
+        (lambda _: Learner(node=True, acceptors=IDS, records=[]), ValueError, "not True"),
+        (lambda _: Learner(node=2**63, acceptors=IDS, records=[]), ValueError, "below 2"),
+        (lambda _: Learner(node=1, acceptors=[1, 2**64], records=[]), ValueError, "below 2"),
+        (lambda _: Learner(node=1, acceptors=IDS, learners=[2**63], records=[]), ValueError, "63"),
+        (lambda c: c.deliver(2**63, 1, roles.encode(CatchUp(0))), ValueError, "below 2"),
         (lambda c: Proposer(learner=c.learners[1], records=[]), ValueError, "has a proposer"),
         (lambda c: c.acceptors[1].handle(sender=2, message=b"x"), TypeError, "decode_peer"),
         (lambda _: Learner(node=1, acceptors=(1, 2, 2), records=[]), ValueError, "repeat an ID"),
