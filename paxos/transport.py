@@ -15,6 +15,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from paxos.core.errors import PaxosError
+from paxos.support.url_secrets import hide_url_secrets
 
 if TYPE_CHECKING:
     import trio
@@ -28,6 +29,9 @@ FRAME_BYTES_MAX = 8 * 1024 * 1024
 
 class TransportError(PaxosError):
     """A URL is invalid, or connecting or listening failed. The message contains the URL."""
+
+    def __str__(self) -> str:
+        return hide_url_secrets(super().__str__())
 
 
 class ChannelClosed(PaxosError):

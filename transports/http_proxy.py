@@ -19,6 +19,7 @@ import trio
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
+from transports.http_status import explain_status
 
 PROXY_ENV_VARS = ("https_proxy", "HTTPS_PROXY")
 """The environment variables that name a proxy. They apply to TLS connections to other machines."""
@@ -200,9 +201,9 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address)
         raise _TunnelError(f"proxy authentication failed: {detail} (HTTP status 407)")
     if not 200 <= event.status_code < 300:
         reason = ascii(event.reason.decode("latin-1"))[1:-1]
-        raise _TunnelError(
-            f"CONNECT refused with HTTP status {event.status_code} {reason}".rstrip()
-        )
+        text = f"CONNECT refused with HTTP status {event.status_code} {reason}".rstrip()
+        hint = explain_status(event.status_code, event.headers)
+        raise _TunnelError(f"{text}: {hint}" if hint else text)
     if connection.trailing_data[0]:
         # The client speaks first in a tunnel, so this data came from the proxy itself.
         raise _TunnelError("unexpected data after the CONNECT response")

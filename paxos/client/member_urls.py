@@ -7,6 +7,7 @@ each one reaches.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 
 from paxos.core.ids import NodeId
@@ -55,7 +56,11 @@ class MemberUrls:
             The URLs by node ID to which the client may follow that replica's redirects.
         """
         self.member_count = len(members)
-        configured_urls = {normalize_url(url): url for url in self.configured}
+        # The client's own spelling wins, unless only the query tells two members apart.
+        addresses = Counter(map(normalize_url, members.values()))
+        configured_urls = {
+            key: url for url in self.configured if addresses[key := normalize_url(url)] == 1
+        }
         qualified = qualify_urls(dialed_url, members.values())
         members = {
             node: self._proxy_urls.get(node)

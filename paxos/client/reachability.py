@@ -20,6 +20,7 @@ from paxos.errors import (
     RequestRefused,
 )
 from paxos.net.urls import format_url_errors
+from paxos.support.url_secrets import hide_url_secrets
 
 DENIAL_GRACE_S = 5.0
 """How long denials must last before they count as permanent.
@@ -110,13 +111,14 @@ class ReachabilityTracker:
         errors, rejecting_urls = (dict(self._errors), list(self._rejecting_urls))
         if not rejecting_urls or 2 * len(errors) < max(members, 1):
             return ""
-        return (
+        return hide_url_secrets(
             f"no quorum (responding: {', '.join(rejecting_urls)}; not responding:"
             f" {format_url_errors(errors)})"
         )
 
     def rejection_error(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
+        reason = hide_url_secrets(reason)  # it may name the presumed leader
         if reason.startswith(_DENIED_MESSAGE):
             denial = ConnectionDenied(reason)
             denial._is_other_cluster = is_other_cluster(reason)

@@ -41,6 +41,7 @@ from paxos.formation.settings import (
     read_file_node_archive,
     read_settings,
     tune_file_node,
+    with_recorded_urls,
 )
 from paxos.runtime.node import Node
 from paxos.security.options import TlsOptions
@@ -290,7 +291,7 @@ async def _open_with_client(
             from_file = service.run_from_file(cluster, node, options, url=url, archive=archive)
             replica = await stack.enter_async_context(from_file)
         if isinstance(source, NodeSettings):
-            others = peer_entries(source.placement, replica.id)
+            others = peer_entries(with_recorded_urls(source, cluster).placement, replica.id)
         else:
             others = [entry for entry in cluster.entries if entry.id != replica.id]
         async with attach_client(replica, cluster, others, options):

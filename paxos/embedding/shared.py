@@ -22,6 +22,7 @@ from paxos.runtime.lifecycle import LeadershipIterator, Lifecycle
 from paxos.runtime.removal import Removal
 from paxos.support.clocks import monotonic
 from paxos.support.loop_clock import RealClock
+from paxos.support.url_secrets import hide_url_secrets
 
 if TYPE_CHECKING:
     from paxos.client.client import Client
@@ -81,7 +82,8 @@ class SharedNode:
 
     def __repr__(self) -> str:
         place = "in another process" if self.replica is None else "in this process"
-        return f"<paxos.Node {self.id} at {self.url}, shared, {self.lifecycle} {place}>"
+        url = hide_url_secrets(self.url)
+        return f"<paxos.Node {self.id} at {url}, shared, {self.lifecycle} {place}>"
 
     @property
     def is_running(self) -> bool:

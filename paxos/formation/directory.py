@@ -66,6 +66,7 @@ from paxos.storage.directory import (
     OLD_LOG_SUFFIX,
 )
 from paxos.storage.disk import TEMPORARY_SUFFIX
+from paxos.support.url_secrets import hide_url_secrets
 
 T = TypeVar("T")
 
@@ -204,7 +205,7 @@ class NodeDirectory:
                     self._remove_if_present(self._unfinished_name("node-1"))  # of a restore
                 self._write_candidate(self.me._replace(record=record, is_successor=is_successor))
             case Refuse(reason):
-                raise ConfigurationInvalid(reason)
+                raise ConfigurationInvalid(hide_url_secrets(reason))
             case Install():
                 self._install(step)
             case Open(is_moving):

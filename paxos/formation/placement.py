@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from paxos.cluster.lineage import Lineage
 from paxos.core.config import Member
-from paxos.net.urls import address
+from paxos.net.urls import address, without_scheme
 
 
 class Placement(NamedTuple):
@@ -37,6 +37,20 @@ class Placement(NamedTuple):
     def lists(self, url: str) -> bool:
         """Whether ``url`` is this node's or a peer's."""
         return address(url) in map(address, self.peers)
+
+    def spelling(self, recorded_url: str) -> str:
+        """Return the URL at which to dial a member that the cluster has recorded at this URL.
+
+        The peer list's spelling wins, so that a new token in a query takes effect at a restart.
+        But a record in normalized form stays in force. Release 1.0.0 recorded every URL like that,
+        its nodes listen there, and a transport may take another spelling for another address.
+        """
+        scheme, separator, rest = recorded_url.partition("://")
+        if rest != address(recorded_url):
+            for url in self.peers:
+                if address(url) == address(recorded_url):
+                    return scheme + separator + without_scheme(url)
+        return recorded_url
 
     def admits(self, lineage: Lineage) -> bool:
         """Whether the cluster ID setting, if there is one, allows this cluster."""

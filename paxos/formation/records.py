@@ -10,7 +10,7 @@ from paxos.cluster import ClusterFile, NodeEntry, PartName, dump, parse
 from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import BootstrapRecord, SettingValue
-from paxos.net.urls import address
+from paxos.net.urls import address, without_scheme
 from paxos.runtime.options import NodeOptions
 
 _TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
@@ -91,7 +91,7 @@ def with_current_urls(file: ClusterFile, members: Iterable[Member]) -> ClusterFi
     def update(entries: Iterable[NodeEntry]) -> tuple[NodeEntry, ...]:
         current = ((each, urls.get(file.voter(each.id), each.url)) for each in entries)
         return tuple(
-            each if address(url) == address(each.url) else replace(each, url=url)
+            each if without_scheme(url) == without_scheme(each.url) else replace(each, url=url)
             for each, url in current
         )
 

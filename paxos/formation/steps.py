@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from paxos.core.config import Configuration, Member
 from paxos.formation.messages import BootstrapRecord
+from paxos.support.url_secrets import hide_url_secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +96,10 @@ class Wait:
 
     reason: str
     may_serve: bool = False
+
+    def __post_init__(self) -> None:
+        # The reason names URLs, and appears in errors and in the answer of ``/readyz``.
+        object.__setattr__(self, "reason", hide_url_secrets(self.reason))
 
 
 Step = (

@@ -23,6 +23,7 @@ import structlog
 from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
 from paxos.logging.last_resort import limit_warnings
+from paxos.support.url_secrets import hide_url_secrets
 
 LogFormat = Literal["console", "json"]
 
@@ -107,7 +108,7 @@ class NodeLog:
 
     def debug(self, event: str, **fields: object) -> None:
         """Log a debugging detail."""
-        self._log(self._bound_logger.debug, event, fields)
+        self._log(self._bound_logger.debug, event, _without_secrets(fields))
 
     def info(self, event: str, *, code: str, **fields: object) -> None:
         """Log a normal event."""
@@ -124,6 +125,7 @@ class NodeLog:
     def _record_and_log(
         self, log: Callable[..., object], event: str, code: str, fields: dict[str, object]
     ) -> None:
+        fields = _without_secrets(fields)
         if self._recorder is not None:
             self._recorder.record(event, **fields)
         self._log(log, event, {**fields, "code": code})
@@ -138,6 +140,17 @@ class NodeLog:
             log(event, **fields)
         except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error
             self._lost_lines += 1
+
+
+def _without_secrets(fields: dict[str, object]) -> dict[str, object]:
+    """Hide the credentials and queries of the URLs in text fields, and in lists of them."""
+
+    def hide(value: object) -> object:
+        if isinstance(value, list):
+            return list(map(hide, value))
+        return hide_url_secrets(value) if isinstance(value, str) else value
+
+    return {name: hide(value) for name, value in fields.items()}
 
 
 recorder: ContextVar[FlightRecorder | None] = ContextVar("recorder", default=None)

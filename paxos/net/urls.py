@@ -1,5 +1,8 @@
 """Normalization and deduplication of node URLs.
 
+A normalized URL is only for comparisons. A transport gets a URL as it was written, because the
+case of a password, a query or a last slash may matter to it.
+
 Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different addresses.
 """
 
@@ -10,6 +13,8 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from urllib.parse import urlsplit
+
+from paxos.support.url_secrets import hide_url_secrets
 
 _POD_URL = re.compile(r"(\w+)://(?P<pod>[\w-]+-\d+)\.([\w-]+):(\d+)")
 """The URL of a StatefulSet's pod within its namespace: scheme, pod, Service and port."""
@@ -22,7 +27,7 @@ def urls_from_environment() -> list[str]:
 
 
 def normalize_url(url: str) -> str:
-    """Normalize ``url``: lowercase the scheme and host, and remove trailing slashes."""
+    """Normalize ``url``: lowercase the scheme and host, and drop the query and last slashes."""
     try:
         parts = urlsplit(url.strip())
     except ValueError:
@@ -36,10 +41,13 @@ def redact_url(url: str) -> str:
 
 
 def deduplicate_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Remove duplicate addresses, keeping the order and the first spelling of each."""
-    unique: dict[str, str] = {}
+    """Remove duplicate addresses, keeping the order and the first spelling of each.
+
+    URLs with different queries are all kept, because a gateway may route by the query.
+    """
+    unique: dict[tuple[str, str], str] = {}
     for url in urls:
-        unique.setdefault(normalize_url(url), url)
+        unique.setdefault((normalize_url(url), url.partition("?")[2]), url)
     return tuple(unique.values())
 
 
@@ -63,10 +71,16 @@ def qualify_urls(dialed_url: str, member_urls: Collection[str]) -> dict[str, str
 
 def format_url_errors(reasons: Mapping[str, str]) -> str:
     """Join the connection error of each URL into one message, without repeating a URL."""
-    return "; ".join(f"{url}: {reason.removeprefix(f'{url}: ')}" for url, reason in reasons.items())
+    shown = (map(hide_url_secrets, each) for each in reasons.items())
+    return "; ".join(f"{url}: {reason.removeprefix(f'{url}: ')}" for url, reason in shown)
 
 
 @lru_cache(maxsize=1024)
 def address(url: str) -> str:
     """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
-    return normalize_url(url).partition("://")[2]
+    return without_scheme(normalize_url(url))
+
+
+def without_scheme(url: str) -> str:
+    """Return what follows the scheme of ``url``, as it is written."""
+    return url.partition("://")[2]

@@ -78,6 +78,7 @@ async def test_loopback_bypasses_the_proxy() -> None:
     [
         (b"HTTP/1.1 403 Not\x1b[31m there\r\nContent-Length: 0\r\n\r\n", "403 Not\\x1b[31m there"),
         (b"HTTP/1.1 403 Not there\r\nContent-Length: 0\r\n\r\n", "HTTP status 403 Not there"),
+        (b"HTTP/1.1 429 Slow\r\nContent-Length: 0\r\n\r\n", "429 Slow: the proxy limits the rate"),
         (b"SSH-2.0-OpenSSH\r\n\r\n", "invalid HTTP response"),
         (b"", "connection closed by the proxy"),
         (b"HTTP/1.1 200 OK\r\n\r\nmore", "unexpected data after the CONNECT response"),

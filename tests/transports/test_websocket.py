@@ -19,6 +19,7 @@ from paxos.net.poller import Poller
 from paxos.testing.transport_suite import numbered
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from tests.waiting import HANG_GUARD_S, until
+from transports import address
 from transports.framing import encode_frames
 from transports.tls import accept_queue
 from transports.websocket import WebSocketTransport, handshake
@@ -236,6 +237,30 @@ def test_dialing_a_plain_http_server_fails_fast_with_its_status(
     monkeypatch.setattr(handshake, "UPGRADE_TIMEOUT_S", 2 * HANG_GUARD_S)
     text = dial_error(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert "HTTP status 404" in text
+
+
+@pytest.mark.parametrize(
+    ("status", "cause"),
+    [
+        *((each, "redirects to 'https://db/1/',") for each in (301, 302, 303, 307, 308)),
+        (401, "HTTP authentication"),
+        (407, "forward proxy"),
+        (429, "limits the rate"),
+        (502, "cannot reach the node"),
+    ],
+)
+def test_refusal_by_a_proxy_is_explained(status: int, cause: str) -> None:
+    location = b"Location: https://me:secret@db/1/?secret\r\n"
+    text = dial_error(b"HTTP/1.1 %d No\r\n%bContent-Length: 0\r\n\r\n" % (status, location))
+    assert f"HTTP status {status}" in text
+    assert cause in text
+    assert "secret" not in text
+
+
+@pytest.mark.parametrize("target", ["/Node-2/", "/a//b", "/2/?token=Ab%20c&x=1"])
+def test_path_and_query_are_requested_as_written(target: str) -> None:
+    assert address.parse(f"ws://proxy{target}", "ws") == ("proxy", 80)
+    assert address.request_path(f"ws://proxy{target}") == target
 
 
 @pytest.mark.parametrize("answer", [b"\x00\x01\x02\r\n\r\n", b""])

@@ -12,6 +12,7 @@ import trio
 import trio_websocket
 
 from paxos.transport import AuthenticationFailed
+from transports.http_status import explain_status
 
 if TYPE_CHECKING:
     from transports.forwarded_for import Forwarders
@@ -194,7 +195,7 @@ def normalize_origin(text: str) -> str:
 def describe_error(error: Exception) -> str:
     """Return a readable explanation of an exception from the library."""
     if isinstance(error, trio_websocket.ConnectionRejected):
-        hint = "no paxos node listens there"
+        hint = explain_status(error.status_code, error.headers) or "no paxos node listens there"
         if error.status_code == _HTTP_UPGRADE_REQUIRED:
             hint = "the server may require TLS; try wss://"
         if error.status_code == _HTTP_FORBIDDEN and error.body == _FORBIDDEN_TEXT:

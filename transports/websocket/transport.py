@@ -47,7 +47,7 @@ _TLS_REQUIRED_RESPONSE = (
 class WebSocketTransport:
     """The transport for ``ws://host:port/path``, or for ``wss://`` if it has credentials.
 
-    The path is for routing in reverse proxies. A node accepts any path.
+    The path and any query are for reverse proxies, and are sent as written. A node accepts any.
 
     Args:
         frame_bytes_max: The maximum size of a sent or received frame.

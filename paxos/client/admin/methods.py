@@ -42,6 +42,7 @@ from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
 from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.errors import NoReplicaReachable
 from paxos.net.urls import format_url_errors, normalize_url
+from paxos.support.url_secrets import hide_url_secrets
 from paxos.transport import Transport
 
 ADMIN_TIMEOUT_S = 60.0
@@ -136,9 +137,8 @@ class AdminMixin(ABC):
         if request is not None:
             name = RequestName.read(request)
         elif name is None:
-            return Explanation(
-                None, "waiting", None, None, (f"no request has been sent: {wait_reason}",)
-            )
+            text = f"no request has been sent: {hide_url_secrets(wait_reason)}"
+            return Explanation(None, "waiting", None, None, (text,))
         statuses = await query_members(self._status_fetcher(timeout, name), self.urls)
         return explain_request(str(name), statuses)
 
