@@ -68,6 +68,8 @@ class BatchingClient(MachineClient, Protocol):
 
     async def _execute_batch(self, machine: str, commands: Sequence[bytes]) -> BatchOutcome: ...
 
+    async def _sleep(self, seconds: float) -> None: ...
+
 
 class PipelinedQueryClient(MachineClient, Protocol):
     """A connection that can send a query outside a coroutine. All built-in connections can."""

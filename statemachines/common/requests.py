@@ -137,6 +137,10 @@ class MachineCaller:
             ]
         )
 
+    async def sleep(self, seconds: float) -> None:
+        """Wait in the connection's event loop. Only one whose batches have a timeout can."""
+        await cast(BatchingClient, self._client)._sleep(seconds)
+
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
         """Like ``execute``, but undo a cancelled call if the connection supports that."""
         # Look up the method on the type, not the instance. A wrapper may forward unknown attributes

@@ -2,14 +2,20 @@
 
 Transactions are sent in rounds. The first has one, and each may have twice as many as the last, so
 a long link is filled after a few round trips. A failure ends the import after its round.
+
+An edge has lower limits than a cluster: it takes fewer keys in a transaction, and only a few MiB of
+writes that it has not uploaded. The import adapts when an edge rejects a transaction for either.
 """
 
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import groupby
+from dataclasses import replace
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import Final, Literal
 
 from paxos.core.errors import PaxosError
@@ -31,6 +37,13 @@ ROUND_TRIPS_MAX: Final = 3
 TIMEOUT_SHARE_MAX: Final = 0.25
 """A round may take this share of the client's timeout, which leaves time for a failover."""
 
+EDGE_PAUSE_S_MIN: Final = 0.05
+"""The first wait for a full edge. It doubles, because the edge logs each rejected transaction."""
+
+# These texts are replicated state, so every release has them.
+_EDGE_KEYS_PATTERN = re.compile(r"too many keys for a write at an edge: the limit is (\d+)")
+_EDGE_FULL_PATTERN = re.compile(r"\d+ writes wait for the cluster already: .*")
+
 State = Literal["written", "unknown", "not written"]
 
 
@@ -43,17 +56,19 @@ class BulkImport:
 
     def __init__(self, entries: Iterable[Put], limits: EdgeConfigLimits) -> None:
         self._limits = limits
-        self._parts = list(import_parts(entries, limits))
+        self._parts: list[list[Put]] = []
+        self._sizes: list[int] = []
+        self._states: list[State] = []
+        self._append(import_parts(entries, limits), "not written")
         if not self._parts:
             raise RequestInvalid("there is nothing to import")
-        self._sizes = [len(transaction_command((), part, (), limits)) for part in self._parts]
-        self._states: list[State] = ["not written"] * len(self._parts)
-        self._written_count = self._revision = self._slot = 0
+        self._prefix_parts = self._prefix_entries = 0  # written, with no gap before them
+        self._revision = self._slot = 0
 
     @property
     def result(self) -> ImportResult:
         """The result, once ``send`` has returned True."""
-        return ImportResult(self._written_count, len(self._parts), self._revision, self._slot)
+        return ImportResult(self._prefix_entries, len(self._parts), self._revision, self._slot)
 
     @property
     def may_have_written(self) -> bool:
@@ -93,15 +108,8 @@ class BulkImport:
         conditions: Sequence[Condition] = (),
     ) -> bool:
         """Write the remaining entries. Return False if that stopped at a false condition."""
-        pending = [index for index, state in enumerate(self._states) if state != "written"]
-        bytes_max, fastest_s = 0.0, math.inf
-        while pending:
-            indexes = [pending.pop(0)]
-            size = self._sizes[indexes[0]]
-            # Rounding to the nearest transaction lets a round grow although their sizes differ.
-            while pending and size + self._sizes[pending[0]] / 2 <= bytes_max:
-                size += self._sizes[pending[0]]
-                indexes.append(pending.pop(0))
+        bytes_max, fastest_s, waited_s = 0.0, math.inf, 0.0
+        while indexes := self._next_round(bytes_max):
             commands = [
                 transaction_command(conditions, self._parts[index], (), self._limits)
                 for index in indexes
@@ -109,33 +117,93 @@ class BulkImport:
             for index in indexes:  # they stay so if the call is interrupted
                 self._states[index] = "unknown"
             batch = await caller.execute_batch(commands)
-            if not self._record(indexes, batch, progress):
+            errors = self._record(indexes, batch)
+            written = [index for index in indexes if self._states[index] == "written"]
+            waited_s = 0.0 if written else waited_s
+            self._report_prefix(progress)  # only now, because it may raise
+            if errors:
+                if not self._split_for_edge(errors, len(conditions)):
+                    if not all(map(_is_edge_full, errors)) or waited_s >= batch.timeout_s:
+                        raise _choose_error(errors)
+                    pause_s = max(EDGE_PAUSE_S_MIN, min(waited_s, batch.timeout_s - waited_s))
+                    await caller.sleep(pause_s)
+                    waited_s += pause_s
+                bytes_max = 0.0
+            elif written != indexes:
                 return False
-            if batch.elapsed_s:
+            elif batch.elapsed_s:
+                size = sum(self._sizes[index] for index in indexes)
                 fastest_s = min(fastest_s, batch.elapsed_s)
                 target_s = min(ROUND_TRIPS_MAX * fastest_s, TIMEOUT_SHARE_MAX * batch.timeout_s)
                 bytes_max = min(size * min(2, target_s / batch.elapsed_s), ROUND_BYTES_MAX)
         return True
 
-    def _record(
-        self, indexes: Sequence[int], batch: BatchOutcome, progress: Callable[[int], object]
-    ) -> bool:
+    def _append(self, parts: Iterable[list[Put]], state: State) -> None:
+        for part in parts:
+            self._parts.append(part)
+            self._sizes.append(len(transaction_command((), part, (), self._limits)))
+            self._states.append(state)
+
+    def _next_round(self, bytes_max: float) -> list[int]:
+        indexes: list[int] = []
+        size = 0
+        for index in range(self._prefix_parts, len(self._parts)):
+            if self._states[index] != "written":
+                # Rounding to the nearest transaction lets a round grow although their sizes differ.
+                if indexes and size + self._sizes[index] / 2 > bytes_max:
+                    break
+                indexes.append(index)
+                size += self._sizes[index]
+        return indexes
+
+    def _record(self, indexes: Sequence[int], batch: BatchOutcome) -> list[PaxosError]:
         errors: list[PaxosError] = []
-        counts = []
         for index, outcome in zip(indexes, batch.outcomes, strict=True):
-            self._states[index] = "not written"
             if isinstance(outcome, PaxosError):
                 errors.append(outcome)
-                if isinstance(outcome, OutcomeUnknown):
-                    self._states[index] = "unknown"
+                if not isinstance(outcome, OutcomeUnknown):
+                    self._states[index] = "not written"
             elif (result := decode_transaction(outcome[1], outcome[0])).succeeded:
                 self._states[index] = "written"
-                self._written_count += len(self._parts[index])
                 self._revision, self._slot = result.revision, result.slot
-                counts.append(self._written_count)
-        for count in counts:  # only now, because it may raise
-            progress(count)
-        if errors:
-            # Any other error would tell the caller that nothing more can be applied.
-            raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
-        return len(counts) == len(indexes)
+            else:
+                self._states[index] = "not written"
+        return errors
+
+    def _report_prefix(self, progress: Callable[[int], object]) -> None:
+        """Count only entries with no gap before them, because callers resume at that count."""
+        while self._states[self._prefix_parts : self._prefix_parts + 1] == ["written"]:
+            self._prefix_entries += len(self._parts[self._prefix_parts])
+            self._prefix_parts += 1
+            progress(self._prefix_entries)
+
+    def _split_for_edge(self, errors: Sequence[PaxosError], condition_count: int) -> bool:
+        """Split the remaining transactions if an edge has rejected one for its number of keys.
+
+        They are not that small from the start, because an import that fits into one transaction of
+        a cluster is atomic there. Return whether to continue.
+        """
+        matches = [_EDGE_KEYS_PATTERN.fullmatch(str(e)) for e in errors if not _is_edge_full(e)]
+        if not (matches and matches[0] and all(matches)):
+            return False
+        keys_max = int(matches[0][1]) - condition_count
+        pairs = list(zip(self._parts, self._states, strict=True))
+        if not 0 < keys_max < max(len(part) for part, state in pairs if state != "written"):
+            return False
+        limits = replace(self._limits, operations_max=keys_max)
+        self._parts, self._sizes, self._states = [], [], []
+        for state, run in groupby(pairs, itemgetter(1)):
+            parts = [part for part, _ in run]
+            self._append(
+                parts if state == "written" else import_parts(chain(*parts), limits), state
+            )
+        return True
+
+
+def _is_edge_full(error: PaxosError) -> bool:
+    return _EDGE_FULL_PATTERN.fullmatch(str(error)) is not None
+
+
+def _choose_error(errors: Sequence[PaxosError]) -> PaxosError:
+    # Any other error would tell the caller that nothing more can be applied.
+    return next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])

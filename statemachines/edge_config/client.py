@@ -317,7 +317,8 @@ class EdgeConfigClient:
 
         Args:
             entries: The entries to write, each key at most once.
-            progress: Called after each transaction with the number of entries written so far.
+            progress: Called with a number ``n`` whenever the first ``n`` entries are written.
+                After an error, you can resume with ``entries[n:]``.
 
         Raises:
             RequestInvalid: An entry is invalid, or there are no entries.

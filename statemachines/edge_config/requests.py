@@ -45,9 +45,10 @@ from statemachines.edge_config.types import (
 )
 
 IMPORT_BYTES_MAX = 512 * 1024
-"""The maximum total size of the values in one import transaction.
+"""The maximum total size of the values in one import transaction, and also that of its keys.
 
-The limit is half the size of a log batch. A single larger value is sent alone.
+The limit is half the size of a log batch. A single larger value is sent alone. An edge uploads each
+key twice, and the transaction still fits into its upload.
 """
 
 
@@ -163,17 +164,20 @@ def import_parts(
     """
     seen: set[str] = set()
     pending: list[Put] = []
-    size = 0
+    value_bytes = key_bytes = 0
     for entry in entries:
         if entry.key in seen:
             raise RequestInvalid(f"duplicate key in the import: {printable_key(entry.key)}")
         seen.add(entry.key)
         is_full = len(pending) == limits.operations_max
-        if pending and (is_full or size + len(entry.value) > IMPORT_BYTES_MAX):
+        key_size = len(str(entry.key).encode(errors="replace"))  # it is validated later
+        size = max(value_bytes + len(entry.value), key_bytes + key_size)
+        if pending and (is_full or size > IMPORT_BYTES_MAX):
             yield pending
-            pending, size = [], 0
+            pending, value_bytes, key_bytes = [], 0, 0
         pending.append(entry)
-        size += len(entry.value)
+        value_bytes += len(entry.value)
+        key_bytes += key_size
     if pending:
         yield pending
 

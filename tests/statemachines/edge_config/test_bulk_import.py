@@ -51,7 +51,26 @@ async def test_failure_in_a_round_stops_the_import_and_names_the_written_keys():
         "not written: 384 keys, k/0896 to k/1279",
     ]
     assert [int(e.key[2:]) async for e in store.items("k/")] == [*range(512), *range(640, 896)]
-    assert counts == [128, 256, 384, 512, 640, 768]
+    assert counts == [128, 256, 384, 512]
+
+
+@pytest.mark.parametrize("error", [paxos.CommandFailed("no"), paxos.OutcomeUnknown("timeout")])
+@pytest.mark.parametrize("number", range(10))
+@trio_test
+async def test_import_resumed_at_the_last_count_writes_every_key(number, error):
+    store, counts = EdgeConfigClient(Distant({number: error})), [0]
+    with pytest.raises(type(error)):
+        await store.import_entries(ENTRIES, counts.append)
+    assert counts[-1] == number * 128
+    await store.import_entries(ENTRIES[counts[-1] :])
+    assert len([item async for item in store.items("k/")]) == len(ENTRIES)
+
+
+@trio_test
+async def test_progress_includes_later_transactions_once_the_gap_is_filled():
+    connection, counts = Distant({4: {"maximum": 9}}), []
+    await ValidatingStore(connection).import_entries(ENTRIES, counts.append)
+    assert counts == list(range(128, 1281, 128))
 
 
 @trio_test
