@@ -12,7 +12,7 @@ from statemachines.typed.codec.serialization import (
     unwrap_annotation,
 )
 from statemachines.typed.codec.serializers import Serializer
-from statemachines.typed.conversion import convert_value, strip_subscripts
+from statemachines.typed.conversion import RemovedFields, convert_value, strip_subscripts
 from statemachines.typed.record_migration import convert_lazily
 from statemachines.typed.values.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.values.names import declared_fields
@@ -36,6 +36,7 @@ def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S
         cls: The class of the new state.
         without: The fields that you have removed, and those of the state that you convert yourself.
             ``"orders"`` is a field of the state, and ``"orders.note"`` one of the records in it.
+            In a record that contains itself, one entry covers every depth.
 
     Raises:
         StateError: A field would be lost that is not in ``without``, or its new type does not fit.
@@ -82,11 +83,12 @@ def _make_converter(
     forms: list[Serializer], path: str, without: Collection[str]
 ) -> Callable[[Any], Any]:
     old, new = forms
+    removed = RemovedFields.resolve(without, old.schema, path)
 
     def convert(value: Any) -> Any:
         plain = from_bytes(to_bytes(old.pack(value)))
         try:
-            return new.unpack(convert_value(plain, old.schema, new.schema, path, without))
+            return new.unpack(convert_value(plain, old.schema, new.schema, path, removed))
         except Mismatch as error:
             raise _explain(strip_subscripts(str(error))) from None
 

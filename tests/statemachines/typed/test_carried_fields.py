@@ -157,3 +157,58 @@ def test_keys_that_become_equal_are_refused():
     state = old({key("a", "S"): 1, key("a", "M"): 2})
     with pytest.raises(typed.StateError, match="become equal"):
         typed.carry_over(state, stock(("name", str))[0], without=["counts.size"])
+
+
+@dataclass
+class AuthorV1:
+    name: str
+    ip: str = ""
+    pinned: "CommentV1 | None" = None
+
+
+@dataclass
+class CommentV1:
+    author: AuthorV1
+    replies: "dict[int, list[CommentV1 | AuthorV1]]" = field(default_factory=dict)
+    ip: str = ""
+
+
+@dataclass
+class Author:
+    name: str
+    pinned: "Comment | None" = None
+
+
+@dataclass
+class Comment:
+    author: Author
+    replies: "dict[int, list[Comment | Author]]" = field(default_factory=dict)
+
+
+# A union stores the name of each record.
+AuthorV1.__name__, CommentV1.__name__ = "Author", "Comment"
+
+
+def forum(comment, author, **extra):
+    thread = comment(author("ann", **extra), **extra)
+    for _ in range(5):
+        replies = {1: [thread, author("cy", **extra)]}
+        thread = comment(author("bob", pinned=comment(author("di")), **extra), replies, **extra)
+    threads = ("threads", dict[int, comment], field(default_factory=dict))
+    return make_dataclass("Forum", [threads], bases=(typed.State,))({1: thread})
+
+
+@pytest.mark.parametrize(
+    "without",
+    [["threads.ip", "threads.author.ip"], ["threads.author.pinned.ip", "threads.author.ip"]],
+)
+def test_entry_for_a_recursive_record_covers_every_depth(without):
+    old, new = forum(CommentV1, AuthorV1, ip="10.0.0.1"), forum(Comment, Author)
+    assert typed.carry_over(old, type(new), without=without) == new
+
+
+@pytest.mark.parametrize("without", [["threads.ip"], ["threads.author.ip"], ["other.ip"]])
+def test_entry_for_a_recursive_record_does_not_cover_another_class(without):
+    old, new = forum(CommentV1, AuthorV1, ip="10.0.0.1"), forum(Comment, Author)
+    with pytest.raises(typed.StateError, match=r"\.ip was removed"):
+        typed.carry_over(old, type(new), without=without)
