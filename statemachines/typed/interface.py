@@ -16,10 +16,13 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from paxos.core.state_machine import Placement, Stamp
 from statemachines.typed import active_schema as active_schema
+from statemachines.typed.checks.code_walk import ATTRIBUTE_LOADS as ATTRIBUTE_LOADS
+from statemachines.typed.checks.code_walk import GLOBAL_LOADS as GLOBAL_LOADS
 from statemachines.typed.checks.code_walk import OUR_PACKAGES as OUR_PACKAGES
 from statemachines.typed.checks.code_walk import CodeWalk as CodeWalk
 from statemachines.typed.checks.code_walk import closure_of as closure_of
 from statemachines.typed.checks.code_walk import codes_of as codes_of
+from statemachines.typed.checks.code_walk import instructions_of as instructions_of
 from statemachines.typed.checks.code_walk import is_standard as is_standard
 from statemachines.typed.checks.code_walk import module_of as module_of
 from statemachines.typed.checks.code_walk import package_of as package_of

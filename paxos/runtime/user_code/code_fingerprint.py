@@ -9,6 +9,12 @@ they name, with the values that those have when the node starts. For example, it
 that was read from the environment at import time. No such walk finds everything, so it also
 includes the source files of the user's packages that it reaches, and the versions of all installed
 packages.
+
+It does not depend on what the process has imported or read so far. So a module's lazy attributes
+and submodules count only where the code spells them out, as in ``app.settings.LIMIT``, and the walk
+then loads them. It also imports the libraries that a function imports. Of the user's modules that
+a function imports, only the source counts: to import one could deadlock a program that opens its
+node while it is being imported itself.
 """
 
 from __future__ import annotations
@@ -25,6 +31,8 @@ from enum import Enum
 from fractions import Fraction
 from functools import cache
 from hashlib import blake2b
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from re import Pattern
 from types import (
@@ -43,10 +51,13 @@ from paxos.core.state_machine import StateMachine
 from paxos.support.release import version
 from statemachines.typed import Machine
 from statemachines.typed.interface import (
+    ATTRIBUTE_LOADS,
+    GLOBAL_LOADS,
     OUR_PACKAGES,
     CodeWalk,
     closure_of,
     codes_of,
+    instructions_of,
     is_standard,
     module_of,
     package_of,
@@ -141,6 +152,9 @@ class _FingerprintWalk(CodeWalk[None]):
             self._add(value.pattern, value.flags)
         elif kind is BuiltinFunctionType:
             self._add(value.__qualname__)
+        elif issubclass(kind, ModuleType):
+            if _has_attributes(value):
+                self._owners.append([value, 0])
         else:
             self._owners.append([value, 0])
             self._include(kind)
@@ -165,10 +179,43 @@ class _FingerprintWalk(CodeWalk[None]):
         # namespace, with the caches that ``_visit_class`` leaves out.
         variables.pop("__classdict__", None)
         self._include(*variables.values())
-        for name in (name for code in codes_of(function) for name in code.co_names):
-            self._include(function.__globals__.get(name))
-            if name not in function.__globals__ and name in sys.modules:  # a local import
-                self._include(sys.modules[name])
+        for code in codes_of(function):
+            self._include_loads(code, function.__globals__, variables)
+
+    def _include_loads(
+        self, code: CodeType, global_variables: Mapping[str, Any], closure: Mapping[str, Any]
+    ) -> None:
+        """Include the globals and imports of code, and the attributes that it takes of modules."""
+        value: object = None  # what the last instruction has loaded
+        imported = None
+        instructions = instructions_of(code)
+        for position, each in enumerate(instructions):
+            owner: object = imported if each.opname == "IMPORT_FROM" else value
+            value = None
+            if each.opname in GLOBAL_LOADS:
+                self._include(value := global_variables.get(each.argval))
+            elif each.opname == "LOAD_DEREF":
+                value = closure.get(each.argval)
+            elif each.opname == "IMPORT_NAME":
+                is_relative = instructions[position - 2].argval
+                name = str(global_variables.get("__name__")) if is_relative else each.argval
+                self._include(imported := self._import_library(name))
+            elif each.opname in (*ATTRIBUTE_LOADS, "IMPORT_FROM") and _has_attributes(owner):
+                self._include(value := _load_attribute(owner, each.argval))
+
+    def _import_library(self, name: str) -> ModuleType | None:
+        """Return a module if it is a library's. Of the user's, hash the source instead."""
+        package = name.partition(".")[0]
+        with suppress(Exception):  # the function would fail in the same way
+            spec = None if package in OUR_PACKAGES else find_spec(package)
+            if spec is None:
+                return None
+            paths = list(spec.submodule_search_locations or [spec.origin or ""])
+            is_installed = "-packages" in paths[0] and package not in self._packages
+            if is_installed or is_standard(package):
+                return import_module(name)
+            self._add_sources(paths)
+        return None
 
     def _visit_class(self, cls: type, _: None) -> None:
         self._add(cls.__qualname__)
@@ -186,11 +233,14 @@ class _FingerprintWalk(CodeWalk[None]):
             return False
         is_user_module = self.is_user_module(name)
         directories = getattr(sys.modules.get(package), "__path__", ()) if is_user_module else ()
-        for each in list(directories) or [path_of(name)]:
+        self._add_sources(list(directories) or [path_of(name)])
+        return is_user_module
+
+    def _add_sources(self, paths: Iterable[str]) -> None:
+        for each in paths:
             if each and each not in self._hashed_paths:
                 self._hashed_paths.add(each)
                 self._hash.update(_digest_sources(each))
-        return is_user_module
 
     def _read_named_attributes(self) -> list[object]:
         """Return the names and values that no earlier call has returned."""
@@ -215,11 +265,33 @@ def _digest_sources(path: str) -> bytes:
     return digest.digest()
 
 
+def _has_attributes(value: object) -> bool:
+    """Whether a value is a module whose attributes count. The release stands for our own."""
+    if not issubclass(type(value), ModuleType) or value is sys:
+        return False
+    return str(vars(value).get("__name__")).partition(".")[0] not in OUR_PACKAGES
+
+
+def _load_attribute(module: Any, name: str) -> object:
+    """Return what the code would get from a module, or None."""
+    if name.startswith("__"):  # such as ``__file__``
+        return None
+    with suppress(Exception):  # the code would fail in the same way
+        with suppress(AttributeError):
+            return getattr(module, name)
+        if "-packages" in path_of(module.__name__) or is_standard(module.__name__.split(".")[0]):
+            return import_module(f"{module.__name__}.{name}")
+    return None
+
+
 def _read_attribute(owner: Any, name: str) -> object:
     """Return an object's own data, or None. The members of its class are visited with the class."""
     kind = type(owner)
     if issubclass(kind, ModuleType):
-        return None if owner is sys else vars(owner).get(name)
+        # A lazy attribute or a submodule is there only once something has loaded it.
+        value = None if "__getattr__" in vars(owner) else vars(owner).get(name)
+        is_submodule = value is sys.modules.get(f"{vars(owner).get('__name__')}.{name}")
+        return None if is_submodule else value
     member = next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
     if (
         member is None

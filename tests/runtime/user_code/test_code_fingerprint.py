@@ -158,3 +158,81 @@ async def test_node_serves_code_that_has_no_fingerprint(memory_cluster, ledger_n
         await cluster.start()
         async with cluster.client() as client:
             assert (await client.submit(ledger_name, b"x")).slot > 0
+
+
+LAZY_PACKAGE = """
+import importlib, os
+
+def __getattr__(name):
+    if name not in ("RATE", "cents"):
+        raise AttributeError(name)
+    globals()[name] = int(os.environ["RATE"])
+    return globals()[name]
+"""
+
+LAZY_MACHINE = """
+import concurrent.futures, xml
+import paxos, lazy, plain.settings
+
+class Machine:
+    def apply(self, order, at):
+        {body}
+"""
+
+
+def fingerprints_around(tmp_path, body, statement="", rate="1"):
+    """Return the fingerprints before and after a statement, in a new process."""
+    files = {
+        "lazy/__init__.py": LAZY_PACKAGE,
+        "plain/__init__.py": "",
+        "plain/settings.py": "import os; LIMIT = os.environ['RATE']",
+        "plain/pricing.py": "TAX = 7",
+        "helper.py": "TAX = 7",
+        "app.py": LAZY_MACHINE.format(body=body),
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        if not (tmp_path / name).exists():
+            (tmp_path / name).write_text(text)
+    program = (
+        "from paxos.runtime.user_code.code_fingerprint import fingerprint_code\n"
+        "from app import *\n"
+        "print(fingerprint_code({'m': Machine()}))\n"
+        f"{statement}\n"
+        "print(fingerprint_code({'m': Machine()}))"
+    )
+    options = {"cwd": tmp_path, "env": os.environ | {"RATE": rate}}
+    return subprocess.check_output([sys.executable, "-B", "-c", program], **options).split()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("body", "statement"),
+    [
+        ("raise paxos.CommandFailed(order.fleet)", "paxos.CommandFailed; import paxos.fleet"),
+        ("return lazy.RATE + order.cents", "lazy.RATE, lazy.cents"),
+        ("return concurrent.futures.ProcessPoolExecutor", "Machine().apply(0, 0)"),
+        ("return plain, xml, order.pricing, order.dom", "import plain.pricing, xml.dom"),
+        ("return order.mailbox", "import mailbox"),
+        ("import plain.pricing; return plain.pricing.TAX", "Machine().apply(0, 0)"),
+        ("from plain import pricing; return pricing.TAX", "Machine().apply(0, 0)"),
+        ("from helper import TAX; return TAX", "Machine().apply(0, 0)"),
+        ("from xml import dom; return dom.XML_NAMESPACE", "Machine().apply(0, 0)"),
+    ],
+)
+def test_first_use_of_something_lazy_does_not_change_the_fingerprint(tmp_path, body, statement):
+    before, after = fingerprints_around(tmp_path, body, statement)
+    assert before == after
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("body", ["return lazy.RATE", "return plain.settings.LIMIT"])
+def test_lazy_attribute_or_submodule_that_a_command_reads_is_included(tmp_path, body):
+    assert fingerprints_around(tmp_path, body) != fingerprints_around(tmp_path, body, rate="2")
+
+
+@pytest.mark.slow
+def test_source_of_a_top_level_module_that_a_command_imports_is_included(tmp_path):
+    before = fingerprints_around(tmp_path, "import helper")
+    (tmp_path / "helper.py").write_text("TAX = 19")
+    assert fingerprints_around(tmp_path, "import helper") != before
