@@ -35,9 +35,8 @@ from paxos.logging.format_bytes import format_bytes
 from paxos.replay.descriptions import decode_command, idempotency_key
 from paxos.security.options import TlsOptions
 from statemachines import typed
-from statemachines.edge_config.json_client import plain as decode_value
+from statemachines.edge_config.decoded_entries import DecodedEntries
 from statemachines.edge_config.machine import EdgeConfig
-from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
 from statemachines.typed.interface import ERROR_CLASS_SEPARATOR, decode_request_result, read_state
 
 T = TypeVar("T")
@@ -219,12 +218,13 @@ class History:
         """
         replay, _, last = self._start(since, until, machine)
         instance = replay.machines[machine]
+        entries = DecodedEntries(instance) if isinstance(instance, EdgeConfig) else None
         found: list[LoggedCommand] = []
 
         def holds() -> bool:
             if isinstance(instance, typed.Machine):
                 return read_state(instance, lambda state: bool(predicate(state)))
-            return bool(predicate(view_state(instance)))
+            return bool(predicate(instance if entries is None else entries.read_all()))
 
         def check(describe: Callable[[], LoggedCommand]) -> None:
             if not found and holds():
@@ -380,12 +380,7 @@ def _step_through(
 def view_state(machine: StateMachine) -> Any:
     """Return what ``History.state`` returns for a state machine."""
     if isinstance(machine, EdgeConfig):
-        versions = ((key, decode_version(each)) for key, each in machine._store.latest.items())
-        return {
-            key: decode_value(value, version[CONTENT_TYPE])
-            for key, version in versions
-            if (value := version[VALUE]) is not None
-        }
+        return DecodedEntries(machine).read_all()
     return machine.state if isinstance(machine, typed.Machine) else machine
 
 

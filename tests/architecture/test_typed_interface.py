@@ -24,14 +24,10 @@ class Empty(typed.State):
 PRIVATE = {n for n in dir(typed.Machine(Empty)) if n.startswith("_") and not n.startswith("__")}
 HOOKS = PRIVATE & {*vars(NodeHooks), *NodeHooks.__annotations__}
 
-OF_OTHER_CLASSES = {"machine._store.latest"}  # an ``EdgeConfig``
-
 
 def private_names(node: ast.AST) -> Iterator[tuple[ast.AST, str]]:
     """Yield such names as attributes, and as strings for ``getattr`` or ``in vars(...)``."""
     match node:
-        case ast.Attribute() if dotted_name(node) in OF_OTHER_CLASSES:
-            return
         case ast.Assign(targets=[ast.Name("__slots__")]):
             return
         case ast.Attribute(owner, name) if name in PRIVATE and dotted_name(owner) != "self":

@@ -41,7 +41,10 @@ def to_json(value: Any, convert_other: Callable[[Any], Any] = str) -> Any:
         return convert(dict(value))
     if isinstance(value, Mapping):
         pairs = [(convert(key), convert(item)) for key, item in value.items()]
-        return dict(pairs) if all(isinstance(key, str) for key, _ in pairs) else pairs
+        # Different keys can print alike: two secrets, or a date and its text. The output also
+        # replaces each surrogate with "?".
+        names = {key.encode(errors="replace") for key, _ in pairs if isinstance(key, str)}
+        return dict(pairs) if len(names) == len(pairs) else pairs
     if isinstance(value, set | frozenset):
         return sorted(map(convert, value), key=repr)
     if isinstance(value, list | tuple | deque):

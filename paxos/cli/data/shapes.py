@@ -132,14 +132,31 @@ class Shape:
         data = self.to_json(value)
         return data if type(data) is str else dump_json(data)
 
-    def parse_key(self, text: str) -> list[Any]:
-        """Return the keys that the text of ``to_text`` can mean, such as 7 and "7"."""
-        keys = list(self._parse(text))
-        with suppress(ValueError):  # it is not JSON
-            keys[:0] = (each for each in self._parse(json.loads(text)) if type(each) is not str)
-        return keys
+    def key_to_text(self, key: Any) -> str:
+        """Like ``to_text``, but keep the quotes of a text that would mean another key, as "7"."""
+        text = self.to_text(key)
+        return dump_json(key) if type(key) is str and self.parse_key(text)[:1] != [key] else text
 
-    def _parse(self, data: Any) -> Iterator[Any]:
+    def parse_key(self, text: str) -> list[Any]:
+        """Return the keys that a text can mean, the likeliest first. ``7`` can also be "7"."""
+        keys = self.parse_json_key(text)
+        return [*keys, *sorted(self._parse_any(text), key=lambda each: type(each) is not str)]
+
+    def parse_json_key(self, text: str) -> list[Any]:
+        """Return the keys that have this JSON form."""
+        try:
+            data = json.loads(text)
+        except (ValueError, RecursionError):
+            return []
+        return list(self._parse(data))
+
+    def _parse(self, data: Any) -> Iterable[Any]:
+        # Beside text, every other class has a tag or is no JSON string.
+        if type(data) is str and any(cls in (str, Any) for cls, _ in self._arms):
+            return [data]
+        return self._parse_any(data)
+
+    def _parse_any(self, data: Any) -> Iterator[Any]:
         for cls, _ in self._arms:
             with suppress(ValueError, TypeError, LookupError, ArithmeticError):  # not this one
                 yield from self._parse_as(cls, data)

@@ -52,7 +52,9 @@ def print_state(machine: StateMachine, selection: Selection, as_json: bool) -> N
         read_fields(machine, partial(_print_part, selection._replace(field=name), as_json))
 
 
-def _select(selection: Selection, fields: Mapping[str, Field]) -> tuple[Field, Shape, list[Any]]:
+def _select(
+    selection: Selection, fields: Mapping[str, Field], *, is_exact: bool = False
+) -> tuple[Field, Shape, list[Any]]:
     """Return the field, and the shape and value of the selection. An absent key has no value."""
     machine, name, key = selection
     if (field := fields.get(name or "")) is None:
@@ -61,13 +63,13 @@ def _select(selection: Selection, fields: Mapping[str, Field]) -> tuple[Field, S
         return field, field.shape, [field.value]
     if not field.is_table:
         raise CommandError(Exit.USAGE, f"{name} has no keys: leave out --key")
-    return field, field.row, field.find(key)
+    return field, field.row, field.find(key, is_exact=is_exact)
 
 
 def _print_part(selection: Selection, as_json: bool, fields: Mapping[str, Field]) -> None:
     field, shape, values = _select(selection, fields)
     if not values:
-        hints = [f"A key looks like {field.key.to_text(key)}" for key, _ in islice(field.rows(), 1)]
+        hints = [f"A key looks like {field.key_to_text(key)}" for key, _ in islice(field.rows(), 1)]
         raise CommandError(Exit.REFUSED, f"{selection.field} has no key {selection.key}", *hints)
     if as_json:
         print_json(to_json(values[0]))
@@ -91,7 +93,7 @@ def _print_fields(fields: Mapping[str, Field]) -> None:
 def _print_rows(field: Field) -> None:
     columns, size = field.columns, len(field.value)
     rows = list(islice(field.rows(), ROWS_MAX))
-    keys = [field.key.to_text(key) for key, _ in rows]
+    keys = [field.key_to_text(key) for key, _ in rows]
     texts = {n: [s.to_text(getattr(value, n)) for _, value in rows] for n, s in columns.items()}
     texts = texts or {"value": [field.row.to_text(value) for _, value in rows]}
     # A record often repeats its key, and the screen has no room for a UUID twice.
@@ -131,7 +133,8 @@ class _Version(NamedTuple):
 
     Attributes:
         data: Its JSON data, as it is printed.
-        exact: What that leaves out: time zones, the classes in a union, and secrets.
+        exact: What that leaves out: time zones, the classes in a union, secrets, and the spelling
+            of a setting. It includes the JSON text, because ``==`` takes 1, 1.0 and True for one.
     """
 
     data: Any
@@ -149,7 +152,7 @@ def print_changes(
     def observe(fields: Mapping[str, Field]) -> _Version | None:
         nonlocal has_field
         try:
-            field, shape, values = _select(selection, fields)
+            field, shape, values = _select(selection, fields, is_exact=True)
         except CommandError as error:
             errors.append(error)
             return None
@@ -158,7 +161,8 @@ def print_changes(
             raise click.UsageError("--since lists the changes of one record: add --key")
         if not values:
             return None
-        return _Version(to_json(values[0]), (shape.to_json(values[0]), to_json(values[0], _reveal)))
+        text, secrets = dump_json(shape.to_json(values[0])), to_json(values[0], _reveal)
+        return _Version(to_json(values[0]), (text, secrets, field.find_stored(selection.key)))
 
     changes = history._changes(selection.machine, lambda m: read_fields(m, observe), since, until)
     is_bounded = sys.stdout.isatty() and not as_json
@@ -179,6 +183,15 @@ def _reveal(value: Any) -> Any:
     return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)
 
 
+def _prints_alike(old: Any, new: Any) -> bool:
+    """Compare JSON data as its text would, which a very long integer does not have."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return _prints_alike([*old.items()], [*new.items()])
+    if isinstance(old, list | tuple) and isinstance(new, list | tuple):
+        return len(old) == len(new) and all(map(_prints_alike, old, new))
+    return type(old) is type(new) and (repr(old) == repr(new) if type(old) is float else old == new)
+
+
 def _print_change(
     command: LoggedCommand, before: _Version | None, after: _Version | None, as_json: bool
 ) -> None:
@@ -188,10 +201,12 @@ def _print_change(
         return
     if not (before and after):
         text = f"created: {dump_json(new)}" if after else f"deleted: {dump_json(old)}"
-    elif isinstance(old, dict) and isinstance(new, dict) and old.keys() == new.keys():
-        names = [name for name in new if old[name] != new[name]]
+    elif isinstance(old, dict) and isinstance(new, dict) and [*old] == [*new]:
+        names = [name for name in new if not _prints_alike(old[name], new[name])]
         text = ", ".join(f"{n}: {dump_json(old[n])} -> {dump_json(new[n])}" for n in names)
     else:
-        text = f"{dump_json(old)} -> {dump_json(new)}"
-    for line in (str(command), f"  {text or 'a secret, a time zone or a type has changed'}"):
+        text = "" if _prints_alike(old, new) else f"{dump_json(old)} -> {dump_json(new)}"
+    is_setting = after is not None and after.exact[-1] is not None
+    hidden = "its spelling or content type" if is_setting else "a secret, a time zone or a type"
+    for line in (str(command), f"  {text or f'{hidden} has changed'}"):
         print_line(_clip(line, VALUE_CHARACTERS_MAX) if sys.stdout.isatty() else line)
