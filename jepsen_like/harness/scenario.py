@@ -15,6 +15,7 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.core.errors import PaxosError
 from paxos.input.json_document import parse_json
 from paxos.input.text import InputInvalid, read_text
@@ -343,6 +344,9 @@ def _parse(text: str) -> Any:
 
 def _from_document(document: Any) -> Scenario:
     known = {"format", "nodes", "clients", "weather", "seed", "steps"}
+    number = document.get("format") if isinstance(document, dict) else None
+    if type(number) is int and number > 1:
+        raise BadScenario(f"the scenario has format {number}, not format 1: {UPGRADE_ADVICE}")
     if not isinstance(document, dict) or set(document) != known or document["format"] != 1:
         raise BadScenario(f"a scenario must have exactly the fields {sorted(known)}, and format 1")
     return _validate_scenario(

@@ -13,6 +13,7 @@ from typing import Any
 
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.schedule import FaultInterval, Schedule
+from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.core.errors import PaxosError
 from paxos.core.limits import Limits, Timing
 from paxos.input.json_document import parse_json
@@ -60,8 +61,9 @@ def from_json(text: str) -> Case:
     try:
         fields = parse_json(text)
         if fields["format"] != FORMAT_VERSION:
+            advice = f": {UPGRADE_ADVICE}" if fields["format"] > FORMAT_VERSION else ""
             raise CaseInvalid(
-                f"unsupported format {fields['format']}; expected format {FORMAT_VERSION}"
+                f"unsupported format {fields['format']}; expected format {FORMAT_VERSION}{advice}"
             )
         return Case(
             int(fields["seed"]), _parse_plan(fields["plan"]), _parse_schedule(fields["schedule"])

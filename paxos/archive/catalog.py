@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from paxos import cluster as cluster_file
 from paxos.archive.coverage import restorable_ranges
-from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
+from paxos.archive.errors import HistoryCorrupt, HistoryTooNew, HistoryUnavailable
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo
 from paxos.archive.points import SlotOrTime
@@ -82,11 +82,15 @@ def read_catalog(archives: Iterable[ClusterArchive]) -> list[ArchivedCluster]:
 
 def read_settings(archive: ClusterArchive, files: Sequence[FileInfo]) -> ClusterFile:
     """Return the cluster file in the first of ``files`` that is intact. Blocking."""
+    too_new = ""
     for file in files:
         try:
             return cluster_file.parse(archive.verify(file).cluster_file, Path(FILE_NAME))
         except HistoryCorrupt as error:
             reason = f"{file.key}: {error}"  # a replay that needs the file reports it
+            too_new = reason if isinstance(error, HistoryTooNew) else too_new
+    if too_new:
+        raise HistoryTooNew(f"{archive.location}: {too_new}")
     raise HistoryCorrupt(f"{archive.location} has no intact file; {reason}")
 
 

@@ -1,5 +1,6 @@
 """The errors of archives and histories."""
 
+from paxos.codec.newer_format import NewerFormat
 from paxos.core.errors import PaxosError
 
 
@@ -13,6 +14,10 @@ class HistoryCorrupt(HistoryUnavailable):
 
 class FileDeleted(HistoryCorrupt):
     """A file that was listed is gone. It may have been merged, or have expired."""
+
+
+class HistoryTooNew(HistoryCorrupt, NewerFormat):
+    """A file that is needed is in a format of a later release."""
 
 
 class HistoryDiffers(HistoryUnavailable):

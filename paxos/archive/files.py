@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from paxos.archive.coverage import expiry_base
-from paxos.archive.errors import FileDeleted, HistoryCorrupt
+from paxos.archive.errors import FileDeleted, HistoryCorrupt, HistoryTooNew
 from paxos.archive.format import (
     Entry,
     FileInfo,
@@ -21,7 +21,7 @@ from paxos.archive.format import (
 )
 from paxos.archive.owner import OWNER_KEY, OwnerRecord, decode_owner, encode_owner
 from paxos.archive.store import Store, open_store
-from paxos.codec.snapshot import read_stream
+from paxos.codec.snapshot import SnapshotTooNew, read_stream
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.ids import Slot
 from paxos.core.snapshot import Snapshot
@@ -162,7 +162,11 @@ class ClusterArchive:
 
     def open_snapshot(self, file: FileInfo) -> Snapshot:
         """Open a snapshot, which is verified while its parts are read."""
-        return read_stream(lambda: self._read(file)[1])
+        try:
+            return read_stream(lambda: self._read(file)[1])
+        except SnapshotTooNew:
+            self.verify_exact(file)  # the format number may be corrupt
+            raise
 
     def expire(self, snapshots: Iterable[FileInfo], cutoff: Moment) -> None:
         """Delete the files that no state at or after ``cutoff`` needs.
@@ -184,5 +188,6 @@ class ClusterArchive:
             if expired:
                 self.verify(base)
         except HistoryCorrupt as error:
-            raise HistoryCorrupt(f"nothing expires before {base.key}, because {error}") from error
+            kind = HistoryTooNew if isinstance(error, HistoryTooNew) else HistoryCorrupt
+            raise kind(f"nothing expires before {base.key}, because {error}") from error
         self._store.delete(expired)

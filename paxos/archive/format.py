@@ -9,13 +9,15 @@ from __future__ import annotations
 import json
 import re
 import struct
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
 from typing import NamedTuple
 
 from paxos import codec
-from paxos.archive.errors import HistoryCorrupt
+from paxos.archive.errors import FileDeleted, HistoryCorrupt, HistoryTooNew
+from paxos.codec.newer_format import UPGRADE_ADVICE, NewerFormat, names_newer_format
 from paxos.core.consensus.records import DecidedRecord
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
@@ -146,30 +148,43 @@ def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[by
         HistoryCorrupt: The file is invalid. Reading the body raises this too.
     """
     start = next(chunks, b"")
+    first, _, rest = start.partition(b"\n")
+    line, _, rest = rest.partition(b"\n")
+    body = _read_body(line, chain([rest], chunks))
+    if names_newer_format(start, MAGIC):
+        try:
+            deque(body, maxlen=0)
+        except FileDeleted:
+            raise
+        except HistoryCorrupt:  # otherwise, it was written with this release's first line
+            raise HistoryTooNew(f"it begins with {first.decode()!r}: {UPGRADE_ADVICE}") from None
     if not start.startswith(MAGIC):
-        raise HistoryCorrupt("it is corrupt, or in the format of a later release")
-    line, _, rest = start[len(MAGIC) :].partition(b"\n")
+        raise HistoryCorrupt("its first line is corrupt")
     try:
-        header = Header(**json.loads(line))
+        fields = json.loads(line)
+        if type(fields) is dict and (unknown := sorted(fields.keys() - Header._fields)):
+            deque(body, maxlen=0)
+            raise HistoryTooNew(f"its header has the field {unknown[0]!r}: {UPGRADE_ADVICE}")
+        header = Header(**fields)
         digests = tuple((int(slot), str(digest)) for slot, digest in header.earlier_digests)
         header = header._replace(earlier_digests=digests)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise HistoryCorrupt("its header is corrupt or truncated") from error
     if header.name != name or tuple(map(type, header)) != (str, str, int, str, tuple):
         raise HistoryCorrupt("its header is corrupt, or belongs to another file or cluster")
+    return header, body
 
-    def body() -> Iterator[bytes]:
-        checksum = blake2b(MAGIC + line + b"\n", digest_size=CHECKSUM_BYTES)
-        tail = b""
-        for chunk in chain([rest], chunks):
-            data = tail + chunk
-            data, tail = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]
-            checksum.update(data)
-            yield data
-        if tail != checksum.digest():
-            raise HistoryCorrupt("it is corrupt or truncated: its checksum does not match")
 
-    return header, body()
+def _read_body(header_line: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    checksum = blake2b(MAGIC + header_line + b"\n", digest_size=CHECKSUM_BYTES)
+    tail = b""
+    for chunk in chunks:
+        data = tail + chunk
+        data, tail = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]
+        checksum.update(data)
+        yield data
+    if tail != checksum.digest():
+        raise HistoryCorrupt("it is corrupt or truncated: its checksum does not match")
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:
@@ -195,6 +210,8 @@ def decode_entries(file: FileInfo, body: bytes) -> list[Entry]:
             start = offset + _ENTRY_STRUCT.size + digest_size
             offset = start + record_size
             record = codec.decode_record(body[start:offset])
+        except NewerFormat as error:
+            raise HistoryTooNew(str(error)) from error
         except (struct.error, codec.ProtocolError) as error:
             raise HistoryCorrupt(f"an entry is malformed: {error}") from error
         if not isinstance(record, DecidedRecord) or record.slot != file.first + len(entries):

@@ -13,6 +13,7 @@ from paxos.archive.files import ClusterArchive
 from paxos.archive.settings import S3_PREFIX, parse_archive
 from paxos.archive.store import open_store
 from paxos.archive.verification import find_corrupt
+from paxos.codec.newer_format import NewerFormat
 from paxos.core.errors import ConfigurationInvalid
 from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.preflight import PreflightResult
@@ -49,6 +50,11 @@ def check_restorable(location: str, cluster: str) -> PreflightResult:
         corrupt = find_corrupt(archive.verify, files)
     except (ArchiveUnreachable, ConfigurationInvalid) as error:
         problem = Diagnostic(f"cannot read it: {error}", _ACCESS_REMEDY)
+        return PreflightResult("archive contents", "unreadable", (problem,))
+    if too_new := [
+        f"{f.key}: {e}" for f, e in sorted(corrupt.items()) if isinstance(e, NewerFormat)
+    ]:
+        problem = Diagnostic(too_new[0], "upgrade multipaxos on this host")
         return PreflightResult("archive contents", "unreadable", (problem,))
     remedy = "run `paxos backup` now. A running cluster that notices it uploads a new snapshot"
     problems = [Diagnostic(f"{file.key}: {why}", remedy) for file, why in sorted(corrupt.items())]

@@ -11,10 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 from paxos.archive.coverage import describe_point, log_chain, restorable_ranges
-from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
+from paxos.archive.errors import HistoryCorrupt, HistoryTooNew, HistoryUnavailable
 from paxos.archive.format import Entry, FileInfo, Header
 from paxos.archive.points import LATEST, Point, parse_point
 from paxos.archive.sources import Source
+from paxos.codec.newer_format import NewerFormat
 from paxos.core.ids import Slot
 from paxos.input.quantities import timestamp_text
 
@@ -45,14 +46,19 @@ class Timeline:
         self.files = list(source.files)
         self.last = max((file.last for file in self.files), default=0)
         self.skipped: list[str] = []
+        self._too_new = ""
 
     def skip(self, file: FileInfo, error: Exception) -> None:
-        """Stop using a corrupt file. Other files may still cover its slots."""
+        """Stop using a file that is corrupt or too new. Other files may still cover its slots."""
         self.files.remove(file)
         self.skipped.append(f"{file.key}: {error}")
+        if isinstance(error, NewerFormat):
+            self._too_new = self.skipped[-1]
 
     def unreachable(self, slot: Slot, reason: str) -> HistoryUnavailable:
         """Return the error for ``slot``, which names the nearest points that can be restored."""
+        if self._too_new:  # then nothing is lost, and an earlier point would discard writes
+            return HistoryTooNew(f"{self.source.location}: {self._too_new}")
         ranges = restorable_ranges(self.files)
         lines = [f"{self.source.location}: {reason}", *self.skipped]
         if before := [each for each in ranges if each.last < slot]:

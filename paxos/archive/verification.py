@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from paxos.archive.coverage import log_chain
-from paxos.archive.errors import FileDeleted, HistoryCorrupt
+from paxos.archive.errors import FileDeleted, HistoryCorrupt, HistoryTooNew
 from paxos.archive.fence import Fence
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo
@@ -30,7 +30,15 @@ DOWNLOADS_IN_FLIGHT_MAX = 8
 
 def mark_corrupt(fence: Fence, host: Host, file: FileInfo, error: HistoryCorrupt) -> Steps[None]:
     """Record that a file is unusable. A snapshot then makes up for it, and any gap is reported."""
-    if file.key not in fence.record.corrupt:
+    if isinstance(error, HistoryTooNew):
+        host.log(
+            "warning",
+            "an archived file needs a later release",
+            code="archive_too_new",
+            file=file.key,
+            why=str(error),
+        )
+    elif file.key not in fence.record.corrupt:
         host.log(
             "error",
             "an archived file is corrupt",
@@ -94,21 +102,21 @@ class Scrubber:
 
 def find_corrupt(
     check: Callable[[FileInfo], object], files: Iterable[FileInfo]
-) -> dict[FileInfo, str]:
+) -> dict[FileInfo, Exception]:
     """Check what a restore of the latest state would read. Return why each bad file is unusable.
 
     Like a restore, this falls back to other files that cover the same slots. It blocks.
     """
     unread = set(files)
     intact: set[FileInfo] = set()
-    corrupt: dict[FileInfo, str] = {}
+    corrupt: dict[FileInfo, Exception] = {}
 
     def read(file: FileInfo) -> None:
         try:
             check(file)
             intact.add(file)
         except (HistoryCorrupt, SnapshotInvalid) as error:
-            corrupt[file] = str(error)
+            corrupt[file] = error
 
     with ThreadPoolExecutor(DOWNLOADS_IN_FLIGHT_MAX) as pool:
         while True:

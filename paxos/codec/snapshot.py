@@ -20,8 +20,10 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 
 from paxos.codec import ProtocolError, decode_configurations, encode_configurations
+from paxos.codec.newer_format import UPGRADE_ADVICE, NewerFormat
 from paxos.core.config import FEATURE_CONSTANT_ROLLBACK, FEATURE_EFFECTS, FEATURE_HOST_ISOLATION
 from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
@@ -68,6 +70,10 @@ _READ_BUFFER_BYTES = 256 * 1024
 
 class SnapshotInvalid(PaxosError):
     """The data is corrupt or is not a snapshot. The message gives the location."""
+
+
+class SnapshotTooNew(SnapshotInvalid, NewerFormat):
+    """The format number is above this release's. Verify the enclosing file before you report it."""
 
 
 def encode(snapshot: Snapshot) -> Iterator[bytes]:
@@ -156,6 +162,15 @@ def verify(pieces: Iterable[bytes]) -> SnapshotHead:
     return head
 
 
+def has_corrupt_format_number(data: bytes) -> bool:
+    """Whether a snapshot's checksums show that it was written with another format number."""
+    for version in _SUPPORTED_VERSIONS:
+        with suppress(SnapshotInvalid):
+            _Reader([_MAGIC + bytes([version]), data[len(_MAGIC) + 1 :]]).read_header()
+            return version != data[len(_MAGIC)]
+    return False
+
+
 def _format_version(head: SnapshotHead) -> int:
     if any(each.configuration.feature >= FEATURE_CONSTANT_ROLLBACK for each in head.governing):
         return SNAPSHOT_VERSION_LEVEL_12
@@ -233,9 +248,10 @@ class _Reader:
             raise SnapshotInvalid("not a snapshot: the magic bytes are missing")
         if magic[-1] not in _SUPPORTED_VERSIONS:
             supported = ", ".join(map(str, _SUPPORTED_VERSIONS))
-            raise SnapshotInvalid(
-                f"the snapshot has format {magic[-1]}; this release reads {supported}"
-            )
+            text = f"the snapshot has format {magic[-1]}; this release reads {supported}"
+            if magic[-1] > _SUPPORTED_VERSIONS[-1]:
+                raise SnapshotTooNew(f"{text}: {UPGRADE_ADVICE}")
+            raise SnapshotInvalid(text)
         self._checksum = zlib.crc32(magic)
         kind, body = self._read_record(_HEADER_BYTES_MAX)
         if kind != _KIND_HEADER:

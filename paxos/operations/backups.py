@@ -11,7 +11,7 @@ import hashlib
 import json
 import os
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, TypeVar
@@ -21,7 +21,13 @@ import trio
 from paxos.client.admin.backup import required_backup_slot, wait_for_snapshot
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminRefused
-from paxos.codec.snapshot import SnapshotInvalid, read, verify
+from paxos.codec.newer_format import (
+    MAGIC_BYTES_MAX,
+    UPGRADE_ADVICE,
+    NewerFormat,
+    names_newer_format,
+)
+from paxos.codec.snapshot import SnapshotInvalid, SnapshotTooNew, read, verify
 from paxos.core.config import Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -80,6 +86,10 @@ class BackupInvalid(PaxosError):
     """The file is corrupt or is not a backup. The message names the file and the problem."""
 
 
+class BackupTooNew(BackupInvalid, NewerFormat):
+    """The backup, or the state in it, is in a format of a later release."""
+
+
 @dataclass(frozen=True, slots=True)
 class BackupHeader:
     """The metadata of a backup.
@@ -134,7 +144,8 @@ def is_backup(path: Path) -> bool:
     if not (path.is_file() and os.access(path, os.R_OK)):
         return False
     with path.open("rb") as file:
-        return file.read(len(_MAGIC)) == _MAGIC
+        first = file.readline(MAGIC_BYTES_MAX)
+    return first == _MAGIC or names_newer_format(first, _MAGIC)
 
 
 def open_backup(path: Path) -> Backup:
@@ -145,7 +156,14 @@ def open_backup(path: Path) -> Backup:
         OSError: The file cannot be read.
     """
     with path.open("rb") as file:
-        first = file.readline(len(_MAGIC))
+        first = file.readline(MAGIC_BYTES_MAX)
+        if names_newer_format(first, _MAGIC):
+            if _is_intact(path):
+                raise BackupInvalid(f"{path}: its first line is corrupt")
+            raise BackupTooNew(
+                f"{path}: begins with {first.decode().strip()!r}; this release reads format"
+                f" {BACKUP_FORMAT}: {UPGRADE_ADVICE}"
+            )
         if first != _MAGIC:
             raise BackupInvalid(
                 f"{path}: is not a backup of format {BACKUP_FORMAT}: it does not begin with"
@@ -158,6 +176,8 @@ def open_backup(path: Path) -> Backup:
         head = BackupHeader(**json.loads(line))
         expected_size = data_offset + head.size + DIGEST_BYTES
     except (TypeError, ValueError) as error:
+        if isinstance(error, TypeError) and _has_more_fields(line) and _is_intact(path):
+            raise BackupTooNew(f"{path}: has unknown metadata: {UPGRADE_ADVICE}") from error
         raise BackupInvalid(
             f"{path}: the metadata on its second line is corrupt: {error}"
         ) from error
@@ -169,13 +189,29 @@ def open_backup(path: Path) -> Backup:
     return Backup(path, head, data_offset)
 
 
+def _has_more_fields(line: bytes) -> bool:
+    metadata = json.loads(line)
+    return type(metadata) is dict and metadata.keys() > {each.name for each in fields(BackupHeader)}
+
+
+def _is_intact(path: Path) -> bool:
+    """Whether a file's final digest is that of its contents with this release's first line."""
+    digest = hashlib.blake2b(_MAGIC, digest_size=DIGEST_BYTES)
+    with path.open("rb") as file:
+        file.readline(MAGIC_BYTES_MAX)
+        end = os.fstat(file.fileno()).st_size - DIGEST_BYTES
+        while chunk := file.read(max(0, min(READ_CHUNK_BYTES, end - file.tell()))):
+            digest.update(chunk)
+        return file.read() == digest.digest()
+
+
 def verify_backup(
     path: Path, progress: ProgressCallback | None = None
 ) -> tuple[Backup, SnapshotHead]:
     """Read a whole backup and verify its checksums.
 
     Raises:
-        BackupInvalid: The backup is corrupt.
+        BackupInvalid: The backup is corrupt, or in a format of a later release.
         OSError: The file cannot be read.
     """
     backup = open_backup(path)
@@ -199,6 +235,10 @@ def verify_backup(
 
         try:
             head = verify(chunks())
+        except SnapshotTooNew as error:
+            if _is_intact(path):
+                raise BackupTooNew(f"{path}: {error}") from error
+            raise BackupInvalid(f"{path}: is corrupt: its checksum does not match") from None
         except SnapshotInvalid as error:
             raise BackupInvalid(f"{path}: the state in it is corrupt: {error}") from error
         stored_digest = file.read(DIGEST_BYTES)
@@ -246,7 +286,10 @@ class _BackupWriter:
         self._file.write(self._digest.digest())
         flush_and_fsync(self._file)
         self._file.close()
-        verify_backup(self._temp_path)
+        try:
+            verify_backup(self._temp_path)
+        except BackupTooNew as error:
+            raise BackupTooNew(f"{self._path} was not written: {error.__cause__}") from error
         _require_unused_path(self._path)
         rename_durably(self._temp_path, self._path)
 

@@ -15,13 +15,14 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from paxos.codec.newer_format import UPGRADE_ADVICE, names_newer_format
 from paxos.core.messages import NO_DIGEST, StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
 from paxos.core.state_machine import StateMachine
 from paxos.replay.descriptions import command_name
 from paxos.replay.record import is_built_in
-from paxos.storage.base import Identity
+from paxos.storage.base import Identity, StorageError
 from paxos.storage.disk import fsync_directory, full_fsync
 from paxos.support.forks import close_descriptor, open_descriptor
 
@@ -61,6 +62,8 @@ class VoteFile:
             data = self._path.read_bytes()
         except FileNotFoundError:
             return VoteRecord()
+        if names_newer_format(data, MAGIC) and not _was_written_with_magic(data):
+            raise StorageError(f"{self._path}: {UPGRADE_ADVICE}")
         body = data[: _LAYOUT.size]
         if len(body) < _LAYOUT.size or not body.startswith(MAGIC) or data != _add_checksum(body):
             self._log.warning(
@@ -121,6 +124,12 @@ def make_confirmation_setup(
     if file is None:
         return ConfirmationSetup(names, name_command=command_name)
     return ConfirmationSetup(names, file.read(), file.write, command_name)
+
+
+def _was_written_with_magic(data: bytes) -> bool:
+    """Whether the checksum shows that the format number has changed since."""
+    rest = data[len(MAGIC) :]
+    return MAGIC + rest == _add_checksum(MAGIC + rest[:-_CHECKSUM_BYTES])
 
 
 def _add_checksum(body: bytes) -> bytes:

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from msgpack import Unpacker, UnpackException
 
 from paxos.codec import ProtocolError, decode_record, encode_record
+from paxos.codec.newer_format import NewerFormat
 from paxos.codec.packer import packer
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import (
@@ -54,6 +55,12 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"the batch is not a sequence of records: {error}") from error
     return records, bytes(body[consumed_bytes:])
+
+
+def describe_unreadable(error: ProtocolError) -> str:
+    """Return an error of ``read_records`` with its remedy."""
+    advice = "" if isinstance(error, NewerFormat) else "; upgrade this program"
+    return f"{error}{advice}, or run the version that wrote it"
 
 
 def drop_compacted_records(records: Iterable[Record], through: Slot) -> list[Record]:

@@ -11,6 +11,7 @@ import re
 import zlib
 from pathlib import Path
 
+from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.storage.base import DataDamaged, Identity, StorageError, WrongIdentity
 from paxos.storage.disk import LOCK_NAME, LOST_AND_FOUND, TEMPORARY_SUFFIX, Disk, Lock, ReadableDisk
 
@@ -66,7 +67,7 @@ def decode_identity(data: bytes, source: Path) -> Identity:
         number = "unknown" if format_match is None else format_match[1].decode()
         raise StorageError(
             f"{source}: identity format {number} is not supported; this version reads format"
-            f" {IDENTITY_FORMAT}. Run the version that wrote it"
+            f" {IDENTITY_FORMAT}: {UPGRADE_ADVICE}. Run the version that wrote it, or a later one"
         )
     return Identity(match[1].decode(), int(match[2]), int(match[3]))
 

@@ -27,6 +27,7 @@ from typing import NamedTuple
 from paxos.codec import ProtocolError
 from paxos.core.ids import Slot, Voter
 from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
+from paxos.storage.batch_body import describe_unreadable
 from paxos.storage.log_replay import LogContents
 from paxos.storage.rollback_detection import BatchLocation, LocationHistory
 from paxos.storage.segment_format import (
@@ -481,9 +482,8 @@ class _BatchChainValidator:
         try:
             segment_scan.peers |= scan.contents.add_batch(batch.header, batch.body)
         except ProtocolError as error:
-            raise StorageError(
-                f"{batch.segment}: offset {batch.offset}: {error}; run the version that wrote it"
-            ) from None
+            reason = describe_unreadable(error)
+            raise StorageError(f"{batch.segment}: offset {batch.offset}: {reason}") from None
         scan.batches += 1
         scan.last = batch
         segment_scan.batches += 1

@@ -30,6 +30,7 @@ import zlib
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.ids import Slot
 from paxos.storage.base import Identity
@@ -162,10 +163,10 @@ def verify_header(magic: bytes, formats: tuple[int, ...], block: bytes) -> int |
     (number,) = _FORMAT_STRUCT.unpack_from(sector, HEADER_FIELDS_OFFSET)
     if number not in formats:
         supported = " and ".join(map(str, formats))
+        advice = f"{UPGRADE_ADVICE}, or " if number > max(formats) else ""
         raise UnsupportedFormat(
-            f"written in format {number}, but this version reads format {supported}; run the"
-            " version"
-            " that wrote it"
+            f"written in format {number}, but this version reads format {supported}; {advice}run"
+            " the version that wrote it"
         )
     return int(checksum)
 

@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from paxos.codec import ProtocolError
+from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.core.config import FEATURE_BASELINE, FEATURE_ROLLBACK_DETECTION
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
@@ -47,7 +48,7 @@ from paxos.storage.base import (
     StorageFailed,
     StorageFull,
 )
-from paxos.storage.batch_body import HighWaterMarks, frame_record, read_records
+from paxos.storage.batch_body import HighWaterMarks, describe_unreadable, frame_record, read_records
 from paxos.storage.directory import (
     DATABASE_NAME,
     SQLITE_WAL_NAME,
@@ -624,9 +625,11 @@ class SqliteStorage(SnapshotFilesMixin):
             self._raise_corrupt("the database is not a paxos log")
         if number not in _FORMATS:
             supported = ", ".join(map(str, _FORMATS))
+            is_newer = number > max(_FORMATS)
+            advice = f": {UPGRADE_ADVICE}" if is_newer else ". Run the version that wrote it"
             raise StorageError(
                 f"{self._path}: format {number} is not supported; this version reads formats"
-                f" {supported}. Run the version that wrote it"
+                f" {supported}{advice}"
             )
         return int(number)
 
@@ -660,7 +663,9 @@ class SqliteStorage(SnapshotFilesMixin):
             try:
                 batch_records, rest = read_records(body)
             except ProtocolError as error:
-                raise StorageError(f"{self._path}: batch {sequence}: {error}") from None
+                raise StorageError(
+                    f"{self._path}: batch {sequence}: {describe_unreadable(error)}"
+                ) from None
             if rest:
                 return records, f"batch {sequence} is truncated"
             records += batch_records

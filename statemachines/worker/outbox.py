@@ -194,6 +194,11 @@ class FileOutbox:
         if data is not None:
             try:
                 self._recover(data)
+            except _NewerFormat:
+                raise OutboxDamaged(
+                    f"{path}: unsupported format; this version reads format {FORMAT}: a later"
+                    " release of multipaxos wrote it, so upgrade this program"
+                ) from None
             except _ParseError as error:
                 raise OutboxDamaged(
                     f"{path}: {error}; move the file away to continue without it. Tasks whose"
@@ -211,6 +216,8 @@ class FileOutbox:
         if _has_later_batch(data, end):
             raise _ParseError(f"the file is corrupt at byte {end}")
         header, *records = (record for body, _ in batches for record in _unpack_records(body))
+        if type(header) is tuple and header and type(header[0]) is int and header[0] > FORMAT:
+            raise _NewerFormat
         if type(header) is not tuple or len(header) != 2 or header[0] != FORMAT:
             raise _ParseError(f"unsupported format; this version reads format {FORMAT}")
         for record in records:
@@ -258,6 +265,10 @@ class FileOutbox:
         except BaseException:
             self._has_failed = True
             raise
+
+
+class _NewerFormat(Exception):
+    """A later release wrote the file."""
 
 
 class _ParseError(Exception):

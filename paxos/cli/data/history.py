@@ -18,6 +18,7 @@ from paxos.archive.errors import (
     ArchiveUnreachable,
     HistoryCorrupt,
     HistoryDiffers,
+    HistoryTooNew,
     HistoryUnavailable,
 )
 from paxos.archive.format import FileInfo
@@ -56,6 +57,7 @@ _CLUSTER_VARIABLES = [
 
 _EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
     HistoryCorrupt: Exit.CORRUPT,
+    HistoryTooNew: Exit.CORRUPT,
     HistoryDiffers: Exit.DIVERGED,
     ArchiveUnreachable: Exit.UNREACHABLE,
 }
@@ -255,8 +257,8 @@ def _skip_corrupt_files(timeline: Timeline) -> None:
         else:
             timeline.source.read_log(file)
 
-    for file, reason in sorted(find_corrupt(check, timeline.files).items()):
-        timeline.skip(file, HistoryCorrupt(reason))
+    for file, error in sorted(find_corrupt(check, timeline.files).items()):
+        timeline.skip(file, error)
 
 
 def _print_ranges(timeline: Timeline, as_json: bool) -> None:

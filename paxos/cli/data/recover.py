@@ -27,6 +27,7 @@ from paxos.cli.output import print_json, print_line, warn
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
+from paxos.codec.newer_format import NewerFormat
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.net.status import format_nodes
 from paxos.net.urls import address
@@ -287,4 +288,5 @@ def _translate_corruption_errors() -> Iterator[None]:
     try:
         yield
     except (DataDamaged, SnapshotInvalid, SnapshotCorrupt) as error:
-        raise CommandError(Exit.CORRUPT, str(error), "Retry without that directory.") from error
+        hints = [] if isinstance(error, NewerFormat) else ["Retry without that directory."]
+        raise CommandError(Exit.CORRUPT, str(error), *hints) from error
