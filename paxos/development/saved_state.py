@@ -10,12 +10,19 @@ import json
 import secrets
 from collections import ChainMap
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from itertools import chain
 
-from paxos.codec.snapshot import SnapshotInvalid, encode, read_stream
+from paxos.codec.newer_format import UPGRADE_ADVICE
+from paxos.codec.snapshot import (
+    SnapshotInvalid,
+    SnapshotTooNew,
+    encode,
+    has_corrupt_format_number,
+    read_stream,
+)
 from paxos.core.acl import ACCESS
-from paxos.core.config import Governing
+from paxos.core.config import FEATURE_CONSTANT_ROLLBACK, Governing
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import read_snapshot
 from paxos.core.serving.versions import VERSIONS_SECTION, ActiveVersion, VersionRegistry
@@ -110,7 +117,18 @@ def encode_state(state: SavedState) -> Iterator[bytes]:
     # Release 0.10.0, which another branch may use, reads one chunk and accepts only these fields.
     first = {name: later.pop(name) for name in ("cluster", "incarnation", "migrated_to")}
     notes = [SnapshotPart(_NOTES_SECTION, json.dumps(each).encode()) for each in (first, later)]
-    return encode(Snapshot(state.head, lambda: chain(state.parts(), notes)))
+    # That release would ignore ``drops_tasks``, and run them. It refuses a snapshot of level 12.
+    head = _raise_to_level_12(state.head) if state.notes.drops_tasks else state.head
+    return encode(Snapshot(head, lambda: chain(state.parts(), notes)))
+
+
+def _raise_to_level_12(head: SnapshotHead) -> SnapshotHead:
+    """The node replaces these configurations with its own, so they only decide the format."""
+    governing = (
+        Governing(first, replace(each, feature=max(each.feature, FEATURE_CONSTANT_ROLLBACK)))
+        for first, each in head.governing
+    )
+    return head._replace(governing=tuple(governing))
 
 
 def split_snapshot(snapshot: Snapshot) -> tuple[dict[str, list[bytes]], dict[str, ActiveVersion]]:
@@ -127,13 +145,21 @@ def decode_state(data: bytes) -> SavedState:
     """Decode a state file.
 
     Raises:
-        SnapshotInvalid: It is corrupt, or is not a state file.
+        SnapshotInvalid: It is corrupt, too new, or not a state file.
     """
-    snapshot = read_stream(lambda: [data])
+    try:
+        snapshot = read_stream(lambda: [data])
+    except SnapshotTooNew:
+        if has_corrupt_format_number(data):
+            raise SnapshotInvalid("the snapshot's format number is corrupt") from None
+        raise
     sections, versions = split_snapshot(snapshot)
     if _NOTES_SECTION not in sections:
         raise SnapshotInvalid("it is a snapshot, but development mode has not written it")
-    notes = Notes(**ChainMap(*map(json.loads, sections.pop(_NOTES_SECTION)[:2])))
+    stored = ChainMap(*map(json.loads, sections.pop(_NOTES_SECTION)[:2]))
+    if unknown := sorted(stored.keys() - {each.name for each in fields(Notes)}):
+        raise SnapshotTooNew(f"it has the note {unknown[0]!r}: {UPGRADE_ADVICE}")
+    notes = Notes(**stored)
     if not snapshot.head.results_digest:
         return SavedState(replace(notes, drops_tasks=[]))
     return SavedState(notes, snapshot.head, sections, versions)

@@ -130,6 +130,25 @@ def test_migration_runs_once_and_cannot_be_lowered(project, caplog):
     assert "was migrated to version 2" in caplog.text
 
 
+def test_edited_branch_with_a_migration_gets_its_own_data_back(project):
+    project.seed()
+    project.orders(*MIGRATION)
+    with project.run(*MIGRATION) as (code, shop, _):
+        shop.submit(code.Buy("bob", "lamp"))
+    for price in ("cents=901", "cents=902"):
+        assert cents(project.orders("cents=900", price)) == [900]
+        assert sorted(cents(project.orders(*MIGRATION, "cents=900", price))) == [900, 1800]
+
+
+def test_edited_branch_that_takes_the_current_state_is_told_of_its_own(project, caplog):
+    branch = (*EDITS["record field"], "cents=900")
+    project.seed(*branch, "cents=1200, note='gift'")
+    project.seed()
+    assert cents(project.orders(*branch, "cents=1300, note='gift'")) == [900]
+    project.orders(*branch, "cents=1400, note='gift'")
+    assert caplog.text.count(f"PAXOS_DATA={project.data / 'aside-1'}") == 1
+
+
 def test_each_of_two_incompatible_branches_gets_its_own_data_back(project, caplog):
     branch = (*EDITS["record field"], "cents=900", "cents=1200, note='gift'")
     project.seed(*branch)
