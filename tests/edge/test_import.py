@@ -42,7 +42,8 @@ async def test_import_beyond_a_limit_of_the_edge_writes_every_key(tmp_path, entr
         if has_schema:
             await Schemas(client).set("site-7", {"maximum": 9})
         await client.config.put("site-7/ready", 1)
-        async with loopback.edge_client(cluster.url, tmp_path / "edge") as edge:
+        scope = ["site-7/", ".schemas"]  # a schema adds a condition to each transaction
+        async with loopback.edge_client(cluster.url, tmp_path / "edge", scope) as edge:
             await loopback.wait_for_value(edge, "site-7/ready", 1)
             store = ValidatingStore(edge)
             result = await store.import_entries(entries, counts.append)

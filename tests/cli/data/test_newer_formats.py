@@ -17,6 +17,7 @@ from paxos.core.consensus.records import DecidedRecord
 from paxos.core.consensus.value import NOOP
 from paxos.core.serving.confirmation.votes import VoteRecord
 from paxos.development.directory import STATE_FILE
+from paxos.edge.data_directory import bootstrap_or_load
 from paxos.logging.setup import logger
 from paxos.operations import backups
 from paxos.replay import record, vote_file
@@ -213,6 +214,30 @@ def test_newer_vote_file_is_refused_and_a_damaged_number_is_corruption(tmp_path,
         path.write_bytes(path.read_bytes().replace(b"format 1", b"format 3"))
         assert file.read() == VoteRecord()
     assert "vote corrupt" in caplog.text
+
+
+def test_node_neither_marks_nor_deletes_newer_files_in_its_archive(tmp_path, caplog):
+    with pytest.MonkeyPatch.context() as patch:
+        newer_magic(archive_format, "MAGIC")(patch)
+        address = record_cluster(tmp_path)
+    files = {each: each.read_bytes() for each in tmp_path.glob("archive/*/*/**/*.*")}
+    options = {"data": tmp_path / "data", "archive": tmp_path / "archive", "builtins": True}
+    with paxos.blocking.open_node(url=address, **options) as node:
+        node.client.config.put("a", 3)
+        wait_until(lambda: "upgrade this program" in caplog.text)
+    assert "archive_corrupt" not in caplog.text
+    assert files
+    assert all(path.read_bytes() == data for path, data in files.items())
+
+
+def test_newer_edge_directory_asks_for_an_upgrade(tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        newer_segments(patch)
+        bootstrap_or_load(tmp_path)
+    with unchanged(tmp_path):
+        result = run(f"edge --data {tmp_path} --upstream {url()} --listen {url()} --scope a/")
+    assert result.exit_code
+    assert_asks_for_upgrade(result.stderr, tmp_path)
 
 
 def test_newer_identity_file_asks_for_an_upgrade(tmp_path, monkeypatch):

@@ -213,6 +213,16 @@ def test_outbox_of_another_owner_or_format_is_refused(monkeypatch: pytest.Monkey
     assert opened(disk).pending == (done(1),)  # the file is unchanged and unlocked
 
 
+def test_outbox_of_a_later_release_asks_for_an_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = ModelDisk()
+    with monkeypatch.context() as later:
+        later.setattr(task_outbox, "FORMAT", 2)
+        opened(disk).write([done(1)])
+    disk.kill()
+    with pytest.raises(OutboxDamaged, match=r"upgrade this program$"):
+        opened(disk)
+
+
 def test_outbox_format_1_reads_its_golden_bytes() -> None:
     golden = bytes.fromhex(GOLDEN)
     disk = ModelDisk()
