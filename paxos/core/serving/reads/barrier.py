@@ -15,7 +15,7 @@ barrier uses no clock. It only returns the reads that may be served, and the slo
 rule out a later write. Suppose that three voters grow to five, and two old voters elect another
 leader, which acknowledges a write. The two new voters and the old leader know of no higher ballot,
 and are a quorum of five, but must not confirm a round that began under three. Former voters may
-never respond, so a round begins again once a configuration of its own has ended.
+never respond, so the open rounds begin again when the live configurations have changed.
 
 **Full disks.** A follower may have learned a slot that is still in flight at the leader, so a round
 normally requires that slot. If too many disks are full, it may never be decided. A voter with a
@@ -125,11 +125,11 @@ class ReadBarrier:
         )
         self._queued_reads, self._queued_requests = [], {}
 
-    def requeue_outdated(self, oldest_live: Configuration) -> None:
-        """Queue the reads again whose round needs the voters of a configuration that has ended."""
+    def requeue_outdated(self, live: tuple[Configuration, ...]) -> None:
+        """Queue the reads again whose round began when other configurations were live."""
         reads: list[PendingRead] = []
         requests: dict[NodeId, RemoteBarrierRequest] = {}
-        while self._rounds and self._rounds[0].live[0].version < oldest_live.version:
+        while self._rounds and self._rounds[0].live != live:
             outdated = self._rounds.popleft()
             reads += outdated.reads
             requests |= outdated.requests

@@ -193,9 +193,9 @@ class ReadHandler:
         self.barrier.begin(self._elector.number, self._agreement.barrier_slot, live)
         self.confirm(self._me, self._elector.number, now, out)
 
-    def on_heartbeat_due(self) -> None:
-        """Repeat the rounds that wait for former voters, which get no more heartbeats."""
-        self.barrier.requeue_outdated(self._configurations.at(self._learner.decided_through + 1))
+    def requeue_outdated_rounds(self) -> None:
+        """Repeat the rounds that are older than the live configurations."""
+        self.barrier.requeue_outdated(self._configurations.live(self._learner.decided_through))
 
     def on_heartbeat_response(
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]

@@ -123,7 +123,7 @@ def test_outdated_rounds_keep_their_reads_and_the_latest_request_of_each_replica
         barrier.add_remote_request(RemoteBarrierRequest(2, number))
         barrier.begin(number, 10 + number, live)
     barrier.add(reader(4))
-    barrier.requeue_outdated(later)
+    barrier.requeue_outdated((later,))
     assert barrier.confirm(VOTERS[0], 3) == (13, [reader(3), RemoteBarrierRequest(2, 3)])
     barrier.begin(4, 14, (later,))
     waiting = [reader(1), reader(2), reader(4), RemoteBarrierRequest(2, 2)]
