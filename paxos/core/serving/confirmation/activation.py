@@ -24,18 +24,13 @@ class Presence(NamedTuple):
 
 
 def reason_to_confirm(
-    configurations: Iterable[Configuration],
-    me: Voter,
-    present: Mapping[Voter, Presence],
-    is_always: bool,
+    configurations: Iterable[Configuration], me: Voter, present: Mapping[Voter, Presence]
 ) -> str:
     """Return why this node may run other code than a quorum, or "" if nothing suggests it.
 
     ``configurations`` are those of all unconfirmed slots, because removed voters still confirm the
     last slots that they govern.
     """
-    if is_always:
-        return ALWAYS_REASON
     return next(filter(None, (_reason_among(each, me, present) for each in configurations)), "")
 
 
