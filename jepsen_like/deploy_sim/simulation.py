@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from itertools import combinations
 from random import Random
 from typing import Final
@@ -61,6 +62,7 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         run.inject_faults()
         run.recover()
         run.lose_minority()
+        run.check_trace()
     except Violation as violation:
         return Outcome(seed, violation.name, str(violation), run.hits)
     except InvariantBroken as error:
@@ -99,6 +101,7 @@ class _Run:
             is_thrifty=rng.random() < 0.7,
             shows_edits=shows_edits,
         )
+        cluster.traces.on_deviation = partial(self._note, "deviation")
         self._stateful = [n for n, part in enumerate(shape, 1) if part != "w"]
         self._seen = b""  # the longest text that a client has received
         self._app_requests: set[int] = set()
@@ -156,6 +159,11 @@ class _Run:
                 self._note("answered without confirmation")
             if not self._is_always and slot <= replica.confirmation.unchecked_through:
                 self._early_slot, self._early_code = slot, self._cluster.codes[node]
+
+    def check_trace(self) -> None:
+        """Require that the specifications have allowed every step."""
+        if deviation := self._cluster.traces.deviation:
+            raise Violation("the specifications", deviation.text)
 
     def _check_activation(self) -> None:
         """A node may answer without votes only under the conditions in the manual."""

@@ -574,6 +574,7 @@ class SimNode(SimHost):
             self._world.after(0.0, self._stop, error, self.start_count)
             return []
         self.facts.learned_through = self.replica.learner.decided_through
+        self._invariants.on_step(self.facts, None if isinstance(context, str) else context, effects)
         if self.on_step is not None:
             self.on_step(self._last_event, effects)
         return effects
@@ -657,7 +658,9 @@ class SimNode(SimHost):
     def prepare_announcement(self, client: ClientId) -> Callable[[], None]:
         """Take each peer's buffered messages and deferred Accepts, and add ``Busy``."""
         outgoing = {}
-        for busy in self.replica.busy_messages():
+        messages = self.replica.busy_messages()
+        self._invariants.on_busy(self.facts, self._last_event, messages)
+        for busy in messages:
             deferred = () if self._thrifty_router is None else self._thrifty_router.release(busy.to)
             for send in (*deferred, busy):
                 self._buffer_message(send)

@@ -49,6 +49,7 @@ from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskClient, TaskTracker
 from jepsen_like.sim.world import TraceSink, World
+from jepsen_like.traces.validator import TraceValidator
 from jepsen_like.workload.registers import make_machines
 from jepsen_like.workload.releases import machines_for_release
 from paxos.core.config import Configuration
@@ -181,6 +182,9 @@ class Simulation:
         )
         self._rollout = Rollout(self._cluster) if plan.versions else None
         self._invariants = self._cluster.invariants
+        if factory is Replica:  # a variant may have other rules, and still be correct
+            traces = self._invariants.traces = TraceValidator(self._cluster.setup.configurations())
+            traces.on_deviation = lambda text: world.trace(f"DEVIATION {text}")
         self._nodes = self._cluster.nodes
         drivers = [
             ClientDriver(
@@ -311,6 +315,7 @@ class Simulation:
             self._task_tracker.check_history()
         elif self._plan.recorded and self.recorder is not None:
             self.recorder.check_history()
+        self._invariants.check_trace()
 
     def reproduces_leaders(self, leaders: tuple[int, ...]) -> bool:
         """Run the fault phase and return whether it elects exactly ``leaders``, in order.

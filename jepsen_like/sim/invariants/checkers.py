@@ -26,8 +26,9 @@ from jepsen_like.sim.invariants.recovery import RecoveryChecker
 from jepsen_like.sim.invariants.snapshots import SnapshotChecker
 from jepsen_like.sim.invariants.staleness import StalenessChecker
 from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
-from jepsen_like.sim.invariants.violation import require
+from jepsen_like.sim.invariants.violation import Violation, require
 from jepsen_like.sim.invariants.watermarks import WatermarkChecker
+from jepsen_like.traces.validator import TraceValidator
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.records import (
     AcceptedRecord,
@@ -39,7 +40,7 @@ from paxos.core.consensus.records import (
     Recovered,
     WatermarkRecord,
 )
-from paxos.core.effects import Reply
+from paxos.core.effects import Effect, Reply
 from paxos.core.events import (
     AdminRequested,
     ClientGone,
@@ -104,6 +105,7 @@ class InvariantMonitor:
     Attributes:
         facts: The observed state of each node.
         coverage: The coverage counters.
+        traces: If set before the first node starts, it validates the run (invariant 30).
         timeline, ledger, machines, histories, leadership, snapshots: Checkers that other components
             use directly.
     """
@@ -117,6 +119,7 @@ class InvariantMonitor:
     ) -> None:
         self.facts: dict[int, ObservedNodeState] = {}
         self.coverage = CoverageCounters()
+        self.traces: TraceValidator | None = None
         initial = configurations.at(1)
         self.timeline = ConfigurationTimeline(initial, configurations.alpha, self.coverage)
         self.ledger = ConsensusLedger(self.timeline, self.coverage)
@@ -248,6 +251,8 @@ class InvariantMonitor:
         votes.check_recovered(facts, replica)
         votes.check_peer_log_positions(facts, replica)
         self._watermark_checker.on_start(facts, replica)
+        if self.traces is not None:
+            self.traces.on_start(facts.voter, replica)
 
     def on_crash(self, facts: ObservedNodeState, surviving_records: Sequence[Record]) -> None:
         """Called after a crash, with the in-flight records that became durable."""
@@ -304,6 +309,18 @@ class InvariantMonitor:
             on_event = self._event_handlers.get(type(event))
             if on_event is not None:
                 on_event(facts, event, replica)
+
+    def on_step(
+        self, facts: ObservedNodeState, event: Event | None, effects: Sequence[Effect]
+    ) -> None:
+        """Called after each call of a replica, before its effects are performed."""
+        if self.traces is not None:
+            self.traces.on_step(facts.voter, event, effects)
+
+    def on_busy(self, facts: ObservedNodeState, event: Event, messages: Sequence[Effect]) -> None:
+        """Called with the messages that a replica sends from inside user code."""
+        if self.traces is not None:
+            self.traces.on_busy(facts.voter, event, messages)
 
     def after_event(self, facts: ObservedNodeState, event: Event, replica: Replica) -> None:
         """Called after a replica has handled an event and all its effects have been reported."""
@@ -508,6 +525,8 @@ class InvariantMonitor:
 
     def on_durable(self, facts: ObservedNodeState, records: Sequence[Record]) -> None:
         """Called when records become durable, or are found to have survived a crash."""
+        if self.traces is not None:
+            self.traces.on_durable(facts.voter, records)
         for record in records:
             votes.check_durable_order(facts, record)
             self._durable_record_handlers[type(record)](facts, record)
@@ -544,6 +563,11 @@ class InvariantMonitor:
     def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value."""
         self._recovery_checker.check_recoverable()
+
+    def check_trace(self) -> None:
+        """Check invariant 30 at the end of a run: the specifications have allowed every step."""
+        if self.traces is not None and (deviation := self.traces.deviation):
+            raise Violation(30, deviation.text, deviation.rule)
 
     def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""

@@ -36,6 +36,7 @@ INVARIANT_NAMES = {
     27: "an idempotency key applies one command once",
     28: "load causes no election and ends no lease",
     29: "a healthy quorum makes progress while a fault continues",
+    30: "the run is a behavior of the specifications",
 }
 
 
