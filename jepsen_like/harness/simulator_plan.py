@@ -46,4 +46,5 @@ def build_plan(scenario: Scenario) -> Plan:
         real_log=False,
         beyond=False,
         permanent=False,
+        confirmation="default",
     )

@@ -12,9 +12,12 @@ from dataclasses import replace
 
 from jepsen_like.sim import membership_plans as changes
 from jepsen_like.sim.administrator import Administrator, AdminTask
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.pacer import TIMEOUT_S
 from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
+from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 
 AdminTaskFactory = Callable[[Administrator, random.Random], AdminTask]
 
@@ -141,6 +144,13 @@ def schedule_upgrade(admin: Administrator, rng: random.Random) -> None:
 
     if timeline.latest.feature < FEATURE:
         world.after(4 * rng.random() * world.plan.timing.election_timeout_s, attempt)
+
+
+def confirm_only_in_deployments(driver: ClientDriver) -> None:
+    """Change the policy as ``paxos policy --confirm deployments`` does."""
+    command = policy_command(remove=[ALWAYS_CONFIRM])
+    driver.submit(POLICY_MACHINE, [command], TIMEOUT_S, [lambda _: None])
+    driver.flush()
 
 
 def _is_member(admin: Administrator, node: SimNode) -> bool:

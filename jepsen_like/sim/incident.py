@@ -427,4 +427,5 @@ def _build_plan(incident: Incident) -> Plan:
         faults_s=(end, end),
         deliveries=10**9,  # only elapsed time ends the fault phase
         commands=0,
+        confirmation="default",
     )

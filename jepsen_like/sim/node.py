@@ -23,6 +23,7 @@ from jepsen_like.sim.network import Network
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.setup import NodeSetup, observe_machine
 from jepsen_like.sim.snapshots import SnapshotIO, load_snapshot
+from jepsen_like.sim.vote_file import SimVoteFile
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.consensus.records import Recovered, replay
@@ -63,6 +64,7 @@ from paxos.core.messages import (
     CancelWatch,
     ClientAnswer,
     ClientMessage,
+    Computed,
     OpenSession,
     PeerMessage,
     Read,
@@ -133,6 +135,7 @@ class SimNode(SimHost):
         self.is_halted = False  # the replica has raised, and the process is about to end
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
+        self._vote_file = SimVoteFile(world.plan, invariants)
         self._replica: Replica | None = None
         self._snapshot_io: SnapshotIO | None = None
         self._roles = frozenset({Role.ACCEPTOR}) if witness else ALL_ROLES
@@ -230,11 +233,13 @@ class SimNode(SimHost):
         return SimCodeHost(world, rng, CodeCosts(world, node), self, self._invariants.coverage)
 
     def _make_replica(self, recovered: Recovered) -> Replica:
-        return self._setup.factory(
+        machines = self.machines() if Role.EXECUTOR in self._roles else {}
+        create = partial(
+            self._setup.factory,
             self.voter,
             self.configurations,
             recovered,
-            self._observed_machines(),
+            self._observe_machines(machines),
             stream(self._world.seed, "replica", self.voter.node, self.start_count),
             self._setup.unpack,
             self._now,
@@ -242,6 +247,15 @@ class SimNode(SimHost):
             timing=self._plan.timing,
             **self._role_options(),
         )
+        if self._plan.confirmation == "off":
+            return create()
+        try:
+            return create(confirmation=self._vote_file.make_setup(machines))
+        except TypeError as error:
+            # A signature would not show this, because a factory may pass its ``**options`` on.
+            if "keyword argument 'confirmation'" not in str(error):
+                raise
+        return create()
 
     def _replay(self, contents: DiskContents) -> Recovered:
         records = contents.records
@@ -294,11 +308,9 @@ class SimNode(SimHost):
         if not self.up and start_count == self.start_count:
             self.start()
 
-    def _observed_machines(self) -> dict[str, StateMachine]:
-        if Role.EXECUTOR not in self._roles:
-            return {}
+    def _observe_machines(self, machines: Mapping[str, StateMachine]) -> dict[str, StateMachine]:
         observed: dict[str, StateMachine] = {}
-        for name, machine in self.machines().items():
+        for name, machine in machines.items():
             wrapper = observed[name] = observe_machine(name, machine, self.facts, self._invariants)
             wrapper.host = self._code_host
             if self._code_host is not None and self._plan.copies:
@@ -325,6 +337,7 @@ class SimNode(SimHost):
         self.voter = self._me = Voter(self.voter.node, incarnation)
         self.facts = self._invariants.add(self.voter, runs_state_machines=not self.witness)
         self.disk = make_disk(self.voter, self._plan)
+        self._vote_file = SimVoteFile(self._plan, self._invariants)
         self._roles -= {Role.PROPOSER}
 
     def retire(self) -> None:
@@ -403,8 +416,9 @@ class SimNode(SimHost):
 
     def receive(self, sender: Voter, messages: Sequence[PeerMessage]) -> None:
         """Handle messages that arrived together from a peer."""
-        self._world.deliveries += len(messages)
         for message in messages:
+            # Deliveries end the fault phase, which the votes on results must not shorten.
+            self._world.deliveries += type(message) is not Computed
             self._inbox.append(Received(sender, message))
         self._poll()
 

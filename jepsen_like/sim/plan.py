@@ -129,6 +129,9 @@ READ_BARRIER_FAULTS = ("full quorum",)
 READ_BARRIER_PROBABILITY = 0.5
 """Fraction of eligible seeds with such replicas in which they replace all other interval faults."""
 
+CONFIRMATION_WEIGHTS = {"default": 70, "deployments": 20, "off": 10}
+"""The values of ``Plan.confirmation``, and the percentage of every profile's seeds with each."""
+
 KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
 
@@ -266,6 +269,10 @@ class Plan:
         load: The kinds of load, if the run has no faults and checks invariant 28.
         duels: Whether nodes campaign without waiting for each other's campaigns.
         lasting_fault: The fault during which the run checks invariant 29, if any.
+        confirmation: When the results of users' state machines wait for confirmation. "default"
+            keeps the policy of a new cluster, which is "always" unless the write quorum is small or
+            the feature level is old. With "deployments", an operator selects that policy during
+            the run. With "off", every state machine counts as built in.
     """
 
     nodes: int
@@ -330,6 +337,7 @@ class Plan:
     load: tuple[str, ...] = ()
     duels: bool = False
     lasting_fault: LastingFault | None = None
+    confirmation: str = "off"
 
     @property
     def has_slow_work(self) -> bool:
@@ -713,7 +721,12 @@ def _generate_base_plan(seed: int) -> Plan:
         faults_s=(8 * timing.election_timeout_s, 30 * timing.election_timeout_s),
         deliveries=1_000 if churn else 1_350,
         commands=200,
+        confirmation=_random_confirmation(stream(seed, "confirmation")),
     )
+
+
+def _random_confirmation(rng: random.Random) -> str:
+    return rng.choices(list(CONFIRMATION_WEIGHTS), list(CONFIRMATION_WEIGHTS.values()))[0]
 
 
 def _random_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.plan import LastingFault, Plan
 from jepsen_like.sim.schedule import FaultInterval, Schedule
 from paxos.codec.newer_format import UPGRADE_ADVICE
 from paxos.core.errors import PaxosError
@@ -97,6 +97,8 @@ def _parse_plan(fields: dict[str, Any]) -> Plan:
     }
     kwargs["limits"] = Limits(**fields["limits"])
     kwargs["timing"] = Timing(**fields["timing"])
+    if fields.get("lasting_fault") is not None:
+        kwargs["lasting_fault"] = LastingFault(**fields["lasting_fault"])
     return Plan(**kwargs)
 
 

@@ -16,6 +16,7 @@ from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.replica import Replica, Role
+from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.executor import Unpack
 from paxos.core.serving.hooks import rehearse
 from paxos.core.state_machine import (
@@ -33,7 +34,10 @@ from statemachines.typed.machine import Machine
 
 
 class ReplicaFactory(Protocol):
-    """Creates the replica under test: the production ``Replica`` or a variant."""
+    """Creates the replica under test: the production ``Replica`` or a variant.
+
+    A factory that does not accept ``confirmation`` is called without it.
+    """
 
     def __call__(
         self,
@@ -48,6 +52,7 @@ class ReplicaFactory(Protocol):
         limits: Limits,
         timing: Timing,
         roles: frozenset[Role] = ...,
+        confirmation: ConfirmationSetup = ...,
     ) -> Replica:
         """Return a replica initialized from the recovered state."""
 

@@ -296,6 +296,7 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
         )
     yield lambda p: replace(p, link_spread_s=0.0)
     yield without_slow_work
+    yield lambda p: replace(p, confirmation="off")
     yield lambda p: replace(p, subscribers=0)
     yield lambda p: replace(p, kv=False)
     yield lambda p: replace(p, keys=1)

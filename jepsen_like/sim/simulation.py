@@ -17,7 +17,7 @@ from functools import partial
 from jepsen_like.checkers.acl import AclChecker
 from jepsen_like.checkers.fencing import FencingChecker
 from jepsen_like.sim.acl_client import AclClient
-from jepsen_like.sim.admin_steps import schedule_upgrade
+from jepsen_like.sim.admin_steps import confirm_only_in_deployments, schedule_upgrade
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client import SimClient
 from jepsen_like.sim.client_driver import ClientDriver
@@ -52,7 +52,7 @@ from jepsen_like.sim.world import TraceSink, World
 from jepsen_like.traces.validator import TraceValidator
 from jepsen_like.workload.registers import make_machines
 from jepsen_like.workload.releases import machines_for_release
-from paxos.core.config import Configuration
+from paxos.core.config import FEATURE_CONFIRM_ALWAYS, Configuration
 from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 
@@ -79,6 +79,9 @@ OPS_PER_COMMAND_MAX = 6
 
 It ends runs in which tiny limits make the cluster refuse most requests.
 """
+
+OPERATOR_CLIENT_NUMBER = 100
+"""The number of the client that changes the policy. It is above those of the workload."""
 
 GC_THRESHOLDS = (200_000, 5, 1000)
 """Garbage collector thresholds during a run.
@@ -347,6 +350,12 @@ class Simulation:
         self._nemesis.start()
         if self._plan.load:
             self.world.at(LOAD_START_S, self._invariants.leadership.forbid_elections)
+        if (
+            self._plan.confirmation == "deployments"
+            and self._plan.feature >= FEATURE_CONFIRM_ALWAYS
+        ):
+            operator = ClientDriver(self.world, OPERATOR_CLIENT_NUMBER, self._cluster.endpoints)
+            confirm_only_in_deployments(operator)
         if self._plan.has_upgrade:
             schedule_upgrade(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:

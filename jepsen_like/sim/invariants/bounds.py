@@ -53,10 +53,19 @@ class LimitChecker:
         check_limit(facts, "slots in flight", len(replica.proposer.in_flight), self._alpha)
         check_limit(facts, "slots with vote tallies", len(replica.learner.votes), self._alpha)
 
-    def check_pending_reads(self, facts: ObservedNodeState, _: Replica) -> None:
-        """Check the pending reads and watches of each client connection."""
+    def check_pending_reads(self, facts: ObservedNodeState, replica: Replica) -> None:
+        """Check the pending reads and watches of each client connection.
+
+        A read has ended once its response waits for confirmation. Those responses have a limit of
+        their own, in bytes, which only the last one may cross.
+        """
+        held = [each for each in replica.gate.held if each.read is not None]
+        sizes = sorted(each.size for each in held)
+        bytes_max = self._limits.pending_bytes_max
+        check_limit(facts, "bytes of unconfirmed read responses", sum(sizes[:-1]), bytes_max)
+        ended = facts.canceled_reads | {(e.reply.client, e.read.number) for e in held if e.read}
         for client, reads in facts.reads.items():
-            count = sum((client, number) not in facts.canceled_reads for number in reads)
+            count = sum((client, number) not in ended for number in reads)
             check_limit(facts, "pending reads of one client", count, self._limits.reads_max)
         for watches in facts.watches.values():
             check_limit(

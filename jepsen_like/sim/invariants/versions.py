@@ -28,6 +28,7 @@ from jepsen_like.workload.releases import (
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
+from paxos.core.serving.policy import POLICY_MACHINE
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.typed import NOT_KNOWN
@@ -78,7 +79,9 @@ class VersionedWorkloadModel:
                     self._activate(entry, slot)
                 text = "the first batch, in slot {}, does not set the version"
                 require(self._activation is not None, 20, text, slot)
-                for command in entry.commands if isinstance(entry, Submit) else ():
+                if not isinstance(entry, Submit) or entry.machine == POLICY_MACHINE:
+                    continue
+                for command in entry.commands:
                     for number in self._incompatible_releases(command):
                         self.undecodable_slots[number].add(slot)
         return 1 if self._activation is None else self._activation.version
