@@ -34,11 +34,14 @@ from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_com
 
 CODES = (FIRST_CODE, b"b", b"c")
 SHAPES = (*["vvv"] * 6, "vvw", "vvw", "vvvvv", "vvvww", "vvvl")
+EVEN_SHAPES = ("vv", "vvvv", "vvvv", "vvvw")
+"""With an even number of voters, half of them are not a majority, and two halves can tie."""
+EVEN_PROBABILITY = 0.25
 STEPS = 24
 PATIENCE_HEARTBEATS = 60
 
 REQUIRED_EVENTS: Final = (
-    *dict.fromkeys(SHAPES),
+    *dict.fromkeys((*SHAPES, *EVEN_SHAPES)),
     *("always", "deployments", "small write quorum", "answered without confirmation"),
     *(
         "hidden edit",
@@ -83,7 +86,10 @@ class _Run:
         self.hits: Counter[str] = Counter()
         self._trace = trace
         rng = self._rng = Random(seed)
-        shape = self._shape = rng.choice(SHAPES)
+        shape, shape_rng = rng.choice(SHAPES), Random(f"{seed}/shape")
+        if shape_rng.random() < EVEN_PROBABILITY:
+            shape = shape_rng.choice(EVEN_SHAPES)
+        self._shape = shape
         self._codes = CODES[: rng.choice((1, 2, 2, 2, 3, 3))]
         # Such a cluster promises only to stay available, so it gets no edits.
         is_small = len(self._codes) == 1 and set(shape) == {"v"} and rng.random() < 0.5

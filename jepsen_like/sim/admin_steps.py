@@ -15,6 +15,7 @@ from jepsen_like.sim.administrator import Administrator, AdminTask
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.pacer import TIMEOUT_S
+from jepsen_like.sim.plan import SPARE_NODES
 from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
 from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
@@ -109,6 +110,32 @@ def _swap_members(
     if not any(member.part for member in members):
         return None
     return changes.next_configuration(latest, members, rng)
+
+
+def reassign_voters(
+    admin: Administrator, rng: random.Random, on_request: Callable[[Configuration], None]
+) -> AdminTask:
+    """Promote all learners and demote some voters in one change. Add learners first if necessary.
+
+    ``on_request`` is called with the configuration that the change is about to replace.
+    """
+    cluster = admin.cluster
+    members = cluster.invariants.timeline.latest.members
+    missing = cluster.world.plan.nodes + SPARE_NODES - len(members)
+    if new := [node for _ in range(missing) if (node := admin.start_new_node(rng))]:
+        learners = [Member(*node.voter, Part.LEARNER) for node in new]
+        yield lambda latest: changes.with_members(latest, learners, rng)
+
+    def reassign(latest: Configuration) -> Configuration | None:
+        roles = {each.node: Part.VOTER for each in latest.members if each.part is Part.LEARNER}
+        leaders = [node.voter for node in cluster.nodes if node.leading and rng.random() < 0.9]
+        voters = [voter.node for voter in sorted(latest.full_voters) if voter not in leaders]
+        count = rng.choice((0, 1, 2, 2)) if roles else SPARE_NODES
+        roles |= dict.fromkeys(rng.sample(voters, min(count, len(voters))), Part.LEARNER)
+        on_request(latest)
+        return changes.with_roles(latest, roles, rng)
+
+    yield reassign
 
 
 def change_quorums(_admin: Administrator, rng: random.Random) -> AdminTask:

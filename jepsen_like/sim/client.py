@@ -55,9 +55,6 @@ class Turn:
 CLOSE_PROBABILITY = 0.05
 """The probability that a client closes its session after a turn, and continues with a new one."""
 
-LARGE_PUT_PROBABILITY = 0.1
-"""The fraction of puts that are padded to ``Plan.large_value_bytes``."""
-
 
 @dataclass(slots=True)
 class Operation:
@@ -169,7 +166,7 @@ class SimClient(WorkloadClient):
             if name == b"c":
                 return operation(name, key, before, unique_value)
             size = 0 if self._plan.load else self._plan.large_value_bytes  # see ``LoadClient``
-            if size and turn.rng.random() < LARGE_PUT_PROBABILITY:
+            if size and turn.rng.random() < self._plan.large_puts:
                 return operation(name, key, b"." * size, unique_value)
         return operation(name, key, unique_value)
 

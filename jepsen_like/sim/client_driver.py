@@ -54,6 +54,7 @@ class ClientDriver:
         unreachable: Endpoints that this client cannot connect to.
         corruptor: Corrupts frames. Set to None when the network is healed.
         corruption_rng: The random stream for frame corruption.
+        is_pinned: Whether it connects to one endpoint only.
         name: The authenticated name, or "" if unauthenticated.
     """
 
@@ -74,11 +75,11 @@ class ClientDriver:
         self.corruption_rng = stream(world.seed, "client corruption", number)
         self._world = world
         self._nodes = nodes
-        self._is_pinned = pinned_to is not None
+        self.is_pinned = pinned_to is not None
         self._link_rng = stream(world.seed, "client link", number)
         rng = stream(world.seed, "client", number)
         order = sorted(nodes)
-        if world.plan.churn:  # include the endpoints of nodes that may join later
+        if world.plan.changes_members:  # include the endpoints of nodes that may join later
             order += [f"n{len(nodes) + number}" for number in range(1, ADDED_NODES_MAX + 1)]
         rng.shuffle(order)
         timeout = world.plan.timing.election_timeout_s
@@ -171,7 +172,7 @@ class ClientDriver:
         if self.link is not link:
             return
         url = None
-        if isinstance(message, Redirect) and message.leader and not self._is_pinned:
+        if isinstance(message, Redirect) and message.leader and not self.is_pinned:
             url = f"n{message.leader}"
         elif self._subscriber is not None and isinstance(message, Results | SessionOpened):
             self._subscriber.update(message.session, self.name)

@@ -101,6 +101,10 @@ COVERAGE_POINTS = (
         "caught up by decided values", "a lagging node requests decided values from a peer"
     ),
     CoveragePoint(
+        "catch-up had several frames of several values",
+        "each frame must begin at the slot after the previous frame's last value",
+    ),
+    CoveragePoint(
         "decided above a hole", "the slot needs its own record and must not be applied yet"
     ),
     CoveragePoint(
@@ -240,6 +244,15 @@ COVERAGE_POINTS = (
         "configuration changed under load", "adjacent slots use different quorum systems"
     ),
     CoveragePoint(
+        "leader caught up past a change in a barrier round",
+        "the new voters must not confirm a round that began under the old ones",
+    ),
+    CoveragePoint(
+        "replica served a read while its role changed",
+        "its barrier needs a quorum of the old voters and of the new ones",
+    ),
+    CoveragePoint("learner served a read", "its request for a barrier counts toward no quorum"),
+    CoveragePoint(
         "two changes stood in one window",
         "the first change is active for only a few slots, which its voters must decide",
         example_test="test_two_changes_within_one_window_take_effect_in_order",
@@ -321,6 +334,14 @@ COVERAGE_POINTS = (
     CoveragePoint("background job was canceled", "its result must not be sent"),
     CoveragePoint(
         "frame was in transit at a heartbeat", "its sender is alive, although no heartbeat arrives"
+    ),
+    # Confirmation of results.
+    CoveragePoint(
+        "response waited for confirmation", "it must still be correct, and leave eventually"
+    ),
+    CoveragePoint(
+        "confirmation was inactive between deployments",
+        "the next restart or membership change must activate it again",
     ),
     # State machine versions, in the profile "versions".
     CoveragePoint(

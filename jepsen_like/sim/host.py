@@ -201,5 +201,5 @@ class SimHost(StepOrder, ABC):
 
 def make_disk(voter: Voter, plan: Plan) -> NodeDisk:
     """Return an empty disk of the type that the plan selects."""
-    changes = bool(plan.churn) or plan.has_upgrade  # an upgrade is a change too
+    changes = plan.changes_members or plan.has_upgrade  # an upgrade is a change too
     return LogDisk(voter, plan.limits, changes) if plan.real_log else SimDisk()

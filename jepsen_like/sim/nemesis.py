@@ -18,6 +18,7 @@ from jepsen_like.sim.faults import (
     links,
     permanent,
     processes,
+    reconfiguration,
     recorded,
 )
 from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, FaultInjector, HealCallback
@@ -31,6 +32,7 @@ FAULT_INJECTORS: dict[str, FaultInjector] = {
     **disks.KINDS,
     **clocks.KINDS,
     **churn.KINDS,
+    **reconfiguration.KINDS,
 }
 """The function that starts each fault type of ``plan.INTERVAL_FAULTS`` and ``plan.CHURN``."""
 

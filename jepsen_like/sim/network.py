@@ -88,6 +88,7 @@ class _DirectedLink:
         self.draining = False  # a slow link is transmitting the first held frames
         self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
         self.loss_rate = 0.0  # temporary loss rate
+        self.lost_types: tuple[type, ...] = ()  # the messages that a fault drops selectively
         self.faults_enabled = True
         self.latency_random = stream(seed, "latency", sender, to).random
         self._seed = seed
@@ -179,7 +180,7 @@ class Network:
             if channel.cuts:
                 self._on_blocked(channel, messages)
                 return
-            if self._plan.loss or channel.loss_rate:
+            if self._plan.loss or channel.loss_rate or channel.lost_types:
                 messages = self._apply_loss(channel, messages)
                 if not messages:
                     return
@@ -307,7 +308,11 @@ class Network:
         self, channel: _DirectedLink, messages: Sequence[PeerMessage]
     ) -> Sequence[PeerMessage]:
         rate = max(self._plan.loss, channel.loss_rate)
-        kept = [message for message in messages if channel.loss_random() >= rate]
+        kept = [
+            message
+            for message in messages
+            if channel.loss_random() >= rate and type(message) not in channel.lost_types
+        ]
         self._world.effects["loss"] += len(messages) - len(kept)
         return kept
 
@@ -478,6 +483,11 @@ class Network:
         for channel in self._links.values():
             if channel.sender == sender:
                 channel.loss_rate = rate
+
+    def set_lost_types(self, links: Iterable[Link], types: tuple[type, ...]) -> None:
+        """Drop the messages of these types on ``links``, and no others."""
+        for link in links:
+            self._links[link].lost_types = types
 
     def heal(self, nodes: Collection[int]) -> None:
         """Disable all faults on the links among ``nodes``. Other links are unchanged."""

@@ -20,6 +20,7 @@ from paxos.core.config import (
     FEATURE_ROLLBACK_DETECTION,
     FEATURE_SCHEDULER,
 )
+from paxos.core.consensus.send_filter import CATCH_UP_FRAME_S, LARGE_VALUE_BYTES
 from paxos.core.limits import Limits, Timing
 from statemachines.recipes import DEFAULT_TTL_S
 
@@ -29,6 +30,7 @@ INTERVAL_FAULTS = (
     *("dying leader", "dying leaders", "dying candidate"),
     *("failed sync", "slow sync", "disk full", "bit rot", "wiped disk", "second process"),
     *("clock jump", "time jump", "older copy", "full quorum"),
+    *("split change", "lagging follower"),
 )
 """Fault types that have a start and an end."""
 
@@ -101,6 +103,18 @@ ROLLBACK_FAULTS = ("older copy",)
 ROLLBACK_PROBABILITY = 0.3
 """Fraction of eligible seeds that roll data directories back to older copies."""
 
+PERIODIC_FAULTS = ("split change", "lagging follower")
+"""Faults that need a suitable plan. Each is selected on its own, and repeats at its own pace."""
+
+SPLIT_CHANGE_PROBABILITY = 0.4
+"""Fraction of eligible seeds in which the voters change, and a partition begins in each change."""
+
+SPARE_NODES = 2
+"""The nodes that those seeds add. With two, a new write quorum can miss an old election quorum."""
+
+LONG_LINKS_PROBABILITY = 0.2
+"""Fraction of eligible seeds of the default profile in which catch-up takes several frames."""
+
 DUEL_PROBABILITY = 0.5
 """Fraction of seeds whose nodes do not wait for each other's campaigns, as in 0.8.0.
 
@@ -154,7 +168,7 @@ FAULT_EFFECT_NAMES = (
     *("second process", "pause", "clock jump", "time jump", "clock rate"),
     *("snapshot saved", "snapshot fetched", "member added", "member removed"),
     *("member replaced", "witness added", "quorums changed", "leader transferred"),
-    *("snapshot taken", "machine wiped", "older copy"),
+    *("snapshot taken", "machine wiped", "older copy", "split change"),
 )
 """Names of the effect counters, in report order. "partition" includes one-way partitions."""
 
@@ -266,6 +280,7 @@ class Plan:
             only faults limit the bandwidth.
         client_bytes_per_s: The bandwidth for a client's requests, or 0 for no limit.
         large_value_bytes: The size of the large writes, or 0 for none.
+        large_puts: The fraction of puts that have that size.
         load: The kinds of load, if the run has no faults and checks invariant 28.
         duels: Whether nodes campaign without waiting for each other's campaigns.
         lasting_fault: The fault during which the run checks invariant 29, if any.
@@ -338,6 +353,12 @@ class Plan:
     duels: bool = False
     lasting_fault: LastingFault | None = None
     confirmation: str = "off"
+    large_puts: float = 0.1
+
+    @property
+    def changes_members(self) -> bool:
+        """Whether the administrator may change the membership."""
+        return bool(self.churn) or "split change" in self.faults
 
     @property
     def has_slow_work(self) -> bool:
@@ -357,9 +378,13 @@ class Plan:
 
         Each has a client that stays there and sends only follower reads. No client subscribes to
         results there, because the replica would then subscribe to the votes. n1 is never one of
-        them, so that clients can subscribe somewhere.
+        them, so that clients can subscribe somewhere. If changes are split, the first nodes that
+        join are among them too, as learners and as new voters.
         """
-        return tuple(f"n{node}" for node in range(2, self.nodes + 1))[: self.read_replicas]
+        nodes = list(range(2, self.nodes + 1))[: self.read_replicas]
+        if "split change" in self.faults:
+            nodes += range(self.nodes + 1, self.nodes + 1 + SPARE_NODES)
+        return tuple(f"n{node}" for node in nodes)
 
     @property
     def all_clients(self) -> int:
@@ -447,7 +472,7 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             recorded=False,
             think_s=2 * plan.think_s / (1 + plan.burst),
         )
-    return _with_churn(seed, plan) if profile == "churn" else plan
+    return _with_split_changes(seed, _with_churn(seed, plan)) if profile == "churn" else plan
 
 
 def _with_churn(seed: int, plan: Plan) -> Plan:
@@ -462,7 +487,9 @@ def generate_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
     plan, rng = _with_topology(seed, _generate_common_plan(seed)), stream(seed, "kv")
     if rng.random() >= KV_PROBABILITY or plan.feature < FEATURE_KV or plan.beyond:
-        return plan
+        if set(READ_BARRIER_FAULTS) & set(plan.faults):
+            return plan  # they need a run to themselves
+        return _with_long_links(seed, _with_split_changes(seed, plan))
     has_upgrade = rng.random() < KV_UPGRADE_PROBABILITY
     return replace(
         plan,
@@ -491,6 +518,50 @@ def _with_topology(seed: int, plan: Plan) -> Plan:
     deliveries = plan.deliveries + 250 * read_replicas  # or the reads would shorten the fault phase
     return replace(
         plan, read_replicas=read_replicas, subscribers=plan.clients, deliveries=deliveries
+    )
+
+
+def _with_split_changes(seed: int, plan: Plan) -> Plan:
+    """Add partitions inside membership changes, and follower reads at old and new members."""
+    is_eligible = 3 <= plan.nodes <= 5 and plan.feature == FEATURE and not plan.beyond
+    rng = stream(seed, "split changes")
+    if rng.random() >= SPLIT_CHANGE_PROBABILITY or not is_eligible:
+        return plan
+    if rng.random() < 0.5:  # other faults often keep a change from being proposed at all
+        plan = replace(plan, calm_s=5 * plan.calm_s, loss=min(plan.loss, 0.01))
+    return replace(
+        plan,
+        faults=(*plan.faults, "split change"),
+        read_replicas=max(plan.read_replicas, 1),
+        deliveries=plan.deliveries + 600 * plan.nodes,  # for the added nodes and their reads
+    )
+
+
+def _with_long_links(seed: int, plan: Plan) -> Plan:
+    """Let followers fall behind and catch up in responses of several frames with several values.
+
+    A response has a second frame only if the round trip is long, and the first frame is large but
+    smaller than the response may be.
+    """
+    rng, timeout = stream(seed, "long links"), plan.timing.election_timeout_s
+    is_eligible = plan.nodes >= 3 and timeout >= 10 * CATCH_UP_FRAME_S
+    if rng.random() >= LONG_LINKS_PROBABILITY or not is_eligible or plan.changes_members:
+        return plan
+    limits = replace(
+        plan.limits,
+        promise_bytes_max=LARGE_VALUE_BYTES + rng.choice((5_000, 10_000)),
+        pending_bytes_max=Limits().pending_bytes_max,
+        kept_entries=Limits().kept_entries,
+        kept_bytes=Limits().kept_bytes,
+    )
+    return replace(
+        without_slow_work(plan),
+        faults=(*plan.faults, "lagging follower"),
+        limits=limits,
+        latency_s=(1.1 * CATCH_UP_FRAME_S * timeout, plan.latency_s[1]),
+        large_value_bytes=rng.choice((2_500, 4_000)),
+        large_puts=1.0,
+        deliveries=plan.deliveries + 500,
     )
 
 
@@ -790,8 +861,11 @@ def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
 
 def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     """Select faults: usually about half of them, often one main fault, and rarely none."""
-    excluded = ROLLBACK_FAULTS if real_log else (*ROLLBACK_FAULTS, *REAL_LOG_FAULTS)
-    candidates = [name for name in INTERVAL_FAULTS if name not in (*excluded, *READ_BARRIER_FAULTS)]
+    excluded: tuple[str, ...] = (
+        ROLLBACK_FAULTS if real_log else (*ROLLBACK_FAULTS, *REAL_LOG_FAULTS)
+    )
+    excluded += (*READ_BARRIER_FAULTS, *PERIODIC_FAULTS)
+    candidates = [name for name in INTERVAL_FAULTS if name not in excluded]
     sample = rng.random()
     if sample < 0.02:
         return ()

@@ -10,8 +10,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jepsen_like.sim.plan import DOUBLE_WEIGHT_FAULTS, INTERVAL_FAULTS, ROLLBACK_FAULTS, Plan
+from jepsen_like.sim.plan import (
+    DOUBLE_WEIGHT_FAULTS,
+    INTERVAL_FAULTS,
+    PERIODIC_FAULTS,
+    ROLLBACK_FAULTS,
+    Plan,
+)
 from jepsen_like.sim.rng import stream
+
+FIRST_PERIODIC_NUMBER = 801
+"""Fault number of the first of the ``PERIODIC_FAULTS``."""
 
 FIRST_ROLLBACK_NUMBER = 901
 """Fault number of the first data directory rollback.
@@ -96,7 +105,7 @@ class FaultRecord:
 def generate_schedule(seed: int, plan: Plan) -> Schedule:
     """Generate a schedule of possibly overlapping faults for the whole fault phase."""
     rng = stream(seed, "spells")
-    faults = [name for name in plan.faults if name not in ROLLBACK_FAULTS]
+    faults = [name for name in plan.faults if name not in (*ROLLBACK_FAULTS, *PERIODIC_FAULTS)]
     kinds: Sequence[str] = [
         name for name in (*INTERVAL_FAULTS, *DOUBLE_WEIGHT_FAULTS) if name in faults
     ]
@@ -110,7 +119,21 @@ def generate_schedule(seed: int, plan: Plan) -> Schedule:
         length = plan.spell_s * (0.2 + rng.random() * 1.6)
         intervals.append(FaultInterval(len(intervals) + 1, at, kind, length, rng.getrandbits(48)))
     extra = [*_generate_rollbacks(seed, plan), *_generate_tasks(seed, plan)]
+    extra += _generate_periodic_faults(seed, plan)
     return Schedule(tuple(sorted([*intervals, *extra], key=_start_time)))
+
+
+def _generate_periodic_faults(seed: int, plan: Plan) -> list[FaultInterval]:
+    """Generate faults that begin soon after the first election, and rarely overlap each other."""
+    rng, timeout = stream(seed, "periodic faults"), plan.timing.election_timeout_s
+    kinds = [name for name in PERIODIC_FAULTS if name in plan.faults]
+    intervals: list[FaultInterval] = []
+    at = timeout * rng.uniform(0.5, 1.5)
+    while kinds and at < plan.faults_s[1]:
+        number, length = FIRST_PERIODIC_NUMBER + len(intervals), timeout * rng.uniform(1.5, 3.5)
+        intervals.append(FaultInterval(number, at, rng.choice(kinds), length, rng.getrandbits(48)))
+        at += length + timeout * rng.uniform(0.5, 1.5)
+    return intervals
 
 
 def _generate_rollbacks(seed: int, plan: Plan) -> list[FaultInterval]:

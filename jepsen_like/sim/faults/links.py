@@ -29,6 +29,16 @@ def inject_asymmetric_partition(fault: ActiveFault) -> HealCallback | None:
     return cut(fault, links, fault.rng.choice(("drop", "hold")))
 
 
+def isolate_follower(fault: ActiveFault) -> HealCallback | None:
+    """Cut off a follower while the others continue, so that it must catch up afterward."""
+    followers = [node for node in fault.context.nodes if not node.leading]
+    if not followers:
+        return None
+    fault.set_targets(node := fault.rng.choice(followers))
+    chosen = [link for link in all_links(fault.context.ids) if node.voter.node in link]
+    return cut(fault, chosen, fault.rng.choice(("drop", "break")))
+
+
 def cut(fault: ActiveFault, links: list[Link], mode: str) -> HealCallback:
     """Cut links, and return a function that restores them."""
     network, link_cut = fault.context.network, LinkCut(mode, fault.fault_record)
@@ -111,6 +121,7 @@ def _random_links(fault: ActiveFault) -> list[Link]:
 KINDS: dict[str, FaultInjector] = {
     "partition": partition,
     "one way": inject_asymmetric_partition,
+    "lagging follower": isolate_follower,
     "disconnect": disconnect,
     "client cut": partition_client,
     "slow link": throttle_links,

@@ -66,6 +66,7 @@ from paxos.core.messages import (
     BarrierAnswer,
     BarrierRequest,
     Busy,
+    CatchUp,
     Compacted,
     Decided,
     FreshAnswer,
@@ -151,7 +152,7 @@ class InvariantMonitor:
         ] = {
             Promise: self._on_promise,
             Accepted: self._message_coverage.on_accepted,
-            Decided: self._message_coverage.on_decided,
+            Decided: self._on_decided,
             HeartbeatAnswer: self._on_heartbeat_response,
             Busy: self._election_checker.on_busy,
             SnapshotOffer: self.snapshots.on_offer,
@@ -192,6 +193,7 @@ class InvariantMonitor:
             Prepare: self._on_prepare_sent,
             Accept: self._on_accept_sent,
             Nack: self._on_nack_sent,
+            Decided: self._watermark_checker.on_decided_sent,
             Heartbeat: self._election_checker.on_heartbeat_sent,
             HeartbeatAnswer: self._read_index_checker.on_heartbeat_response_sent,
             BarrierAnswer: self._message_coverage.on_barrier_response_sent,
@@ -314,6 +316,8 @@ class InvariantMonitor:
         self, facts: ObservedNodeState, event: Event | None, effects: Sequence[Effect]
     ) -> None:
         """Called after each call of a replica, before its effects are performed."""
+        if type(event) is Received and type(event.message) is CatchUp:
+            self._message_coverage.on_catch_up_served(effects)
         if self.traces is not None:
             self.traces.on_step(facts.voter, event, effects)
 
@@ -356,6 +360,15 @@ class InvariantMonitor:
     ) -> None:
         self._election_checker.on_leadership_transfer(facts)
         self._membership_checker.on_leadership_transfer(facts, sender, message, replica)
+
+    def _on_decided(
+        self, facts: ObservedNodeState, sender: Voter, message: Decided, replica: Replica
+    ) -> None:
+        self._message_coverage.on_decided(facts, sender, message, replica)
+        last, start = message.first + len(message.values) - 1, self.timeline.latest_start_slot
+        ends_change = message.first - 1 <= replica.learner.decided_through < start - 1 <= last
+        if ends_change and replica.reads.barrier.is_round_active:
+            self.coverage.hit("leader caught up past a change in a barrier round")
 
     def _on_compacted(
         self, facts: ObservedNodeState, sender: Voter, message: Compacted, _: Replica
@@ -427,6 +440,11 @@ class InvariantMonitor:
 
     def _check_after_deadline(self, facts: ObservedNodeState, replica: Replica) -> None:
         self._limit_checker.check_all(facts, replica)
+        if replica.gate.held:
+            self.coverage.hit("response waited for confirmation")
+        confirmation = replica.confirmation
+        if confirmation.is_enabled and facts.runs_state_machines and not confirmation.reason:
+            self.coverage.hit("confirmation was inactive between deployments")
         facts.is_handling_deadline = False
         if facts.was_leader and not replica.proposer.leading:
             self.coverage.hit("leader gave way by itself")
@@ -481,9 +499,17 @@ class InvariantMonitor:
         if isinstance(read, FreshRead):
             if isinstance(response, FreshAnswer):
                 self.staleness.on_read_reply(facts, reply.client, read, response)
+                self._cover_follower_read(facts)
         elif read is not None and read.level is Level.LINEARIZABLE:
             self._read_index_checker.on_read_reply(facts, reply.client, read, response)
         self._message_coverage.on_read_reply(facts, event, reply, response)
+
+    def _cover_follower_read(self, facts: ObservedNodeState) -> None:
+        is_voter = facts.voter in self.timeline.at(facts.decided_watermark + 1).voters
+        if is_voter != (facts.voter in self.timeline.latest.voters):
+            self.coverage.hit("replica served a read while its role changed")
+        elif not is_voter:
+            self.coverage.hit("learner served a read")
 
     def on_send(self, facts: ObservedNodeState, message: PeerMessage, replica: Replica) -> None:
         """Called when a node sends a message, including to itself."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from paxos.core.effects import Reply
+from paxos.core.effects import Effect, Reply, Send
 from paxos.core.events import Event, ReadsRequested, Received, Submitted
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import (
@@ -82,6 +84,12 @@ class MessageCoverage:
         self._last_barriers[facts.voter] = (message.number, slot)
 
     # --- to peers ---
+
+    def on_catch_up_served(self, effects: Sequence[Effect]) -> None:
+        """Detect a response in which a frame's first slot depends on the length of another."""
+        messages = [each.message for each in effects if type(each) is Send]
+        if sum(type(m) is Decided and len(m.values) > 1 for m in messages) > 1:
+            self._record_hit("catch-up had several frames of several values")
 
     def on_barrier_response_sent(
         self, facts: ObservedNodeState, message: BarrierAnswer, replica: Replica

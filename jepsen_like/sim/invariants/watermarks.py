@@ -109,6 +109,11 @@ class WatermarkChecker:
             known = replica.learner.decided_through
             require(False, 5, text, facts.voter, message, get_watermark(message), known)
 
+    def on_decided_sent(self, facts: ObservedNodeState, message: Decided, _: Replica) -> None:
+        """Check that a catch-up frame has the chosen value of each slot that it names."""
+        for slot, value in enumerate(message.values, message.first):
+            self._consensus_ledger.check_decided(facts.voter.node, slot, value)
+
     def check_applied(self, facts: ObservedNodeState, applied_through: Slot) -> None:
         """Check a change of the applied watermark."""
         before, decided = facts.applied_through, facts.decided_through
