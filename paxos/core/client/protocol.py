@@ -79,6 +79,7 @@ from paxos.core.messages import (
     UrgentSubmit,
     Watch,
 )
+from paxos.core.serving.confirmation.gate import ISOLATION_TEXT
 
 if TYPE_CHECKING:
     from random import Random
@@ -188,9 +189,7 @@ class Client:
         self._window_max = options.window_max
         self._submission_bytes_max = options.submission_bytes_max
         self._queries = QueryTable()
-        self._query_paused_until = (
-            _NOT_PAUSED  # after a refused read, send no read before this time
-        )
+        self._query_paused_until = _NOT_PAUSED  # after a refused read, send none before this time
         self._throttled_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
@@ -665,12 +664,14 @@ class Client:
     def _handle_refused_query(
         self, token: int, reason: str, now: float, out: list[ClientEffect]
     ) -> None:
-        """Retry a linearizable read. End any other read or watch as Refused."""
+        """Retry a read that needs other nodes. End any other read or watch as Refused."""
         pending = self._queries.reads.get(token) or self._queries.watches.get(token)
         if pending is None:
             return
         request = pending.message
-        if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
+        if not isinstance(request, Read) or (
+            request.level is not _LINEARIZABLE and ISOLATION_TEXT not in reason
+        ):
             self._queries.pop_answered(token)
             del self._outstanding_requests[token]
             out.append(Ended(token, Refused(reason)))

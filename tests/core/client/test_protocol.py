@@ -47,6 +47,7 @@ from paxos.core.messages import (
     Submit,
     Watch,
 )
+from paxos.core.serving.confirmation.gate import ISOLATION_TEXT
 from tests.core.client.driver import (
     FAR_DEADLINE,
     OPTIONS,
@@ -886,6 +887,16 @@ def test_refused_local_or_session_read_is_not_retried(level: Level) -> None:
     s.flush()
     answer = ReadAnswer(token, Status.REFUSED, 9, b"too many reads")
     assert s.answer(answer) == [Ended(token, Refused("too many reads"))]
+
+
+def test_session_read_at_an_isolated_node_is_retried_and_ends_with_the_cause() -> None:
+    s = client_with_session()
+    token = s.client.read(Level.SESSION, "m", b"", s.now + 1.0)
+    asked = s.flush()
+    reason = f"n1 {ISOLATION_TEXT}, and n2 last ran other code"
+    assert s.answer(ReadAnswer(token, Status.REFUSED, 9, reason.encode())) == []
+    assert s.wake() == asked
+    assert Ended(token, Refused(reason)) in s.pass_time(1.0)
 
 
 def test_refused_linearizable_read_is_retried_once_before_failover() -> None:
