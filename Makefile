@@ -13,7 +13,7 @@ PYTHON ?= $(shell for each in $(CANDIDATES); do \
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 # Python compiles what it imports, which is a small part of what is installed.
 INSTALL := $(PIP) install --no-compile
-CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard docs/*.py benchmarks examples)
+CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard spec docs/*.py benchmarks examples)
 # The shipped packages are type-checked strictly; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
 # The examples are checked like a user's program: with default settings, importing their neighbors.
@@ -108,6 +108,10 @@ check: $(VENV)/.dev  ## Check formatting, lint, types and import layers, without
 fix: $(VENV)/.dev  ## Format the code and apply the linter's fixes.
 	$(VENV)/bin/ruff format $(CODE)
 	$(VENV)/bin/ruff check --fix $(CODE)
+
+.PHONY: proof
+proof:  ## Prove the specifications with Ivy, which needs Python 3.10, and show that each rule is needed.
+	.ci/proof
 
 .PHONY: simulate
 simulate: $(VENV)/.runtime  ## Check the invariants in simulated clusters: make simulate SEEDS=0:2000

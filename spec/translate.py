@@ -269,7 +269,7 @@ class Translator:
         """Return the source of the class."""
         lines = [
             "class Specification:",
-            '    """The state and the actions. ``model`` has the sorts and the immutable symbols."""',
+            '    """The state and the actions. ``model`` has the sorts and the fixed symbols."""',
             "",
             "    def __init__(self, model: Any) -> None:",
             "        self._model = model",

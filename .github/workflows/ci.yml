@@ -17,6 +17,8 @@ jobs:
       matrix:
         include:
           - { os: ubuntu-24.04, python: "3.11", command: .ci/run }
+          # .ci/run goes on without Python 3.10, but this job does not.
+          - { os: ubuntu-24.04, python: "3.10", command: make proof }
           # The oldest dependencies and the earlier releases predate the newest Python.
           - { os: ubuntu-24.04, python: "3.12", command: make test interpreter demo }
           - { os: ubuntu-24.04, python: "3.13", command: make test interpreter demo }

@@ -15,7 +15,7 @@ from jepsen_like.traces.relation import Refused, Relation
 
 
 class Specification:
-    """The state and the actions. ``model`` has the sorts and the immutable symbols."""
+    """The state and the actions. ``model`` has the sorts and the fixed symbols."""
 
     def __init__(self, model: Any) -> None:
         self._model = model

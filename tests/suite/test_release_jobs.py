@@ -13,14 +13,14 @@ PROGRAM = """#!/usr/bin/env bash
 for each; do
     case $each in
         --passed=*) echo test_passes >>"${each#*=}" ;;
-        all | --tier=alone | *.py) echo "ran $each" ;;
+        all | proof | --tier=alone | *.py) echo "ran $each" ;;
     esac
 done
 eval "${MEANWHILE:-}"
 ! grep -qe "${!#}" failing
 """
 FILES = ["tests/core/client/test_retry.py", "tests/core/test_a.py", "tests/core/test_b.py"]
-EVERYTHING = ["all", "--tier=alone", *FILES[1:], FILES[0]]
+EVERYTHING = ["all", "proof", "--tier=alone", *FILES[1:], FILES[0]]
 
 
 class Checkout:
@@ -53,6 +53,7 @@ def checkout(tmp_path):
         dict.fromkeys([*FILES, "tests/core/support/driver.py", "paxos/node.py", "failing"], "")
         | dict.fromkeys([".venv/bin/python", ".ci/release"], PROGRAM)
         | {".ci/release-jobs": (ROOT / ".ci/release-jobs").read_text(), ".gitignore": "build"}
+        | {".ci/proof": "#!/bin/sh\nexec .ci/release proof"}
     )
     return made
 
@@ -74,12 +75,19 @@ def test_jobs_resume_after_a_failure(checkout):
     assert [checkout.release(), checkout.release()] == [(0, FILES[:1]), (0, [])]
 
 
+def test_gate_fails_until_the_proof_has_passed(checkout):
+    checkout.commit({"failing": "proof"})
+    assert checkout.release() == (1, EVERYTHING)
+    checkout.commit({"failing": ""})
+    assert checkout.release() == (0, ["proof"])
+
+
 def test_jobs_resume_in_another_clone(checkout, tmp_path):
     checkout.release("dist", "tests/core")
     checkout.commit()
     other = Checkout(tmp_path / "second")
     subprocess.run(["git", "clone", "-q", checkout.path, other.path], check=True)
-    assert other.release() == (0, ["--tier=alone", FILES[0]])
+    assert other.release() == (0, ["proof", "--tier=alone", FILES[0]])
 
 
 def test_unfinished_job_keeps_its_passed_tests_in_git_until_it_passes(checkout, tmp_path):
@@ -106,7 +114,7 @@ def test_jobs_start_again_on_other_source(checkout):
     checkout.commit({"paxos/node.py": "changed"})
     assert checkout.release() == (0, EVERYTHING)
     record = (checkout.path / ".ci/release-record").read_text().splitlines()
-    jobs = ["dist", "alone", "tests/core", "tests/core/client"]
+    jobs = ["dist", "proof", "alone", "tests/core", "tests/core/client"]
     assert [line.split()[1] for line in record] == jobs
 
 

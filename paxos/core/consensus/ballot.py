@@ -22,6 +22,7 @@ class Ballot(NamedTuple):
 
     def next_for(self, node: NodeId) -> Ballot:
         """Return the ballot of ``node`` in the next round."""
+        # rule: one_owner
         return Ballot(self.round + 1, node)
 
 

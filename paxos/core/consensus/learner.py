@@ -80,6 +80,7 @@ class Learner:
         if votes is None or accepted.ballot != self._ballot:
             return None
         votes.add(sender)
+        # rule: phase2_quorum
         if not self._configurations.at(accepted.slot).quorums.is_phase2(votes):
             return None
         return self._values[accepted.slot]
@@ -95,9 +96,11 @@ class Learner:
         if ballot > self._observed_ballot:
             self._observed_ballot, self._observed_votes = ballot, {}
         # The voters of a slot beyond the alpha window are not known yet.
+        # rule: counting_window
         is_in_window = 0 < slot - self.decided_through <= self._configurations.alpha
         if ballot == self._observed_ballot and is_in_window:
             self._observed_votes.setdefault(slot, set()).add(sender)
+            # rule: leaders_vote
             while (
                 (votes := self._observed_votes.get(watermark + 1))
                 and any(voter.node == ballot.node for voter in votes)
@@ -135,6 +138,7 @@ class Learner:
         """Advance ``decided_through`` to the next gap, and return the entries passed."""
         ready: list[tuple[Slot, Value]] = []
         next_slot = self.decided_through + 1
+        # rule: no_gaps
         while next_slot in self._out_of_order_values:
             ready.append((next_slot, self._out_of_order_values.pop(next_slot)))
             self._observed_votes.pop(next_slot, None)

@@ -39,6 +39,7 @@ class Quorums:
             raise ConfigurationInvalid(
                 f"quorum sizes {self.phase1} and {self.phase2} must lie between 1 and {n} voters"
             )
+        # rule: quorums_intersect
         if self.phase1 + self.phase2 <= n:
             raise ConfigurationInvalid(
                 f"a phase-1 quorum of {self.phase1} and a phase-2 quorum of {self.phase2} among"
@@ -101,6 +102,7 @@ class QuorumSets:
         for first in _sorted_quorums(self.phase1_sets):
             members = sum(map(bits.__getitem__, first))
             for others, second in phase2_masks:
+                # rule: quorums_intersect
                 if not members & others:
                     raise ConfigurationInvalid(
                         f"the phase-1 quorum {_format_voters(first)} and the phase-2 quorum"

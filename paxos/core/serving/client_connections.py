@@ -139,6 +139,7 @@ class ClientRouting:
     def take_ready_reads(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
         """Remove, release and return the reads whose required slot is applied."""
         ready: list[tuple[ClientId, Read]] = []
+        # rule: wait_for_barrier
         while self.waiting and self.waiting[0][0] <= applied_through:
             _, _, client, read = heapq.heappop(self.waiting)
             if read.number not in self._canceled_reads.get(client, ()):

@@ -74,6 +74,7 @@ class ResponseGate:
 
     def release(self, out: list[Effect]) -> None:
         """Send the responses through ``open_through``."""
+        # rule: confirm_before_release
         while self.held and self.held[0].slot <= self.open_through:
             each = heappop(self.held)
             self._set_size(self._size - each.size)

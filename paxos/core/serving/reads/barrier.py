@@ -156,11 +156,13 @@ class ReadBarrier:
         """
         rounds, required_slot = self._rounds, 0
         for each in rounds:
+            # rule: confirm_after_arrival
             if each.number <= number:
                 each.confirmed_voters.add(voter)
         confirmed_reads: list[PendingRead | RemoteBarrierRequest] = []
         while rounds:
             oldest = rounds[0]
+            # rule: quorum_of_the_round, all_confirmed
             if not all(c.quorums.is_phase2(oldest.confirmed_voters) for c in oldest.live):
                 break
             if stuck is not None and oldest.required_slot >= stuck.slot:
@@ -175,6 +177,7 @@ class ReadBarrier:
     def _may_be_chosen(self, stuck: StuckSlot, number: int) -> bool:
         """Whether a quorum may have accepted the slot before heartbeat ``number`` was sent."""
         slot, configuration = stuck
+        # rule: skipped_slot_not_chosen
         lacking = {
             voter
             for voter, (answered, missing) in self._missing_slots.items()

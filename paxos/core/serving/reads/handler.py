@@ -264,6 +264,7 @@ class ReadHandler:
     def missing_slot(self, heartbeat: Heartbeat) -> Slot:
         """Return ``HeartbeatAnswer.missing_slot`` for the response to ``heartbeat``."""
         slot = heartbeat.decided_through + 1
+        # rule: really_missing
         is_missing = (
             self._agreement.disk_full
             and heartbeat.ballot != BALLOT_ZERO
