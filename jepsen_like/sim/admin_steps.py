@@ -130,7 +130,7 @@ def reassign_voters(
         roles = {each.node: Part.VOTER for each in latest.members if each.part is Part.LEARNER}
         leaders = [node.voter for node in cluster.nodes if node.leading and rng.random() < 0.9]
         voters = [voter.node for voter in sorted(latest.full_voters) if voter not in leaders]
-        count = rng.choice((0, 1, 2, 2)) if roles else SPARE_NODES
+        count = rng.choice((0, 1, 2, 2, len(voters))) if roles else SPARE_NODES
         roles |= dict.fromkeys(rng.sample(voters, min(count, len(voters))), Part.LEARNER)
         on_request(latest)
         return changes.with_roles(latest, roles, rng)

@@ -559,8 +559,9 @@ def _with_long_links(seed: int, plan: Plan) -> Plan:
         faults=(*plan.faults, "lagging follower"),
         limits=limits,
         latency_s=(1.1 * CATCH_UP_FRAME_S * timeout, plan.latency_s[1]),
-        large_value_bytes=rng.choice((2_500, 4_000)),
+        large_value_bytes=min(rng.choice((4_000, 8_000)), limits.submission_bytes_max // 2),
         large_puts=1.0,
+        calm_s=2 * plan.calm_s,  # the others must make progress while a follower is cut off
         deliveries=plan.deliveries + 500,
     )
 

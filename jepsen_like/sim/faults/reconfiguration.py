@@ -26,7 +26,7 @@ from paxos.core.messages import Computed, Heartbeat, HeartbeatAnswer, Settled
 LATER_WRITES = (0, 0, 0, 1, 3, 8)
 """The choices for how many writes pass between the first vote for the change and the split."""
 
-SELECTIVE_PROBABILITY = 0.35
+SELECTIVE_PROBABILITY = 0.5
 """Fraction of the partitions that stop only one of ``SELECTIVE_TYPES``."""
 
 SELECTIVE_TYPES = (Heartbeat, Heartbeat, HeartbeatAnswer, HeartbeatAnswer, Computed, Settled)
