@@ -610,6 +610,22 @@ def test_catch_up_response_on_a_long_link_has_several_frames_that_are_sent_once(
     assert counts == [1, 4, 0, 0, 0, 5, 0, 0, 0, 0, 2, 0]
 
 
+def test_catch_up_frames_with_several_values_each_name_consecutive_slots():
+    cluster = Cluster(limits=Limits(promise_bytes_max=20_000))
+    leader = cluster.replicas[cluster.leader]
+    after = leader.learner.decided_through
+    for _ in range(9):
+        cluster.write(size=6_000)
+        cluster.settle()
+    leader.elector.shortest_round_trip_s = lambda _node: 0.21
+    cluster.send(cluster.follower, cluster.leader, CatchUp(after))
+    frames = [m for *_, m in cluster.messages if isinstance(m, Decided)]
+    assert [(m.first - after, len(m.values)) for m in frames] == [(1, 3), (4, 3), (7, 3)]
+    for m in frames:
+        for slot, value in enumerate(m.values, m.first):
+            assert value == leader.acceptor.entry_at(slot).value
+
+
 # --- a follower's backlog ---
 
 

@@ -24,3 +24,15 @@ def test_default_profile_reaches_the_rare_states_of_the_read_barrier(first_seed)
     seeds = range(first_seed, first_seed + SEEDS_MAX)
     selected = (s for s in seeds if set(READ_BARRIER_FAULTS) & set(generate_plan(s).faults))
     run_until_reached(map(simulate, selected), POINTS)
+
+
+@pytest.mark.slow
+def test_default_profile_reaches_reads_inside_membership_changes(first_seed):
+    seeds = range(first_seed, first_seed + 3 * SEEDS_MAX)
+    selected = (s for s in seeds if "split change" in generate_plan(s).faults)
+    points = (
+        "leader caught up past a change in a barrier round",
+        "replica served a read while its role changed",
+        "learner served a read",
+    )
+    run_until_reached(map(simulate, selected), points)

@@ -36,7 +36,7 @@ from paxos.core.events import (
 )
 from paxos.core.ids import Instant
 from paxos.core.limits import Limits
-from paxos.core.messages import Accepted, Level, Promise, Read, Redirect, Watch
+from paxos.core.messages import Accepted, Level, Promise, Read, ReadAnswer, Redirect, Status, Watch
 from paxos.core.replica import Replica
 from tests.jepsen_like.sim.scripted_cluster import (
     HIGH,
@@ -225,6 +225,21 @@ def test_canceled_reads_do_not_count_toward_the_limit(stage: ScriptedCluster) ->
         handle(event)
     with violates(16):
         handle(reads[2])
+
+
+def test_unconfirmed_responses_count_toward_their_own_limit(stage: ScriptedCluster) -> None:
+    def ask(number: int, *, is_held: bool) -> None:
+        read = Read(number, Level.SESSION, "m", b"", 0)
+        event = ReadsRequested([(1, read)])
+        stage.checks.before_event(stage.facts[1], event, stage.replica)
+        if is_held:
+            stage.replica.gate.hold(1, Reply(1, ReadAnswer(number, Status.DONE, 1, b"")), 0, read)
+        stage.checks.after_event(stage.facts[1], event, stage.replica)
+
+    ask(1, is_held=True)
+    ask(2, is_held=False)
+    with violates(16):  # the first response has filled the gate
+        ask(3, is_held=True)
 
 
 # --- leaders, clients, time ---
