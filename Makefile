@@ -14,8 +14,8 @@ PIP := $(PY) -m pip --disable-pip-version-check --quiet
 # Python compiles what it imports, which is a small part of what is installed.
 INSTALL := $(PIP) install --no-compile
 CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard spec docs/*.py benchmarks examples)
-# The shipped packages are type-checked strictly; tests need no annotations.
-TYPED := paxos transports statemachines jepsen_like
+# The source is type-checked strictly; tests need no annotations.
+TYPED := paxos transports statemachines jepsen_like $(wildcard spec)
 # The examples are checked like a user's program: with default settings, importing their neighbors.
 EXAMPLES_MYPY := --config-file= --check-untyped-defs --cache-dir .mypy_cache/examples examples
 # Tests start hundreds of processes, which load much faster with cached bytecode.

@@ -104,16 +104,18 @@ class ReadObserver:
         reads = self._nodes[process.me.node]
         if type(event) is Received:
             if type(event.message) is HeartbeatAnswer:
-                key = (event.sender, process.me.node, event.message.number)
-                for request in self._sent_answers.get(key, ()):
+                answer = (event.sender, process.me.node, event.message.number)
+                for request in self._sent_answers.get(answer, ()):
                     request.confirmers.add(event.sender)
             elif type(event.message) is BarrierRequest:
                 self._on_barrier_request(process, event.sender, event.message.number)
         elif type(event) is ReadsRequested:
             self._on_reads(reads, event)
-        elif isinstance(event, ClientGone | WatchCancelled):
+        elif type(event) is WatchCancelled:  # it cancels a read too
+            self._take_read(reads, (event.client, event.number))
+        elif type(event) is ClientGone:
             for key in [*reads.leader_reads, *reads.follower_reads]:
-                if key == (event.client, getattr(event, "number", key[1])):
+                if key[0] == event.client:
                     self._take_read(reads, key)
         if reads.waiting:
             self._step_rounds(process, reads)
@@ -173,11 +175,12 @@ class ReadObserver:
 
     def _begin(self, process: Process, request: _Request, each: _Round) -> None:
         b, d, w = each
-        for r in request.reads:
-            first_allowed(
-                lambda q, r=r: self._spec.begin_round(process.me, b, r, d, w, q, d + 1, w + 1),  # type: ignore[misc]
-                subsets(process.promises[b]),
-            )
+
+        def begin(q: frozenset[Voter]) -> None:
+            for r in request.reads:
+                self._spec.begin_round(process.me, b, r, d, w, q, d + 1, w + 1)
+
+        first_allowed(begin, subsets(process.promises[b]))
         request.rounds.append(each)
 
     def _end(self, process: Process, request: _Request, slot: Slot) -> Slot:
