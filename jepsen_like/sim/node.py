@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from jepsen_like.sim.code_costs import CodeCosts
 from jepsen_like.sim.code_host import SimCodeHost
@@ -317,7 +317,7 @@ class SimNode(SimHost):
                 wrapper.make_empty = partial(_make_machine, self.machines, name)
         return observed
 
-    def _role_options(self) -> dict[str, frozenset[Role]]:
+    def _role_options(self) -> dict[str, Any]:
         # Omit the default, so that replica variants need not accept a ``roles`` argument.
         return {} if self._roles == ALL_ROLES else {"roles": self._roles}
 

@@ -63,9 +63,11 @@ class LimitChecker:
         sizes = sorted(each.size for each in held)
         bytes_max = self._limits.pending_bytes_max
         check_limit(facts, "bytes of unconfirmed read responses", sum(sizes[:-1]), bytes_max)
-        ended = facts.canceled_reads | {(e.reply.client, e.read.number) for e in held if e.read}
+        # They are remembered, because a snapshot discards them and sends only a redirect.
+        facts.held_reads.update((each.reply.client, each.read.number) for each in held if each.read)
+        ended = (facts.canceled_reads, facts.held_reads)
         for client, reads in facts.reads.items():
-            count = sum((client, number) not in ended for number in reads)
+            count = sum(all((client, number) not in each for each in ended) for number in reads)
             check_limit(facts, "pending reads of one client", count, self._limits.reads_max)
         for watches in facts.watches.values():
             check_limit(

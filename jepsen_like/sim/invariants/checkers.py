@@ -246,6 +246,7 @@ class InvariantMonitor:
         facts.staged_records.clear()
         facts.reads.clear()
         facts.canceled_reads.clear()
+        facts.held_reads.clear()
         facts.watches.clear()
         facts.largest_submission_bytes = 0
         self._read_index_checker.on_start(facts)
@@ -396,6 +397,7 @@ class InvariantMonitor:
         for client, read in event.reads:
             facts.reads.setdefault(client, {})[read.number] = read
             facts.canceled_reads.discard((client, read.number))
+            facts.held_reads.discard((client, read.number))
             if isinstance(read, FreshRead):
                 self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:

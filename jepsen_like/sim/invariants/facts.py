@@ -95,6 +95,8 @@ class ObservedNodeState:
     was_leader: bool = False
     reads: dict[ClientId, dict[int, Read]] = field(default_factory=dict)
     canceled_reads: set[tuple[ClientId, int]] = field(default_factory=set)
+    # The reads whose response has waited for confirmation.
+    held_reads: set[tuple[ClientId, int]] = field(default_factory=set)
     watches: dict[ClientId, dict[int, None]] = field(default_factory=dict)
     largest_submission_bytes: int = 0
     peer_log_positions: dict[Voter, LogEnd] = field(default_factory=dict)
