@@ -36,12 +36,10 @@ from typing import Any, NamedTuple
 
 from msgpack import Packer, UnpackException, unpackb
 
-from paxos.codec.newer_format import UPGRADE_ADVICE, names_newer_format
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.serving.hooks import compared_chunks
 from paxos.core.state_machine import StateMachine
-from paxos.storage.base import StorageError
 from paxos.storage.disk import (
     TEMPORARY_SUFFIX,
     create_private_file,
@@ -188,11 +186,7 @@ def is_built_in(machine: StateMachine) -> bool:
 
 
 def read_record(directory: Path, cluster: str) -> ResultsRecord:
-    """Read a data directory's record. Unreadable parts and other clusters' runs are skipped.
-
-    Raises:
-        StorageError: A later release wrote it.
-    """
+    """Read a data directory's record. Unreadable parts and other clusters' runs are skipped."""
     return parse(
         _read_optional_file(directory / ROTATED_FILE_NAME),
         _read_optional_file(directory / RESULTS_FILE_NAME),
@@ -202,12 +196,9 @@ def read_record(directory: Path, cluster: str) -> ResultsRecord:
 
 def _read_optional_file(path: Path) -> bytes:
     try:
-        data = path.read_bytes() if path.is_file() else b""
+        return path.read_bytes() if path.is_file() else b""
     except OSError:
         return b""  # the record is optional, and its writer logs what is wrong with the file
-    if names_newer_format(data, MAGIC):  # the writer would replace it
-        raise StorageError(f"{path}: {UPGRADE_ADVICE}. If no later release ran here, delete it")
-    return data
 
 
 def parse(rotated: bytes, current: bytes, cluster: str) -> ResultsRecord:

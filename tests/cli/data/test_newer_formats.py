@@ -134,7 +134,6 @@ def test_newer_backup_or_archive_keeps_status_and_class(tmp_path, change, lines,
         (newer_records, STATE + LOG),
         (lambda patch: patch.setattr(snapshots, "_FORMAT_VERSION", 9), STATE + LOG),
         (newer_segments, STATE + LOG),
-        (newer_magic(record, "MAGIC"), STATE[:1]),
     ],
 )
 def test_newer_data_directory_is_refused_and_left_alone(tmp_path, change, lines):
@@ -280,3 +279,15 @@ def test_damage_that_looks_like_a_newer_format_is_called_corrupt(tmp_path, old, 
     archive = run(f"inspect {tmp_path}/archive --state config")
     paxos.blocking.open_node(data=tmp_path / "dev", url=url(), builtins=True, dev=True).close()
     assert "upgrade" not in result.stderr + archive.stderr + caplog.text
+
+
+def test_flipped_format_digit_in_the_optional_results_file_does_not_stop_a_node(tmp_path):
+    """No checksum covers that digit, so it cannot tell a later release from corruption."""
+    options = {"data": tmp_path, "url": url(), "machines": {"crm": crm.machine}, "builtins": True}
+    with paxos.blocking.open_node(**options) as node:
+        node.client.config.put("a", 1)
+    (path,) = tmp_path.rglob(record.RESULTS_FILE_NAME)
+    assert record.MAGIC in path.read_bytes()
+    path.write_bytes(path.read_bytes().replace(record.MAGIC, record.MAGIC.replace(b"1", b"3")))
+    with paxos.blocking.open_node(**options) as node:
+        assert node.client.config.get("a").value == 1
