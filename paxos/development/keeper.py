@@ -7,10 +7,6 @@ The node takes the first of these that fits its code, or else starts empty:
 3. A state that was moved aside, newest first.
 4. The stand-in.
 
-Among 2 and 3, a state that needs fewer migrations comes first. So a branch with a migration gets
-its data back after a new commit too, instead of a second migration of the main branch's data. That
-does not hold for a state that is unchanged since its migration, which may have been corrected.
-
 A script that runs only some of the server's state machines tries the current state first, because
 it cannot tell whether another state fits the rest.
 """
@@ -49,9 +45,6 @@ from paxos.logging.setup import NodeLog
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 
-_UNCHANGED = " after a migration"
-"""Ends ``Notes.code`` from a migration until the user's state machines change."""
-
 
 class StateKeeper:
     """Loads the state for new code, and saves it. Nothing is written before the first ``save``.
@@ -76,9 +69,7 @@ class StateKeeper:
         state = self._choose(machines, code)
         migrated_to = {**state.notes.migrated_to, **last_migrations(machines)}
         self._was_migrated = any(migrated_to[n] > old for n, old in state.notes.migrated_to.items())
-        self._has_same_code = _code_of(state) == code
-        if self._was_migrated or state.notes.code.endswith(_UNCHANGED):
-            code += _UNCHANGED
+        self._has_same_code = state.notes.code == code
         state = replace(state, notes=replace(state.notes, migrated_to=migrated_to, code=code))
         used = {*SYSTEM_SECTIONS, ROSTER_NAME, *machines}
         self.state = state.select(used)
@@ -91,35 +82,51 @@ class StateKeeper:
             states = {CURRENT: decode_state(data), **self._read_states_aside()}
         except SnapshotInvalid as error:
             states, self._why_moved = {}, f"the saved state cannot be read: {error}"
-        ranks = {name: _rank(name, each, machines, code) for name, each in states.items()}
+        ranks = {name: (s.notes.is_stand_in, s.notes.code != code) for name, s in states.items()}
         if states and _is_partial_script(states, machines, code):
-            ranks[CURRENT] = False, False, 0
+            ranks[CURRENT] = False, False
         for name in sorted(states, key=ranks.__getitem__):
             if (state := self._try_to_fit(name, states[name], machines)) is not None:
                 self._origin = name
                 previous = running_machines(states[name])
                 self._removed_machines = [each for each in previous if each not in machines]
-                self._report_closer_state(state, states)
+                self._report_closer_state(state, states, machines)
                 return state
         return SavedState(Notes(is_stand_in=True))
 
-    def _report_closer_state(self, fitted: SavedState, states: Mapping[str, SavedState]) -> None:
-        """Name a state that has exactly the code's classes, if the chosen one had to be converted.
+    def _report_closer_state(
+        self,
+        fitted: SavedState,
+        states: Mapping[str, SavedState],
+        machines: Mapping[str, StateMachine],
+    ) -> None:
+        """Name a state that needs no migration or conversion, if the chosen one does.
 
-        It may be this branch's data, or an old copy. Only the user can tell.
+        It may be this branch's data from before a new commit, or the result of another migration.
+        Only the user can tell.
         """
 
         def schemas(state: SavedState) -> list[object]:
             found = map(state.versions.get, self._own)
             return [each and (each.entry.version, each.entry.schema) for each in found]
 
-        exact = [name for name, each in states.items() if schemas(each) == schemas(fitted)]
-        if exact and self._origin not in exact and exact[0] != CURRENT:
+        def is_migrated(state: SavedState) -> bool:
+            versions = {name: each.entry.version for name, each in state.versions.items()}
+            return all(versions.get(n, 1) >= last for n, last in last_migrations(machines).items())
+
+        closer = [
+            name
+            for name, each in states.items()
+            if is_migrated(each) and (not is_migrated(fitted) or schemas(each) == schemas(fitted))
+        ]
+        if closer and self._origin not in closer and closer[0] != CURRENT:
             why = (
-                "it has exactly this code's classes, but a later state fits too. To use it, set"
-                f" PAXOS_DATA={self._directory.path / exact[0]}"
+                "a later state fits this code too, after a migration or conversion. If this one is"
+                f" your branch's data, set PAXOS_DATA={self._directory.path / closer[0]}"
             )
-            self._log.error("state stays aside", code="state_stays_aside", source=exact[0], why=why)
+            self._log.error(
+                "state stays aside", code="state_stays_aside", source=closer[0], why=why
+            )
 
     def _read_states_aside(self) -> dict[str, SavedState]:
         states = {}
@@ -167,9 +174,8 @@ class StateKeeper:
             self._take_over_directory(state)
             self._first_sections = sections
             return
-        notes = replace(state.notes, is_stand_in=False, code=_code_of(state))
-        if notes != state.notes and sections != self._first_sections:
-            state = replace(state, notes=notes)
+        if state.notes.is_stand_in and sections != self._first_sections:
+            state = replace(state, notes=replace(state.notes, is_stand_in=False))
             self._unused = replace(self._unused, notes=state.notes)
         self._directory.write_state(encode_state(state))
 
@@ -204,24 +210,10 @@ class StateKeeper:
             )
 
 
-def _code_of(state: SavedState) -> str:
-    return state.notes.code.removesuffix(_UNCHANGED)
-
-
-def _rank(
-    place: str, state: SavedState, machines: Mapping[str, StateMachine], code: str
-) -> tuple[bool, bool, int]:
-    """Return a key that sorts states in the order of this module's docstring."""
-    has_no_writes = place != CURRENT and state.notes.code.endswith(_UNCHANGED)
-    versions = {} if has_no_writes else {n: v.entry.version for n, v in state.versions.items()}
-    migrations = sum(versions.get(n, 1) < last for n, last in last_migrations(machines).items())
-    return state.notes.is_stand_in, _code_of(state) != code, migrations
-
-
 def _is_partial_script(
     states: Mapping[str, SavedState], machines: Mapping[str, StateMachine], code: str
 ) -> bool:
     """Whether the code lacks some of the server's machines, unless its branch never had them."""
     missing = set(running_machines(states[CURRENT])) - {*machines, *DEFAULT_MACHINES}
-    own_states = [each for each in states.values() if _code_of(each) == code]
+    own_states = [each for each in states.values() if each.notes.code == code]
     return bool(missing) and not any(missing.isdisjoint(each.sections) for each in own_states)

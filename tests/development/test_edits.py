@@ -130,14 +130,17 @@ def test_migration_runs_once_and_cannot_be_lowered(project, caplog):
     assert "was migrated to version 2" in caplog.text
 
 
-def test_edited_branch_with_a_migration_gets_its_own_data_back(project):
+def test_edited_branch_with_a_migration_migrates_again_and_is_told_of_its_own_data(project, caplog):
     project.seed()
     project.orders(*MIGRATION)
     with project.run(*MIGRATION) as (code, shop, _):
         shop.submit(code.Buy("bob", "lamp"))
-    for price in ("cents=901", "cents=902"):
-        assert cents(project.orders("cents=900", price)) == [900]
-        assert sorted(cents(project.orders(*MIGRATION, "cents=900", price))) == [900, 1800]
+    assert cents(project.orders("cents=900", "cents=901")) == [900]
+    assert "stays aside" not in caplog.text
+    for _ in range(2):
+        assert cents(project.orders(*MIGRATION, "cents=900", "cents=901")) == [1800]
+    assert caplog.text.count("stays aside") == 1
+    assert f"PAXOS_DATA={project.data / 'aside-'}" in caplog.text
 
 
 def test_edited_branch_that_takes_the_current_state_is_told_of_its_own(project, caplog):
