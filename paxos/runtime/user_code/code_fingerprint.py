@@ -10,11 +10,12 @@ that was read from the environment at import time. No such walk finds everything
 includes the source files of the user's packages that it reaches, and the versions of all installed
 packages.
 
-It does not depend on what the process has imported or read so far. So a module's lazy attributes
-and submodules count only where the code spells them out, as in ``app.settings.LIMIT``, and the walk
-then loads them. It also imports the libraries that a function imports. Of the user's modules that
-a function imports, only the source counts: to import one could deadlock a program that opens its
-node while it is being imported itself.
+It should not depend on what the process has imported or read so far. So the walk loads the lazy
+attributes that it includes, and imports the libraries that a function imports. The exception is a
+module of the user's that only a function imports. To import it could deadlock a program that opens
+its node while it is being imported itself, so its values count only if it is loaded already. To
+leave them out would be worse: a false difference makes results wait, but a false match lets nodes
+with other settings answer.
 """
 
 from __future__ import annotations
@@ -204,7 +205,7 @@ class _FingerprintWalk(CodeWalk[None]):
                 self._include(value := _load_attribute(owner, each.argval))
 
     def _import_library(self, name: str) -> ModuleType | None:
-        """Return a module if it is a library's. Of the user's, hash the source instead."""
+        """Import a library's module. Of the user's, hash the source, and return it if loaded."""
         package = name.partition(".")[0]
         with suppress(Exception):  # the function would fail in the same way
             spec = None if package in OUR_PACKAGES else find_spec(package)
@@ -215,6 +216,7 @@ class _FingerprintWalk(CodeWalk[None]):
             if is_installed or is_standard(package):
                 return import_module(name)
             self._add_sources(paths)
+            return sys.modules.get(name)
         return None
 
     def _visit_class(self, cls: type, _: None) -> None:
@@ -272,6 +274,11 @@ def _has_attributes(value: object) -> bool:
     return str(vars(value).get("__name__")).partition(".")[0] not in OUR_PACKAGES
 
 
+def _is_library(module: ModuleType) -> bool:
+    name = str(vars(module).get("__name__"))
+    return "-packages" in path_of(name) or is_standard(name.partition(".")[0])
+
+
 def _load_attribute(module: Any, name: str) -> object:
     """Return what the code would get from a module, or None."""
     if name.startswith("__"):  # such as ``__file__``
@@ -279,7 +286,7 @@ def _load_attribute(module: Any, name: str) -> object:
     with suppress(Exception):  # the code would fail in the same way
         with suppress(AttributeError):
             return getattr(module, name)
-        if "-packages" in path_of(module.__name__) or is_standard(module.__name__.split(".")[0]):
+        if _is_library(module):
             return import_module(f"{module.__name__}.{name}")
     return None
 
@@ -289,7 +296,9 @@ def _read_attribute(owner: Any, name: str) -> object:
     kind = type(owner)
     if issubclass(kind, ModuleType):
         # A lazy attribute or a submodule is there only once something has loaded it.
-        value = None if "__getattr__" in vars(owner) else vars(owner).get(name)
+        value = vars(owner).get(name)
+        if "__getattr__" in vars(owner):
+            value = None if _is_library(owner) else _load_attribute(owner, name)
         is_submodule = value is sys.modules.get(f"{vars(owner).get('__name__')}.{name}")
         return None if is_submodule else value
     member = next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)

@@ -214,9 +214,6 @@ def fingerprints_around(tmp_path, body, statement="", rate="1"):
         ("return concurrent.futures.ProcessPoolExecutor", "Machine().apply(0, 0)"),
         ("return plain, xml, order.pricing, order.dom", "import plain.pricing, xml.dom"),
         ("return order.mailbox", "import mailbox"),
-        ("import plain.pricing; return plain.pricing.TAX", "Machine().apply(0, 0)"),
-        ("from plain import pricing; return pricing.TAX", "Machine().apply(0, 0)"),
-        ("from helper import TAX; return TAX", "Machine().apply(0, 0)"),
         ("from xml import dom; return dom.XML_NAMESPACE", "Machine().apply(0, 0)"),
     ],
 )
@@ -226,7 +223,16 @@ def test_first_use_of_something_lazy_does_not_change_the_fingerprint(tmp_path, b
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("body", ["return lazy.RATE", "return plain.settings.LIMIT"])
+@pytest.mark.parametrize(
+    "body",
+    [
+        "return lazy.RATE",
+        "return plain.settings.LIMIT",
+        "alias = lazy; return alias.RATE",
+        "from plain.settings import LIMIT; return LIMIT",
+        "from plain import settings; return settings.LIMIT",
+    ],
+)
 def test_lazy_attribute_or_submodule_that_a_command_reads_is_included(tmp_path, body):
     assert fingerprints_around(tmp_path, body) != fingerprints_around(tmp_path, body, rate="2")
 
