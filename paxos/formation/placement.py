@@ -43,12 +43,13 @@ class Placement(NamedTuple):
 
         The peer list's spelling wins, so that a new token in a query takes effect at a restart.
         But a record in normalized form stays in force. Release 1.0.0 recorded every URL like that,
-        its nodes listen there, and a transport may take another spelling for another address.
+        its nodes listen there, and a transport may take another spelling for another address. A
+        normalized entry in the list does not win either: the record has what the entry lacks.
         """
         scheme, separator, rest = recorded_url.partition("://")
         if rest != address(recorded_url):
             for url in self.peers:
-                if address(url) == address(recorded_url):
+                if address(url) == address(recorded_url) != without_scheme(url):
                     return scheme + separator + without_scheme(url)
         return recorded_url
 

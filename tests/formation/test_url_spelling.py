@@ -142,6 +142,12 @@ def test_new_query_in_the_peer_list_replaces_the_recorded_one():
     assert placement.spelling("bus://c?token=old") == "bus://c?token=old"
 
 
+@pytest.mark.parametrize("recorded", ["wss://proxy/n2/", "wss://proxy/n2?token=1"])
+def test_plain_entry_in_the_peer_list_leaves_a_recorded_slash_or_query(recorded):
+    placement = Placement("wss://proxy/n1", ("wss://proxy/n1", "wss://proxy/n2"))
+    assert placement.spelling(recorded) == recorded
+
+
 def test_processes_that_share_a_node_compare_normalized_urls(bus, tmp_path):
     """A worker of release 1.0.0 may still be running."""
     compared = _compared_settings(read_settings(data=tmp_path, url=URLS[0], peers=URLS[:1]))
