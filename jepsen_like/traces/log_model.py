@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterator, Set
 from jepsen_like.traces.witnesses import subsets
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.quorum import QuorumSystem
+from paxos.core.consensus.quorum import Quorums, QuorumSystem
 from paxos.core.consensus.value import Value
 from paxos.core.ids import NodeId, Slot, Voter
 
@@ -19,7 +19,7 @@ class LogModel:
         node: Each incarnation is a node of its own.
         ballot: The ballots that have been issued.
         last_slot: The highest slot that any node has proposed.
-        quorums: The quorums of each configuration.
+        quorums: The quorums of each configuration. Their methods are under test, so none is called.
     """
 
     zero = 0
@@ -92,11 +92,17 @@ class LogModel:
 
     def phase1(self, nodes: Set[Voter], configuration: int) -> bool:
         """See the specification."""
-        return self.quorums[configuration].is_phase1(nodes)
+        quorums = self.quorums[configuration]
+        if isinstance(quorums, Quorums):
+            return len(quorums.voters & nodes) >= quorums.phase1
+        return any(each <= nodes for each in quorums.phase1_sets)
 
     def phase2(self, nodes: Set[Voter], configuration: int) -> bool:
         """See the specification."""
-        return self.quorums[configuration].is_phase2(nodes)
+        quorums = self.quorums[configuration]
+        if isinstance(quorums, Quorums):
+            return len(quorums.voters & nodes) >= quorums.phase2
+        return any(each <= nodes for each in quorums.phase2_sets)
 
     def is_change(self, value: int) -> bool:
         """See the specification."""

@@ -87,6 +87,7 @@ class ResultsObserver:
         self._through: dict[Voter, Slot] = {}
         # The votes that each process has received, by epoch and sender.
         self._votes: dict[Voter, dict[tuple[Slot, Voter], set[StateDigest]]] = {}
+        self._may_skip_votes: set[Voter] = set()  # since their start, at some time
         self._user_commands: set[tuple[SessionId, RequestNumber]] = set()
 
     def on_start(self, process: Process) -> None:
@@ -96,6 +97,7 @@ class ResultsObserver:
             self._records[me] = first = (self._model.first, self._model.empty)
             self._spec.record.change((), [(me, *first)])
         self._through[me], self._votes[me] = 0, defaultdict(set)
+        self._may_skip_votes.discard(me)
         self.on_step(process, None, ())
 
     def on_record(self, record: VoteRecord) -> None:
@@ -106,6 +108,8 @@ class ResultsObserver:
         """Observe a step."""
         me, replica = process.me, process.replica
         self._model.add_histories(replica)
+        if not _always_confirms(replica):
+            self._may_skip_votes.add(me)
         if type(event) is Received and type(event.message) is Computed:
             self._votes[me][event.message.epoch, event.sender].add(event.message.vote)
         elif type(event) is Submitted and replica.executor.user_machines:
@@ -126,7 +130,9 @@ class ResultsObserver:
     def _follow_record(self, process: Process, record: VoteRecord) -> None:
         me, (epoch, last) = process.me, self._records[process.me]
         if record.epoch not in self._epochs:
-            self._spec.choose(record.epoch, record.confirmed)
+            # The first node in an epoch has it from the log, unless that has a later one already.
+            chosen_at, kept = process.replica.executor.policy.kept_results
+            self._spec.choose(record.epoch, kept if chosen_at == record.epoch else record.confirmed)
             self._epochs = sorted([*self._epochs, record.epoch], reverse=True)
         if record.epoch != epoch:
             self._spec.enter_epoch(me, epoch, last, record.epoch, record.vote)
@@ -176,19 +182,21 @@ class ResultsObserver:
         history = process.replica.confirmation.votes.own_digest(slot)
         first_allowed(lambda epoch: self._spec.release(epoch, history), self._epochs)
 
-    def _must_wait(self, replica: Replica, slot: Slot) -> bool:
-        """Whether the manual promises that the results of a slot leave only once confirmed."""
-        return (
-            replica.confirmation.is_enabled
-            and replica.executor.policy.always_confirms
-            and slot > replica.confirmation.unchecked_through
+    def _must_wait(self, process: Process, slot: Slot) -> bool:
+        """Whether the manual promises that the results of a slot leave only once confirmed.
+
+        A new setting takes effect at a heartbeat, so only the replica knows from which slot.
+        """
+        replica = process.replica
+        return process.me not in self._may_skip_votes or (
+            _always_confirms(replica) and slot > replica.confirmation.unchecked_through
         )
 
     def _save_snapshot(self, process: Process, slot: Slot) -> None:
         votes = process.replica.confirmation.votes
         if slot <= votes.through:
             self._release(process, slot)
-        elif self._must_wait(process.replica, slot):
+        elif self._must_wait(process, slot):
             for history in self._unconfirmed_part(votes.epoch, votes.own_digest(slot)):
                 parent = self._model.parent(history)
                 if history.slot > process.replica.executor.user_slot:
@@ -208,7 +216,11 @@ class ResultsObserver:
     def _send_results(self, process: Process, m: Results) -> None:
         for result in m.results:
             is_computed = (m.session, result.request) in self._user_commands and (
-                result.status == Status.DONE
+                result.status in (Status.DONE, Status.FAILED)
             )
-            if is_computed and self._must_wait(process.replica, result.slot):
+            if is_computed and self._must_wait(process, result.slot):
                 self._release(process, result.slot)
+
+
+def _always_confirms(replica: Replica) -> bool:
+    return replica.confirmation.is_enabled and replica.executor.policy.always_confirms

@@ -4,18 +4,21 @@ import pytest
 
 from jepsen_like.deploy_sim.cluster import RARE
 from jepsen_like.traces.relation import Relation
+from paxos.core.config import FEATURE
 from paxos.core.consensus.acceptor import Acceptor
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.learner import Learner
 from paxos.core.consensus.proposer import Proposer
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ReadsRequested
 from paxos.core.messages import Accept, BarrierRequest, FreshRead, Level
+from paxos.core.serving.confirmation import coordinator
 from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.confirmation.votes import ResultVotes
 from paxos.core.serving.policy import POLICY_MACHINE
 from paxos.core.serving.reads.barrier import ReadBarrier
-from tests.core.serving.confirming_cluster import done, make_active
+from tests.core.serving.confirming_cluster import Cluster, done, make_active
 
 
 def follower_read(cluster):
@@ -125,6 +128,24 @@ def test_bug_is_named_by_its_rule_and_the_same_schedule_conforms_without_it(rule
         faulty.ask(RARE)
     assert faulty.traces.deviation.rule == rule
     assert f"violates `{rule}`" in faulty.traces.deviation.text
+
+
+def test_quorum_arithmetic_of_the_replica_is_not_trusted(monkeypatch):
+    cluster = make_active()
+    monkeypatch.setattr(Quorums, "is_phase2", lambda self, nodes: bool(self.voters & nodes))
+    cluster.ask()
+    assert cluster.traces.deviation.rule == "phase2_quorum"
+
+
+def test_replica_that_ignores_the_setting_deviates(monkeypatch):
+    cluster = Cluster(feature=FEATURE)
+    for node in cluster.codes:
+        cluster.deploy(node, b"a")
+        cluster.wait(10)
+    monkeypatch.setattr(coordinator, "ALWAYS_REASON", "")
+    cluster.wait(2)
+    cluster.ask()
+    assert cluster.traces.deviation.rule == "confirm_before_release"
 
 
 def test_restart_just_after_an_operators_choice_stays_in_the_new_epoch():
