@@ -290,6 +290,7 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             p, clients=min(client_count, p.clients), watchers=min(client_count, p.watchers)
         )
     yield lambda p: replace(p, reader=False)
+    yield lambda p: replace(p, faults=tuple(f for f in p.faults if f != "split change"))  # readers
     for read_replicas in range(plan.read_replicas):
         yield lambda p, count=read_replicas: replace(  # type: ignore[misc]
             p, read_replicas=min(count, p.read_replicas)
