@@ -115,6 +115,18 @@ def test_multipart_promise_counts_only_when_complete() -> None:
     assert propose(proposer) == [(1, b"v"), (2, b""), (3, b""), (4, b"w")]
 
 
+@pytest.mark.parametrize("lost", range(4))
+def test_promise_does_not_count_without_a_part_that_covers_a_single_slot(lost: int) -> None:
+    proposer = make_proposer()
+    proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
+    parts = [promise(proposer, above=n, through=n + 1 if n < 3 else None) for n in range(4)]
+    for part in parts[:lost] + parts[lost + 1 :]:
+        proposer.handle_promise(SECOND, part, 0, at(0.0))
+    assert proposer.promised == set()
+    proposer.handle_promise(SECOND, parts[lost], 0, at(0.0))
+    assert proposer.promised == {SECOND}
+
+
 def test_promise_parts_from_different_voters_are_not_combined() -> None:
     proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))

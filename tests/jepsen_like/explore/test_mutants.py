@@ -1,8 +1,9 @@
 """The model checker finds the mutants of consensus and of the read path that fit small bounds.
 
-Nine need more: log compaction (A10), a corrupt or full disk (A14, F7), ACLs (R3), two membership
-changes (G18), a progress check (H4), or 3 voters and 2 ballots together with 2 slots and a crash
-(C3) or with a membership change and reads (E23, E27).
+The others need more: snapshots and compaction (A10, G20), a corrupt or full disk (A14, F7), ACLs
+(R3), promises in parts (B26), two membership changes (G18), a progress check (H4), or 3 voters and
+2 ballots together with 2 slots and a crash (C3) or with a membership change and reads (E23, E27 to
+E29).
 """
 
 import subprocess
