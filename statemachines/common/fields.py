@@ -15,7 +15,7 @@ from paxos.core.state_machine import CommandFailed
 Fields = tuple[Any, ...]
 """The decoded fields of a request, not yet validated."""
 
-_ARRAY_ITEMS_MAX = 1024
+REQUEST_ARRAY_ITEMS_MAX = 1024
 """The maximum length of an array in a request.
 
 The limit is needed because msgpack allocates memory for an array before reading its items.
@@ -40,7 +40,11 @@ def unpack_fields(data: bytes, base_format: int, newest_format: int = 0) -> Fiel
     """
     try:
         fields = unpackb(
-            data, use_list=False, max_array_len=_ARRAY_ITEMS_MAX, max_map_len=0, max_ext_len=0
+            data,
+            use_list=False,
+            max_array_len=REQUEST_ARRAY_ITEMS_MAX,
+            max_map_len=0,
+            max_ext_len=0,
         )
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
         # Discard msgpack's message: replicas with different msgpack versions may word it

@@ -16,6 +16,7 @@ from typing import Any
 from msgpack import Packer, Unpacker, UnpackException
 
 from paxos.core.state_machine import UNCOMPARED_PREFIX
+from statemachines.common.fields import REQUEST_ARRAY_ITEMS_MAX
 
 CHUNK_BYTES_MAX = 64 * 1024
 """The size of one chunk, including its checksum.
@@ -24,7 +25,16 @@ Chunks are small because encoding one blocks the node's event loop.
 """
 
 _CHECKSUM_BYTES = 4
-_ARRAY_ITEMS_MAX = 64  # fields per record; limits the allocation for a corrupt length
+
+_ARRAY_ITEMS_MAX = 2 * REQUEST_ARRAY_ITEMS_MAX
+"""The longest array that can be restored. The limit bounds the allocation for a corrupt length.
+
+It follows from the limit for requests, so it holds however a state machine's own limits are set.
+The longest array joins two of a request: the conditions and operations of an edge's pending write.
+"""
+
+PORTABLE_ARRAY_ITEMS_MAX = 64
+"""The longest array that release 1.0.0 and earlier can restore."""
 
 
 class SnapshotDamaged(ValueError):
@@ -37,7 +47,8 @@ def encode_chunks(
     """Encode records and yield them as chunks.
 
     Args:
-        records: Tuples of at most 64 values that msgpack can encode, or their encodings.
+        records: Tuples of values that msgpack can encode, or their encodings. Keep new arrays, at
+            any depth, within ``PORTABLE_ARRAY_ITEMS_MAX`` items, so that a node can be downgraded.
         chunk_bytes_max: The chunk size; ``CHUNK_BYTES_MAX`` if None. Use a smaller size if records
             are slow to produce.
     """
