@@ -3,8 +3,9 @@
 Transactions are sent in rounds. The first has one, and each may have twice as many as the last, so
 a long link is filled after a few round trips. A failure ends the import after its round.
 
-An edge has lower limits than a cluster: it takes fewer keys in a transaction, and only a few MiB of
-writes that it has not uploaded. The import adapts when an edge rejects a transaction for either.
+An edge has lower limits than a cluster: it takes only keys in its scope, fewer of them in a
+transaction, and only a few MiB of writes that it has not uploaded. So a large import first asks
+whether the server is an edge. It also adapts when an edge rejects a transaction.
 """
 
 from __future__ import annotations
@@ -19,12 +20,21 @@ from operator import itemgetter
 from typing import Final, Literal
 
 from paxos.core.errors import PaxosError
-from paxos.errors import OutcomeUnknown
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestRefused
 from statemachines.common.client import BatchOutcome
-from statemachines.common.requests import MachineCaller, RequestInvalid
-from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.common.requests import (
+    MachineCaller,
+    RequestInvalid,
+    expect_list,
+    request,
+    unpack_response,
+)
+from statemachines.common.snapshot_records import PORTABLE_ARRAY_ITEMS_MAX
+from statemachines.edge_config.format import EDGE_STATUS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.keys import printable_key
-from statemachines.edge_config.requests import import_parts, transaction_command
+from statemachines.edge_config.request_formats import resolve_key
+from statemachines.edge_config.requests import get_query, import_parts, transaction_command
 from statemachines.edge_config.responses import decode_transaction
 from statemachines.edge_config.types import Condition, ImportResult, Put
 
@@ -39,6 +49,13 @@ TIMEOUT_SHARE_MAX: Final = 0.25
 
 EDGE_PAUSE_S_MIN: Final = 0.05
 """The first wait for a full edge. It doubles, because the edge logs each rejected transaction."""
+
+EDGE_KEYS_MAX: Final = PORTABLE_ARRAY_ITEMS_MAX
+"""The keys in a transaction at an edge, including those of its conditions.
+
+An edge accepts more, but release 1.0.0 cannot start from a snapshot in which such a write is
+pending. The edge may run that release, or be downgraded to it.
+"""
 
 # These texts are replicated state, so every release has them.
 _EDGE_KEYS_PATTERN = re.compile(r"too many keys for a write at an edge: the limit is (\d+)")
@@ -108,6 +125,11 @@ class BulkImport:
         conditions: Sequence[Condition] = (),
     ) -> bool:
         """Write the remaining entries. Return False if that stopped at a false condition."""
+        keys_max = EDGE_KEYS_MAX - len(conditions)
+        is_small = len(self._parts) == 1 and len(self._parts[0]) <= keys_max
+        if not is_small and (scope := await _read_edge_scope(caller)) is not None:
+            await self._check_scope(caller, scope)
+            self._split(keys_max)
         bytes_max, fastest_s, waited_s = 0.0, math.inf, 0.0
         while indexes := self._next_round(bytes_max):
             commands = [
@@ -137,6 +159,13 @@ class BulkImport:
                 target_s = min(ROUND_TRIPS_MAX * fastest_s, TIMEOUT_SHARE_MAX * batch.timeout_s)
                 bytes_max = min(size * min(2, target_s / batch.elapsed_s), ROUND_BYTES_MAX)
         return True
+
+    async def _check_scope(self, caller: MachineCaller, scope: tuple[str, ...]) -> None:
+        """Read the first key outside the scope, so that the edge rejects it before any write."""
+        for entry in self.entries("not written"):
+            if not resolve_key(entry.key, self._limits)[1].startswith(scope):
+                await caller.query(get_query(entry.key, None, self._limits), "local")
+                return
 
     def _append(self, parts: Iterable[list[Put]], state: State) -> None:
         for part in parts:
@@ -180,15 +209,19 @@ class BulkImport:
     def _split_for_edge(self, errors: Sequence[PaxosError], condition_count: int) -> bool:
         """Split the remaining transactions if an edge has rejected one for its number of keys.
 
-        They are not that small from the start, because an import that fits into one transaction of
-        a cluster is atomic there. Return whether to continue.
+        An edge's limit is configurable, so it may be below ``EDGE_KEYS_MAX``. Return whether to
+        continue.
         """
         matches = [_EDGE_KEYS_PATTERN.fullmatch(str(e)) for e in errors if not _is_edge_full(e)]
         if not (matches and matches[0] and all(matches)):
             return False
-        keys_max = int(matches[0][1]) - condition_count
+        return self._split(min(int(matches[0][1]), EDGE_KEYS_MAX) - condition_count)
+
+    def _split(self, keys_max: int) -> bool:
+        """Limit the keys of each remaining transaction. Return whether any had more."""
         pairs = list(zip(self._parts, self._states, strict=True))
-        if not 0 < keys_max < max(len(part) for part, state in pairs if state != "written"):
+        lengths = [len(part) for part, state in pairs if state != "written"]
+        if not 0 < keys_max < max(lengths, default=0):
             return False
         limits = replace(self._limits, operations_max=keys_max)
         self._parts, self._sizes, self._states = [], [], []
@@ -198,6 +231,19 @@ class BulkImport:
                 parts if state == "written" else import_parts(chain(*parts), limits), state
             )
         return True
+
+
+async def _read_edge_scope(caller: MachineCaller) -> tuple[str, ...] | None:
+    """Return the server's scope, or None if it is not an edge."""
+    try:
+        _, response = await caller.query(request(FORMAT, EDGE_STATUS), "local")
+    except NoReplicaReachable:
+        raise
+    except (CommandFailed, RequestRefused):
+        # Only an edge supports this query. A removed node refuses it, but redirects the writes.
+        return None
+    _, scope, _, _ = unpack_response(response, 4, FORMAT, "an edge")
+    return expect_list(scope)
 
 
 def _is_edge_full(error: PaxosError) -> bool:

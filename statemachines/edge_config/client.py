@@ -318,7 +318,8 @@ class EdgeConfigClient:
         Args:
             entries: The entries to write, each key at most once.
             progress: Called with a number ``n`` whenever the first ``n`` entries are written.
-                After an error, you can resume with ``entries[n:]``.
+                After an error, you can resume with ``entries[n:]`` if ``n < len(entries)``.
+                Otherwise the import is complete.
 
         Raises:
             RequestInvalid: An entry is invalid, or there are no entries.

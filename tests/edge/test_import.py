@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
+import msgpack
 import pytest
 import trio
 from trio.testing import trio_test
@@ -13,9 +14,14 @@ import paxos
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.validating_store import ValidatingStore
 from statemachines.common.client import BatchOutcome
-from statemachines.edge_config.client import JSON, EdgeConfigClient, Put, VerbatimKey
+from statemachines.common.snapshot_records import read_records
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config.bulk_import import BulkImport
+from statemachines.edge_config.client import JSON, Condition, EdgeConfigClient, Put, VerbatimKey
+from statemachines.edge_config.format import DEFAULT_LIMITS, EdgeConfigLimits
 from tests.edge import loopback
 from tests.edge.upload_fakes import Cluster, Edge
+from tests.statemachines.config_copy.replication import follow
 
 
 def settings(count, value=b"5", key="site-7/{:04}"):
@@ -93,5 +99,36 @@ async def test_import_at_a_full_edge_without_a_cluster_fails_after_the_timeout(m
     with pytest.raises(paxos.CommandFailed, match="wait for the cluster") as raised:
         await EdgeConfigClient(edge).import_entries(settings(600, key="a/{:04}"), counts.append)
     assert edge.waited_s == pytest.approx(10)
-    assert counts == [126, 252]
-    assert raised.value.__notes__[-1] == "not written: 348 keys, a/0252 to a/0599"
+    assert counts == [64, 128]
+    assert raised.value.__notes__[-1] == "not written: 472 keys, a/0128 to a/0599"
+
+
+@pytest.mark.parametrize("conditions", [[], [Condition("g/guard", "revision", "==", 0)]])
+@pytest.mark.parametrize("count", [64, 65, 126, 700])
+@trio_test
+async def test_import_leaves_a_snapshot_that_release_1_0_can_restore(count, conditions):
+    edge = OfflineEdge(Cluster(random.Random(1)))
+    bulk = BulkImport(settings(count, key="a/{:04}"), DEFAULT_LIMITS)
+    assert await bulk.send(EdgeConfigClient(edge)._caller, lambda _: None, conditions)
+    assert bulk.result.entries == count
+    for record in read_records(edge.machine.snapshot()):
+        msgpack.unpackb(msgpack.packb(record), max_array_len=64)
+
+
+@trio_test
+async def test_import_at_an_edge_with_a_low_key_limit_adapts_to_it():
+    edge, counts = OfflineEdge(Cluster(random.Random(1))), []
+    edge.machine = ConfigCopy(EdgeConfigLimits(operations_max=42))
+    follow(edge.cluster.machine, edge.machine)
+    await EdgeConfigClient(edge).import_entries(settings(41, key="a/{:04}"), counts.append)
+    assert counts == [40, 41]
+
+
+@pytest.mark.parametrize("count", [10, 100, 300])
+@trio_test
+async def test_import_with_a_key_outside_the_scope_writes_nothing(count):
+    edge = OfflineEdge(Cluster(random.Random(1)))
+    entries = [*settings(count, key="a/{:04}"), Put("b/1", b"5")]
+    with pytest.raises(paxos.CommandFailed, match="'b/1' is not in the scope of this edge"):
+        await EdgeConfigClient(edge).import_entries(entries)
+    assert edge.head() is None
