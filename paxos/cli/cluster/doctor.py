@@ -36,6 +36,7 @@ from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.confirmation import check_confirmation
+from paxos.operations.cut_off import wait_for_reconnection
 from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
 from paxos.operations.dictionaries import check_dictionaries
 from paxos.operations.preflight import PreflightResult
@@ -75,7 +76,8 @@ def doctor(target: Target) -> None:
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     A stopped cluster is one, except before the first start of this machine's node.
     """
-    responses = run(partial(fetch_statuses, target, use_full_timeout=True))
+    fetch = partial(fetch_statuses, target, use_full_timeout=True)
+    responses = wait_for_reconnection(lambda: run(fetch))
     checks: list[PreflightResult] = []
     if target.file is not None:
         checks += [*_check_logs(target.file, responses), *_check_host(target.file, responses)]

@@ -38,6 +38,7 @@ from paxos.input.quantities import duration_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.operations.confirmation import describe_code
+from paxos.operations.cut_off import wait_for_reconnection
 from paxos.operations.diagnostics import (
     STUCK_NODE_HINT,
     Diagnostic,
@@ -73,10 +74,10 @@ EXAMPLES = [
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if there is no leader, a voter is down, the cluster tolerates fewer "
-    "failures than its peer list should, a peer is in another cluster, a disk or quota is full, "
-    "the archive fails, lags by a minute or has a gap, or an edge cannot follow its cluster, "
-    "upload or forward.",
+    help="Exit with status 1 if there is no leader, a voter is down or cut off from the leader, "
+    "the cluster tolerates fewer failures than its peer list should, a peer is in another cluster, "
+    "a disk or quota is full, the archive fails, lags by a minute or has a gap, or an edge cannot "
+    "follow its cluster, upload or forward.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
@@ -93,7 +94,7 @@ def status(target: Target, check: bool) -> None:
     They include the edge sites whose sent commands are held, as of their last reports.
     Exits with status 7 if replica states have diverged.
     """
-    responses = run(fetch_statuses, target)
+    responses = wait_for_reconnection(lambda: run(fetch_statuses, target))
     document = cluster_document(target.cluster, responses)
     document["held_sites"] = None
     if not any(node["reachable"] for node in document["nodes"]):
