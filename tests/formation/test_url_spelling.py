@@ -136,6 +136,14 @@ def test_url_that_was_recorded_in_normalized_form_stays_in_force(bus, tmp_path, 
     assert written.placement.spelling(rewritten) == rewritten
 
 
+def test_settings_that_lack_a_recorded_slash_get_it_for_probes_too(tmp_path):
+    urls = tuple(f"ws://proxy/Node-{number}" for number in (1, 2, 3))
+    entries = (NodeEntry(1, f"{urls[0]}/", "", 1), NodeEntry(2, f"{urls[1]}/", "", 2))
+    written = read_settings(data=tmp_path, url=urls[0], peers=urls)
+    settings = with_recorded_urls(written, ClusterFile(Path(), "", entries, {}))
+    assert settings.placement[:2] == (f"{urls[0]}/", (f"{urls[0]}/", f"{urls[1]}/", urls[2]))
+
+
 def test_new_query_in_the_peer_list_replaces_the_recorded_one():
     placement = Placement("bus://a?token=new", ("bus://a?token=new", "bus://b?token=new"))
     assert placement.spelling("bus://b?token=old") == "bus://b?token=new"
