@@ -12,6 +12,10 @@ LOCATION_LENGTH_MAX = 200
 _REDIRECTS = (301, 302, 303, 307, 308)
 _NODE_UNREACHABLE = "the proxy cannot reach the node; check that it runs, and the proxy's upstream"
 _EXPLANATIONS = {
+    400: (
+        "this is no WebSocket server, or a proxy drops the Upgrade and Connection headers; for"
+        " nginx, forward both and set proxy_http_version 1.1"
+    ),
     401: (
         "the proxy asks for HTTP authentication, which nodes and clients do not send; let it"
         " check client certificates instead, or exempt this address"

@@ -61,6 +61,8 @@ def load(path: str | os.PathLike[str]) -> ClusterFile:
             advice = f"use {path / FILE_NAME}"
         elif re.fullmatch(r"[^/]+:\d+", str(path)):
             advice = f"to connect to a node, use a URL like tcp://{path}"
+        elif re.match(r"[^/]+:\d+[/,]", str(path)):
+            advice = "to connect to nodes, begin each URL with its scheme, such as ws:// or tcp://"
         raise ClusterFileInvalid(f"{path}: cannot be read ({error.strerror}); {advice}") from error
     except InputInvalid as error:
         raise ClusterFileInvalid(f"{path}: {error}") from error

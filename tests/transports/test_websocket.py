@@ -243,6 +243,7 @@ def test_dialing_a_plain_http_server_fails_fast_with_its_status(
     ("status", "cause"),
     [
         *((each, "redirects to 'https://db/1/',") for each in (301, 302, 303, 307, 308)),
+        (400, "Upgrade and Connection headers"),
         (401, "HTTP authentication"),
         (407, "forward proxy"),
         (429, "limits the rate"),

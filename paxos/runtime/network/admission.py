@@ -535,11 +535,13 @@ class HandshakeHandler:
         idle_s = trio.current_time() - existing.received_at if existing else math.inf
         if existing is None or existing.boot_id == hello.boot or idle_s > self._duplicate_window_s:
             return None
+        # After a pause, this node may read old frames of a peer that has since restarted. The new
+        # process retries, and is admitted once the old connection has closed or gone quiet.
         return (
             f"two processes claim node {hello.node}: one at {existing.channel.remote},"
             " connected to "
             f"node {self._welcome.node} now, and one at {connection.channel.remote}:"
-            " stop one of them"
+            " if this persists, stop one of them"
         )
 
     def compare_settings(
