@@ -13,7 +13,8 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 from paxos.logging.escape import escape, escape_line_breaks, escape_multiline
@@ -52,9 +53,24 @@ def serve_command_line(config: object, node: int) -> str:
     return f"paxos serve --config {shlex.quote(str(config))} --node {node}"
 
 
+@contextmanager
+def unlimited_digits() -> Iterator[None]:
+    """Lift Python's limit of 4,300 digits on integers that are printed.
+
+    Never run a user's command inside it: the nodes ran it with the limit, so its result may differ.
+    """
+    limit = sys.get_int_max_str_digits()
+    sys.set_int_max_str_digits(0)
+    try:
+        yield
+    finally:
+        sys.set_int_max_str_digits(limit)
+
+
 def print_json(document: Mapping[str, Any]) -> None:
     """Print a JSON object on one line, and flush it for a reader that may be waiting."""
-    text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    with unlimited_digits():
+        text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
     if sys.stdout.isatty():
         print_line(text)
     else:

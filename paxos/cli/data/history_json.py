@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 from paxos.archive.history import LoggedCommand
+from paxos.cli.output import unlimited_digits
 
 
 def command_to_json(logged: LoggedCommand) -> dict[str, Any]:
@@ -46,7 +47,8 @@ def to_json(value: Any, convert_other: Callable[[Any], Any] = str) -> Any:
         names = {key.encode(errors="replace") for key, _ in pairs if isinstance(key, str)}
         return dict(pairs) if len(names) == len(pairs) else pairs
     if isinstance(value, set | frozenset):
-        return sorted(map(convert, value), key=repr)
+        with unlimited_digits():
+            return sorted(map(convert, value), key=repr)
     if isinstance(value, list | tuple | deque):
         return [convert(item) for item in value]
     return value.isoformat() if isinstance(value, date | time) else convert_other(value)

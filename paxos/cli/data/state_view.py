@@ -20,7 +20,7 @@ from paxos.cli.data.history_json import command_to_json, to_json
 from paxos.cli.data.shapes import Shape, dump_json
 from paxos.cli.data.state_fields import CONFIG_FIELD, Field, read_fields
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.output import print_json, print_line, print_table, warn
+from paxos.cli.output import print_json, print_line, print_table, unlimited_digits, warn
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
 from statemachines.typed.interface import call_with_stack, is_record
@@ -176,7 +176,10 @@ def print_changes(
         print_line(f"The last {ROWS_MAX} of {count:,} changes. Add --until, or --json for all.")
     if not count:
         ranges = [f"The source has {each}" for each in history.ranges]
-        warn("no command in that range has changed it; check the key and the times", "", *ranges)
+        text = "no command in that range has changed it; check the key and the times"
+        if all(each.first == each.last for each in history.ranges):
+            text = "this source has a state but no command history; inspect the cluster's archive"
+        warn(text, "", *ranges)
 
 
 def _reveal(value: Any) -> Any:
@@ -192,6 +195,7 @@ def _prints_alike(old: Any, new: Any) -> bool:
     return type(old) is type(new) and (repr(old) == repr(new) if type(old) is float else old == new)
 
 
+@unlimited_digits()
 def _print_change(
     command: LoggedCommand, before: _Version | None, after: _Version | None, as_json: bool
 ) -> None:

@@ -1,6 +1,7 @@
 """``paxos inspect`` tells values and keys apart that compare equal or print alike."""
 
 import json
+import sys
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -16,6 +17,7 @@ from paxos.cli.data import state_fields
 from paxos.cli.data.history_json import to_json
 from paxos.cli.data.shapes import shape_of
 from paxos.cli.data.state_fields import Field
+from paxos.cli.output import print_json
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config import decoded_entries
 from statemachines.edge_config.client import VerbatimKey
@@ -164,3 +166,11 @@ def test_each_key_is_found_by_the_text_that_the_table_shows(annotation, keys):
     rows = {key: position for position, key in enumerate(keys)}
     table = Field(shape_of(dict[annotation, int]), lambda: rows)
     assert [table.find(table.key_to_text(key)) for key in keys] == [[n] for n in rows.values()]
+
+
+def test_json_has_every_digit_of_a_long_integer_and_the_limit_returns(capsys):
+    limit = sys.get_int_max_str_digits()
+    print_json(to_json({"a": 10**5000, "b": {10**5000}}))
+    digits = "1" + "0" * 5000
+    assert capsys.readouterr().out == f'{{"a":{digits},"b":[{digits}]}}\n'
+    assert sys.get_int_max_str_digits() == limit

@@ -68,6 +68,11 @@ def test_script_gets_the_same_json_for_a_part_as_within_the_whole(root):
     assert customers[7] == [["eu", 7], {"name": "name 7", "password": "**********"}]
 
 
+def test_changes_in_a_backup_say_that_it_has_no_history(root):
+    result = run(f"inspect {root}/backup {STATE} --field writes --since 1")
+    assert "no command history" in result.stderr
+
+
 @pytest.mark.parametrize("source", ["archive", "data"])
 def test_changes_of_a_deleted_record_are_listed_one_by_one(root, source):
     line = f"""inspect {root}/{source} {STATE} --field customers --key '["eu",99]' --since 1"""
