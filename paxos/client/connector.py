@@ -117,6 +117,7 @@ class Connector:
         reachability: Which URLs have failed, for error messages.
         subscription: The second connection, on which a nearby follower sends results.
         nearby_url: The replica that serves this client's follower reads, if it uses them.
+        discovers_replicas: Whether the client fails over to members that it was not opened with.
         nursery: Runs the tasks that dial. The client sets it when it starts.
         wake: Requests an iteration of the client, from any thread; see ``EmbeddedNodeChannel``.
     """
@@ -146,6 +147,7 @@ class Connector:
         self.reachability = ReachabilityTracker()
         self.subscription = ResultSubscription(transport_for, poller)
         self.nearby_url: str | None = None
+        self.discovers_replicas = True
         self.nursery: trio.Nursery | None = None
         self.wake: Callable[[], None] = poller.wake
 
@@ -270,7 +272,8 @@ class Connector:
     def _update_members(self, connection: Connection, members: Mapping[NodeId, str]) -> None:
         """Update the replica URLs from the member list that the connected replica reported."""
         connection.members = self.urls.update(connection.endpoint, members)
-        self._core.update_endpoints(self.urls.learned)
+        if self.discovers_replicas:
+            self._core.update_endpoints(self.urls.learned)
         if connection.is_wide_area:
             urls = [url for url in self.urls.known if url in connection.members.values()]
             if self.nearby_url is not None:
@@ -321,7 +324,12 @@ class Connector:
         if isinstance(message, Redirect) or (
             isinstance(message, ReadAnswer) and message.status == Status.REFUSED
         ):
-            self.reachability.record_rejection(url)
+            knows_no_leader = (
+                not message.leader
+                if isinstance(message, Redirect)
+                else _is_refused_keepalive(message)
+            )
+            self.reachability.record_rejection(url, knows_no_leader=knows_no_leader)
         elif (
             self.reachability.has_errors
             and not isinstance(message, StatusAnswer | Overloaded)

@@ -12,6 +12,7 @@ import math
 import re
 from collections.abc import Collection
 
+from paxos.core.client.protocol import WATCH_TIMEOUT_TEXT
 from paxos.errors import (
     ClusterReplaced,
     ConnectionDenied,
@@ -61,7 +62,8 @@ class ReachabilityTracker:
     def __init__(self) -> None:
         self.has_errors = False
         self._errors: dict[str, str] = {}  # the last connection error, by URL
-        self._rejecting_urls: dict[str, None] = {}  # URLs that respond, but redirect or refuse
+        # The URLs that respond, but redirect or refuse, and whether each said it knows no leader.
+        self._rejecting_urls: dict[str, bool] = {}
         self._denied_since = math.inf
 
     def record_connected(self, url: str) -> None:
@@ -77,10 +79,10 @@ class ReachabilityTracker:
         if is_permanent_error(reason):
             self._denied_since = min(self._denied_since, now)
 
-    def record_rejection(self, url: str) -> None:
+    def record_rejection(self, url: str, *, knows_no_leader: bool = False) -> None:
         """Record a redirect or a refused read."""
         self.has_errors = True
-        self._rejecting_urls[url] = None
+        self._rejecting_urls[url] = knows_no_leader or self._rejecting_urls.get(url, False)
 
     def record_success(self) -> None:
         """Record any other response. The earlier problems may have ended too."""
@@ -116,6 +118,14 @@ class ReachabilityTracker:
             f" {format_url_errors(errors)})"
         )
 
+    def describe_problems(self) -> str:
+        """Say which replicas knew no leader and which did not respond, or return ""."""
+        errors, rejecting_urls = (dict(self._errors), dict(self._rejecting_urls))
+        problems = [f"{url} knew no leader" for url, said_so in rejecting_urls.items() if said_so]
+        if errors:
+            problems.append(f"not responding: {format_url_errors(errors)}")
+        return hide_url_secrets("; ".join(problems))
+
     def rejection_error(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
         reason = hide_url_secrets(reason)  # it may name the presumed leader
@@ -128,6 +138,8 @@ class ReachabilityTracker:
         if quorum_error := self.quorum_error(members):
             return NoQuorum(f"{quorum_error}; {reason.removesuffix(': no replica answered')}")
         if is_connected:
+            if reason == WATCH_TIMEOUT_TEXT and any(dict(self._rejecting_urls).values()):
+                reason += f": {self.describe_problems()}"
             return RequestRefused(reason)
         errors = format_url_errors(dict(self._errors))
         text = f"{reason} ({errors})" if errors else reason

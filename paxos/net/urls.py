@@ -71,8 +71,11 @@ def qualify_urls(dialed_url: str, member_urls: Collection[str]) -> dict[str, str
 
 def format_url_errors(reasons: Mapping[str, str]) -> str:
     """Join the connection error of each URL into one message, without repeating a URL."""
-    shown = (map(hide_url_secrets, each) for each in reasons.items())
-    return "; ".join(f"{url}: {reason.removeprefix(f'{url}: ')}" for url, reason in shown)
+    errors = []
+    for url, reason in (map(hide_url_secrets, each) for each in reasons.items()):
+        detail = reason.removeprefix(f"{url}: ").removeprefix(f"{without_scheme(url)}: ")
+        errors.append(f"{url}: {detail}")
+    return "; ".join(errors)
 
 
 @lru_cache(maxsize=1024)

@@ -88,6 +88,9 @@ if TYPE_CHECKING:
 MACHINE_NAME_LENGTH_MAX = 255
 """The maximum length of a state machine name, in characters."""
 
+READ_TIMEOUT_TEXT = "no answer before the deadline"
+WATCH_TIMEOUT_TEXT = "no event arrived before the deadline"
+COMMAND_TIMEOUT_TEXT = "it was sent, and no answer came before the deadline"
 
 _QUEUED_REASON = "too many requests were queued ahead of it"
 _SLOW_READ_REASON = (
@@ -244,6 +247,11 @@ class Client:
         waiting = (request for each in self._sessions.values() for request in each.sent.values())
         oldest_request = min(waiting, key=_get_token, default=None)
         return None if oldest_request is None else oldest_request.name, self._delay_reason
+
+    def pending_query(self, token: int) -> Query | None:
+        """Return the unfinished read or watch with this token, if there is one."""
+        entry = self._outstanding_requests.get(token)
+        return entry if isinstance(entry, Query) else None
 
     def observe_slot(self, slot: Slot) -> None:
         """Record a slot that another client has seen, so that session reads reflect it too."""
@@ -807,7 +815,7 @@ class Client:
         """Perform all work that is due. This runs after every event."""
         for token in self._deadlines.pop_expired(now):
             entry = self._outstanding_requests[token]
-            self._finish_request(entry, self._timeout_outcome(entry), out)
+            self._finish_request(entry, self._timeout_outcome(entry, now), out)
         response_deadline = self._response_deadline()
         idle_deadline = self._idle_deadline(response_deadline)
         if now >= idle_deadline and not self._stall_grace.extend(idle_deadline, now):
@@ -839,17 +847,19 @@ class Client:
             out.append(Connect(self._endpoint))
         return out
 
-    def _timeout_outcome(self, entry: Request | Query) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: Request | Query, now: float) -> Refused | Unknown:
         if isinstance(entry, Query):
             if entry.token in self._queries.watches:
+                if now - self._probed_at >= self._options.silence_timeout_s / 2:
+                    return Refused(f"{WATCH_TIMEOUT_TEXT}: its replica has stopped responding")
                 # A replica holds a watch until its event, so silence does not imply a delay.
-                return Refused("no event arrived before the deadline")
+                return Refused(WATCH_TIMEOUT_TEXT)
             reason = self._delay_reason
             if self._state is _ConnectionState.UP and entry.token in self._queries.reads:
                 reason = _SLOW_READ_REASON
-            return Refused(entry.reason or f"no answer before the deadline: {reason}")
+            return Refused(entry.reason or f"{READ_TIMEOUT_TEXT}: {reason}")
         if entry.frame or entry.maybe_applied:
-            return Unknown("it was sent, and no answer came before the deadline", entry.name)
+            return Unknown(COMMAND_TIMEOUT_TEXT, entry.name)
         reason = self._delay_reason
         if reason == _QUEUED_REASON:
             reason = f"the cluster is overloaded, and {reason}"

@@ -30,6 +30,7 @@ from paxos.core.client.events import (
 from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import RequestName
 from paxos.core.messages import (
+    KEEPALIVE,
     CancelWatch,
     ClientAnswer,
     FreshAnswer,
@@ -1021,6 +1022,22 @@ def test_expired_or_canceled_watch_is_canceled_on_the_replica() -> None:
     s.client.cancel(second)
     assert s.flush() == [Transmit(CancelWatch(second))]
     assert s.flush() == []
+
+
+def test_pending_query_is_found_until_it_ends() -> None:
+    s = client_with_session()
+    token = s.client.watch("m", b"", s.now + 1.0)
+    assert s.client.pending_query(token).message.number == token
+    s.client.cancel(token)
+    assert s.client.pending_query(token) is None
+
+
+def test_watch_that_expires_after_an_unanswered_probe_blames_the_replica() -> None:
+    s = client_with_session()
+    s.client.watch("m", b"", s.now + 4.0)
+    s.flush()
+    assert s.wake() == [Transmit(KEEPALIVE)]
+    assert "its replica has stopped responding" in s.wake()[0].outcome.reason
 
 
 def test_watch_that_expires_on_the_replica_reports_that_no_event_arrived() -> None:

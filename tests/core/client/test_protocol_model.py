@@ -39,7 +39,7 @@ class SwapsResults(Client):
 class ReportsUnknownAsRefused(Client):
     """A command that was sent and has no answer is reported as refused."""
 
-    def _timeout_outcome(self, entry: Request | Query) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: Request | Query, now: float) -> Refused | Unknown:
         return Refused("no answer")
 
 
