@@ -19,7 +19,6 @@ from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, Probe
 from paxos.formation.placement import Placement
 from paxos.formation.steps import Step, Wait
 from paxos.net.urls import address, format_url_errors
-from paxos.operations.diagnostics import NO_QUORUM_TEXT
 from transports.resolver import DNS_FAILURE_TEXT
 
 CALL_EXPIRY_S = 10.0
@@ -280,12 +279,12 @@ class Survey(ABC, Generic[View]):
             return Wait(f"cluster {record.cluster} has no leader yet")
         if any(DNS_FAILURE_TEXT in each for each in reasons.values()):
             return Wait(
-                f"cluster {record.cluster} {NO_QUORUM_TEXT} that this node can reach"
+                f"cluster {record.cluster} has no quorum that this node can reach"
                 f" ({format_url_errors(reasons)}). Check DNS on this host, and that the others run"
                 f" under these names.{self._foreign_cluster_fix()}{other_fix}"
             )
         return Wait(
-            f"cluster {record.cluster} {NO_QUORUM_TEXT}: {len(voters) - len(reasons)} of"
+            f"cluster {record.cluster} has no quorum: {len(voters) - len(reasons)} of"
             f" {len(voters)} voters are running ({format_url_errors(reasons)})."
             f"{self._foreign_cluster_fix()} To keep this cluster, start the others"
             f" on their own directories, and give every node their current URLs as peers."
