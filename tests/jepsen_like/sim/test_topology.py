@@ -71,7 +71,8 @@ def test_read_replicas_get_pinned_readers_and_no_result_subscriptions(monkeypatc
 
     monkeypatch.setattr(ClientLink, "transmit", record)
     seed, plan = next(plans_with_read_replicas())
-    plan = replace(plan, nodes=3, phase1=2, phase2=2, read_replicas=2, churn=())
+    faults = tuple(each for each in plan.faults if each != "split change")  # it adds members too
+    plan = replace(plan, nodes=3, phase1=2, phase2=2, read_replicas=2, churn=(), faults=faults)
     assert simulate(seed, plan=plan)
     assert sent["subscriber"] == {("n1", SubscribeResults)}
     for client, endpoint in (plan.all_clients - 1, "n2"), (plan.all_clients, "n3"):
