@@ -18,7 +18,9 @@ from tests.jepsen_like.sim.seeds import run_until_reached
 
 
 def plans_with_read_replicas():
-    return ((seed, plan) for seed in count() if (plan := generate_plan(seed)).read_replicas)
+    """Leave out the plans that have readers only for their membership changes."""
+    plans = ((seed, generate_plan(seed)) for seed in count())
+    return ((s, p) for s, p in plans if p.read_replicas and "split change" not in p.faults)
 
 
 def latencies_by_link(link_spread_s, routes):
@@ -71,8 +73,7 @@ def test_read_replicas_get_pinned_readers_and_no_result_subscriptions(monkeypatc
 
     monkeypatch.setattr(ClientLink, "transmit", record)
     seed, plan = next(plans_with_read_replicas())
-    faults = tuple(each for each in plan.faults if each != "split change")  # it adds members too
-    plan = replace(plan, nodes=3, phase1=2, phase2=2, read_replicas=2, churn=(), faults=faults)
+    plan = replace(plan, nodes=3, phase1=2, phase2=2, read_replicas=2, churn=())
     assert simulate(seed, plan=plan)
     assert sent["subscriber"] == {("n1", SubscribeResults)}
     for client, endpoint in (plan.all_clients - 1, "n2"), (plan.all_clients, "n3"):
