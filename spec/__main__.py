@@ -141,6 +141,9 @@ def update_translation(path: Path) -> bool:
 def main() -> None:
     started_at = time.monotonic()
     rules = [rule for path in SPECIFICATIONS for rule in rules_in(path)]
+    text = "".join(path.read_text() for path in SPECIFICATIONS)
+    if missing := sorted(name for name in THEOREMS if f"\ninvariant [{name}]" not in text):
+        sys.exit(f"no specification states the theorems {', '.join(missing)}")
     for path in SPECIFICATIONS:
         prove(path)
     if unknown := COUNTEREXAMPLES.keys() - set(rules):

@@ -31,3 +31,8 @@ def translation_of(path: Path) -> Path:
 def digest_of(path: Path) -> str:
     """Return the digest that the translation of a specification records."""
     return hashlib.sha256(path.read_bytes()).hexdigest()[:16]
+
+
+def with_checksum(source: str) -> str:
+    """Return a translation with a last line that reveals an edit by hand, even without Ivy."""
+    return f"{source}\n# checksum: {hashlib.sha256(source.encode()).hexdigest()[:16]}\n"

@@ -18,7 +18,7 @@ from ivy import ivy_init, ivy_module
 from ivy import logic as lg
 from ivy.logic_util import free_variables, used_constants
 
-from spec.rules import digest_of, rule_of
+from spec.rules import digest_of, rule_of, with_checksum
 
 Formula = Any
 TRUE, FALSE = lg.And(), lg.Or()
@@ -45,7 +45,9 @@ from jepsen_like.traces.relation import Refused, Relation
 
 def translate_for_traces(path: Path) -> str:
     """Return the module with which the simulator validates its traces."""
-    return HEADER.format(name=path.name, digest=digest_of(path)) + translate(path, False)
+    return with_checksum(
+        HEADER.format(name=path.name, digest=digest_of(path)) + translate(path, False)
+    )
 
 
 def translate(path: Path, with_proof: bool) -> str:

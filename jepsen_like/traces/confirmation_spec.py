@@ -93,3 +93,5 @@ class Specification:
             raise Refused("enter_epoch", "epochs_only_advance")
         self.record.change([(n, E, H) for (_, E, H) in self.record.select((0,), n) if (not ((E == e) and (H == h)))], [(n, E, H) for E in [e] for H in [h] if (not ((n, E, H) in self.record))])
         self.endorsed.change((), [(n, e, H) for H in model.history if (not ((n, e, H) in self.endorsed)) if model.prefix(H, h)])
+
+# checksum: f701ff28016da885

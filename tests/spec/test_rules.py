@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from spec.rules import SPECIFICATIONS, digest_of, rules_in, translation_of
+from spec.rules import SPECIFICATIONS, digest_of, rules_in, translation_of, with_checksum
 from tests.selection import ROOT
 
 RULES = [rule for path in SPECIFICATIONS for rule in rules_in(path)]
@@ -38,7 +38,9 @@ def test_proof_page_counts_the_rules_and_the_counterexamples():
 
 @pytest.mark.parametrize("path", SPECIFICATIONS, ids=lambda path: path.name)
 def test_simulator_has_the_translation_of_the_current_specification(path):
-    assert digest_of(path) in translation_of(path).read_text(), "run `make proof`"
+    text = translation_of(path).read_text()
+    assert digest_of(path) in text, "run `make proof`"
+    assert text == with_checksum(text.rpartition("\n# checksum")[0]), "edit the specification"
 
 
 @pytest.mark.parametrize(("options", "status"), [([], 1), (["--if-possible"], 0)])
