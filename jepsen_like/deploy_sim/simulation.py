@@ -367,21 +367,35 @@ class _Run:
             self._note("member replaced", parts)
             cluster.send_admin(cluster.leader, Reconfigure(1, make_configuration(parts, version=2)))
 
-    def _choose_results(self) -> bool:
-        """Keep the results of some node for which no loss is announced, while nothing restarts."""
+    def _choose_results(self, is_tied: bool = False) -> bool:
+        """Keep the results of some node for which no loss is announced, while nothing restarts.
+
+        A node may have forgotten an answer that it sent without votes, so previous code is started
+        first. No restart ends a tie between two halves, though. The operator then keeps the half
+        that has those answers.
+        """
         cluster, statuses = self._cluster, self._cluster.statuses()
-        if not any(each.refusal for each in statuses.values()) or not self._are_answers_confirmed:
+        is_confirmed = self._are_answers_confirmed
+        if not (any(each.refusal for each in statuses.values()) and (is_confirmed or is_tied)):
             return False
         for node in self._rng.sample(self._stateful, len(self._stateful)):
             is_voter = (
                 node in statuses and cluster.identity[node] in cluster.configuration(node).voters
             )
             choice = cluster.plan(node) if is_voter and cluster.leader else None
-            if choice is not None and not choice.losses:
+            if (
+                choice is not None
+                and not choice.losses
+                and (is_confirmed or self._has_answers(node))
+            ):
                 self._note("results chosen", (node, choice.kept.slot))
                 cluster.write(choice.command, POLICY_MACHINE)
                 return True
         return False
+
+    def _has_answers(self, node: NodeId) -> bool:
+        _, text = self._cluster.replicas[node].executor.query(APP, b"", "")
+        return text.startswith(self._seen)
 
     # --- recovery ---
 
@@ -394,10 +408,10 @@ class _Run:
         for node in sorted(cluster.codes.keys() - cluster.replicas.keys()):
             self._deploy(node, cluster.codes[node])
         self._require("built-in machines", lambda: self._serves(STORE))
-        for code in self._codes * 2:
+        for attempt, code in enumerate(self._codes * 2):
             if self._eventually(self._agrees, 12):
                 break
-            if not self._choose_results():
+            if not self._choose_results(is_tied=attempt >= len(self._codes)):
                 self._note("previous code started", code)
                 for node in self._stateful:
                     self._deploy(node, code)
