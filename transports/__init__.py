@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from paxos.support import simulation
 from paxos.transport import Transport, TransportError
 from transports import address
 from transports.memory import MemoryTransport
@@ -108,6 +109,9 @@ def transport_for(
         scheme = urlsplit(url).scheme
     except ValueError as error:
         raise TransportError(f"{url!r} is not a valid URL: {error}") from error
+    if (process := simulation.current()) is not None:
+        simulated: Transport = process.transport_for(url)
+        return simulated
     factory = _factories.get(scheme)
     if factory is not None:
         return factory()

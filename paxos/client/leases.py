@@ -20,6 +20,7 @@ import trio
 
 from paxos.client.undoable import CLEANUP_TIMEOUT_S
 from paxos.core.errors import PaxosError
+from paxos.support import simulation
 from paxos.support.clocks import read_elapsed_s
 from paxos.support.loop_clock import is_real_time
 from statemachines.common.client import MachineClient
@@ -226,11 +227,12 @@ async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
 
     One task checks for all, so that thousands of lock waiters do not each wake up every second.
     """
-    clock_lag_s = read_elapsed_s() - trio.current_time()
+    read_clock = simulation.select_clock(read_elapsed_s)
+    clock_lag_s = read_clock() - trio.current_time()
     while leases:
         await trio.sleep(SUSPEND_CHECK_INTERVAL_S)
         if (
-            current_clock_lag_s := read_elapsed_s() - trio.current_time()
+            current_clock_lag_s := read_clock() - trio.current_time()
         ) > clock_lag_s + SUSPEND_THRESHOLD_S:
             clock_lag_s = current_clock_lag_s
             for handle in leases:

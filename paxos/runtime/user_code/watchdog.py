@@ -19,6 +19,7 @@ from paxos.core.serving.executor import FAILED_EXECUTOR, applying_executors
 from paxos.logging.setup import NodeLog
 from paxos.runtime.user_code.running_call import RunningCall, identify_call
 from paxos.runtime.user_code.thread_inspection import read_stack
+from paxos.support import simulation
 
 POLL_INTERVAL_S = 1.0
 
@@ -98,7 +99,8 @@ class Watchdog:
         return hung is not None and hung == self._get_activity()
 
     def __enter__(self) -> Self:
-        self._thread.start()
+        if simulation.current() is None:  # on virtual time, user code takes no time
+            self._thread.start()
         return self
 
     def __exit__(
@@ -108,7 +110,8 @@ class Watchdog:
         trace: TracebackType | None,
     ) -> None:
         self._stopped.set()
-        self._thread.join()
+        if self._thread.ident is not None:
+            self._thread.join()
         if isinstance(error, MemoryError):
             self._report_memory_error(error)
         elif not isinstance(error, KeyboardInterrupt | SystemExit):  # these end the call by force
