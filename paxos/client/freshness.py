@@ -41,6 +41,11 @@ def resolve_consistency(level: LevelName, max_age: float | None) -> Freshness:
     return float(max_age)
 
 
+def make_linearizable(consistency: Freshness) -> Freshness:
+    """Return the linearizable form of a bounded read. With ``max_age``, it still reports an age."""
+    return "linearizable" if isinstance(consistency, str) else 0.0
+
+
 class _SlotAndData(NamedTuple):
     slot: Slot
     data: bytes

@@ -7,11 +7,15 @@ mistake at the same URLs, therefore never gets its requests.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 
 from paxos.client.forwarded_watches import ForwardedWatches
 from paxos.net.handshake import HandshakeInvalid, Welcome
 from paxos.net.succession import Succession, read_succession, read_upstream
+
+EDGE_MACHINE = "config"
+"""The state machine that an edge serves from its own log, which outlives a restore."""
 
 
 class ClusterIdentity:
@@ -25,12 +29,17 @@ class ClusterIdentity:
         current: What the latest handshake said about the cluster.
         is_pinned: Whether the client refuses a successor too.
         forwarded_watches: Follows the cluster behind an edge.
+        is_edge: Whether the latest handshake was with an edge.
+        tag: The cluster's short name in bookmarks. After a change to a successor, it changes only
+            once the client has forgotten its slots, because other threads compare both.
     """
 
     def __init__(self, cluster: str, on_replaced: Callable[[str, str], None]) -> None:
         self.current = Succession((cluster,))
         self.is_pinned = bool(cluster)
         self.forwarded_watches = ForwardedWatches()
+        self.is_edge = False
+        self.tag = _make_tag(cluster)
         self._on_replaced = on_replaced
 
     @property
@@ -65,6 +74,12 @@ class ClusterIdentity:
         if succession.created_at >= self.current.created_at:
             self.current = succession
         is_replaced = previous not in ("", welcome.cluster)
-        self.forwarded_watches.set_upstream(read_upstream(welcome), is_reported=is_replaced)
+        upstream = read_upstream(welcome)
+        self.forwarded_watches.set_upstream(upstream, is_reported=is_replaced)
         if is_replaced:
             self._on_replaced(previous, welcome.cluster)
+        self.is_edge, self.tag = bool(upstream), _make_tag(self.cluster)
+
+
+def _make_tag(cluster: str) -> bytes:
+    return b"%08x" % zlib.crc32(cluster.encode())

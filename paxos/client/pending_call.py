@@ -41,18 +41,19 @@ class AwaitedCall:
     Attributes:
         item: The command or query.
         task: The waiting task.
-        token: The request's token, or 0 until the request has been started.
-        outcome: The request's outcome, or None while it is pending.
+        token: The request's token. It is unset until the request has been started.
+        outcome: The request's outcome. It is unset while the request is pending.
     """
 
     __slots__ = ("_on_cancel", "item", "outcome", "task", "token")
+
+    token: int
+    outcome: Outcome
 
     def __init__(self, on_cancel: Callable[[AwaitedCall], None], item: bytes) -> None:
         self._on_cancel = on_cancel
         self.task = current_task()
         self.item = item
-        self.token = 0
-        self.outcome: Outcome | None = None
 
     def __call__(self, _: object) -> Abort:
         """Handle cancellation. This is the abort function for ``wait_task_rescheduled``."""

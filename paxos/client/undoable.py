@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 import trio
 
 from paxos.client.argument_checks import validate_payload
+from paxos.client.bookmark import note_unknown_outcome
 from paxos.client.pending_call import Callback
 from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
+from paxos.errors import OutcomeUnknown
 
 if TYPE_CHECKING:
     from statemachines.common.client import Undo
@@ -64,9 +66,13 @@ async def execute_or_undo(
     try:
         done: Done = await run_with_client(request.send)
         return done.slot, done.data
+    except OutcomeUnknown:
+        note_unknown_outcome()
+        raise
     except (Exception, GeneratorExit):
         raise  # there is nothing to undo, or this coroutine may not await
     except BaseException:
+        note_unknown_outcome()
         with suppress(PaxosError):  # the client is closed; the cancellation is raised instead
             await run_with_client(request.abandon)
         raise

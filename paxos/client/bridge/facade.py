@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from paxos.client.argument_checks import validate_payloads
+from paxos.client.bookmark import current_bookmark, note_unknown_outcome
 from paxos.client.bridge.requests import CommandTarget, QueryTarget
 from paxos.client.client import Callback, LevelName
-from paxos.client.freshness import resolve_consistency
+from paxos.client.freshness import make_linearizable, resolve_consistency
 from paxos.core.client.events import Refused
 
 if TYPE_CHECKING:
@@ -74,6 +75,9 @@ class ClientFacade(ABC):
         """Submit commands without waiting. ``callback`` gets each one's index and outcome."""
         commands = validate_payloads(machine, commands, "command")
         self._enqueue_many(CommandTarget(machine, timeout, raw_outcomes=True), commands, callback)
+        if (bookmark := current_bookmark()) is not None:
+            bookmark.add_client(self._client_thread().client)
+            note_unknown_outcome()
 
     def read_nowait(
         self,
@@ -88,6 +92,9 @@ class ClientFacade(ABC):
         """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
         queries = validate_payloads(machine, queries, "query")
         consistency = resolve_consistency(level, max_age)
+        bookmark = current_bookmark()
+        if bookmark and bookmark.is_ahead(self._client_thread().client, machine, consistency):
+            consistency = make_linearizable(consistency)
         self._enqueue_many(
             QueryTarget(machine, timeout, consistency, raw_outcomes=True), queries, callback
         )

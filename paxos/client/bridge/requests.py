@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import trio
 
+from paxos.client.bookmark import CURRENT, current_bookmark
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
 from paxos.client.pending_call import make_outcome_collector
@@ -133,18 +134,20 @@ class BatchRequest:
 class CallRequest:
     """Any other client call. It runs as a task in the client thread."""
 
-    __slots__ = ("_function", "_scope", "complete")
+    __slots__ = ("_bookmark", "_function", "_scope", "complete")
 
     target = None
 
     def __init__(self, function: RequestFunction, complete: ResultCallback) -> None:
         self._function = function
+        self._bookmark = current_bookmark()
         # Shielded, so that the thread can close the client first and the call can say why it ended.
         self._scope = trio.CancelScope(shield=True)
         self.complete = complete
 
     async def run(self, client: Client) -> None:
         """Run the call, and report its result or error."""
+        CURRENT.set(self._bookmark)  # the task has a context of its own
         with self._scope:
             try:
                 result = await self._function(client)

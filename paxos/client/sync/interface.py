@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientThread
-    from paxos.client.freshness import LevelName
+    from paxos.client.freshness import Answer, LevelName
     from paxos.client.leases import Leases
     from paxos.core.client.events import Done, Outcome
     from paxos.core.ids import Slot
@@ -31,8 +31,14 @@ class BlockingClient(Protocol):
         """Like ``submit``, but return ``(slot, result)``."""
 
     def read(
-        self, machine: str, query: bytes, *, level: LevelName = ..., timeout: float | None = None
-    ) -> tuple[Slot, bytes]:
+        self,
+        machine: str,
+        query: bytes,
+        *,
+        level: LevelName = ...,
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> Answer:
         """Query a state machine."""
 
     def query(

@@ -15,7 +15,7 @@ from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from paxos.client.bridge.requests import NO_TARGET, CallRequest, RequestFunction
-from paxos.client.client import LevelName
+from paxos.client.client import Answer, LevelName
 from paxos.client.sync.interface import BlockingClient
 from paxos.client.undoable import execute_or_undo
 from paxos.core.errors import PaxosError
@@ -52,10 +52,11 @@ class AsyncAdapter:
         query: bytes,
         *,
         level: LevelName = "linearizable",
+        max_age: float | None = None,
         timeout: float | None = None,
-    ) -> tuple[Slot, bytes]:
+    ) -> Answer:
         """Call ``Client.read``."""
-        return self._client.read(machine, query, level=level, timeout=timeout)
+        return self._client.read(machine, query, level=level, max_age=max_age, timeout=timeout)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Call ``Client.execute``."""
