@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from jepsen_like.harness.node_fixture import paxos_node as paxos_node
+
 if TYPE_CHECKING:
     from jepsen_like.harness.clustertest import ClusterTest
     from jepsen_like.harness.options import Budget
