@@ -8,7 +8,9 @@ end may report the state as lost only if the log cannot rebuild the state.
 from __future__ import annotations
 
 import hashlib
+import itertools
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -16,6 +18,7 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
+    IssuedRecord,
     PromisedRecord,
     Record,
     WatermarkRecord,
@@ -25,7 +28,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
-from paxos.storage.batch_body import drop_compacted_records
+from paxos.storage.batch_body import drop_compacted_records, retained_records
 from paxos.storage.snapshots import BLOCK_PAYLOAD_BYTES, IO_CHUNK_BYTES
 from paxos.testing.storage_cases import (
     Check,
@@ -278,6 +281,104 @@ def check_compaction_keeps_newer_records(factory: Callable[[], StorageFixture]) 
             history.rng.choice((fixture.kill, fixture.power_cut, storage.close))()
 
 
+_CALLS_BEFORE_SYNC = (
+    "snapshot compact append",
+    "snapshot append compact",
+    "snapshot append compact append",
+    "append snapshot compact",
+    "append snapshot append",
+    "snapshot compact append reserve",
+    "snapshot append compact reserve append",
+    "snapshot compact append snapshot compact",
+    "snapshot compact sync append compact",
+    "snapshot compact sync append reserve",
+    "snapshot compact append sync append",
+    "snapshot append compact sync reserve snapshot compact",
+)
+"""Orders of calls on a node, where snapshots and ``reserve`` run beside the writer of the log."""
+
+_OLD_SLOTS = 6
+
+
+def _mixed_batch(round_: int) -> list[Record]:
+    ballot, slot = Ballot(round_, 1), _OLD_SLOTS + 2 * round_
+    return [
+        IssuedRecord(ballot),
+        AcceptedRecord(ballot, slot, Value(slot, b"accepted")),
+        DecidedRecord(slot + 1, Value(slot, b"decided")),
+        WatermarkRecord(ballot, slot),
+        PromisedRecord(Ballot(round_, 2)),
+    ]
+
+
+def _promise_batch(round_: int) -> list[Record]:
+    return [PromisedRecord(Ballot(round_, 2))]
+
+
+def _covered_batch(round_: int) -> list[Record]:
+    """Return a vote that compaction drops. Its ballot is also a promise, which must stay."""
+    return [AcceptedRecord(Ballot(round_, 2), 1, Value(1, b"covered"))]
+
+
+def _run_calls(
+    storage: Storage, calls: str, make_batch: Callable[[int], list[Record]]
+) -> list[Record]:
+    """Write some slots, make the calls, and sync. Return all records."""
+    written = flatten([accepted_batch(slot) for slot in range(1, _OLD_SLOTS + 1)])
+    write(storage, [written[:]])
+    through = 0
+    for round_, call in enumerate(calls.split(), 3):
+        if call == "append":
+            written += make_batch(round_)
+            storage.append(make_batch(round_))
+        elif call == "snapshot":
+            through += 2
+            save(storage, through, 100)
+        elif call == "compact":
+            storage.compact(through)
+        else:
+            getattr(storage, call)()
+    storage.sync()
+    return written
+
+
+def check_records_synced_with_a_compaction_are_kept(factory: Callable[[], StorageFixture]) -> None:
+    """A sync keeps its records, whichever snapshots and compactions came before or after them.
+
+    A node appends and compacts in one sync, and then sends the votes in those records.
+    """
+    batch_makers = (_mixed_batch, _promise_batch, _covered_batch)
+    for calls, make_batch in itertools.product(_CALLS_BEFORE_SYNC, batch_makers):
+        for goes_on in (False, True):
+            fixture = factory()
+            storage = fixture.open()
+            storage.load()
+            written = _run_calls(storage, calls, make_batch)
+            if goes_on:  # the loss may come later, when the old records are deleted
+                storage.reserve()
+                write(storage, [accepted_batch(99)])
+                written += accepted_batch(99)
+            fixture.power_cut()
+            storage = fixture.open()
+            loaded = storage.load()
+            storage.close()
+            context = f"synced records are lost after {', '.join(calls.split())} and sync"
+            expect(loaded.damage is None, f"{context}: {loaded.damage}")
+            covered = 0 if loaded.snapshot is None else loaded.snapshot.through
+            expect(loaded.compacted_through <= covered, f"{context}: no snapshot covers them")
+            # A vote that arrives after the compaction of its slot may be kept or dropped.
+            records = retained_records(loaded.records, loaded.compacted_through)
+            expect_compacted(replace(loaded, records=records), written, context)
+
+
+def _write_and_compact(storage: Storage, batch: Sequence[Record], through: Slot) -> None:
+    storage.append(batch[:1])
+    storage.compact(through)
+    storage.append(batch[1:])
+    storage.sync()
+    storage.reserve()
+
+
 def check_compaction_frees_space(factory: Callable[[], StorageFixture]) -> None:
     """With regular compaction, disk usage stays bounded across many restarts."""
     fixture = factory()
@@ -353,7 +454,7 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
     # After each act: record count, snapshot, compaction.
     expected_states: list[tuple[int, Slot, Slot]] = []
     snapshot_slot = compaction_slot = 0
-    for _ in range(2):
+    for is_combined in (False, True):
         batch = history.batches(1)
         operations.append(partial(write, batches=batch))
         expected_states.append((len(history.written), snapshot_slot, compaction_slot))
@@ -361,7 +462,12 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
         operations.append(partial(_save, through=snapshot_slot))
         expected_states.append((len(history.written), snapshot_slot, compaction_slot))
         compaction_slot = snapshot_slot - 1
-        operations.append(partial(compact, through=compaction_slot))
+        if is_combined:
+            votes = [*accepted_batch(history.highest + 1), PromisedRecord(Ballot(10**6, 1))]
+            history.written += votes
+            operations.append(partial(_write_and_compact, batch=votes, through=compaction_slot))
+        else:
+            operations.append(partial(compact, through=compaction_slot))
         expected_states.append((len(history.written), snapshot_slot, compaction_slot))
     extra = accepted_batch(history.highest + 9)
     for number, (fixture, done) in enumerate(factory().crashes(operations)):
@@ -520,6 +626,7 @@ CHECKS: tuple[Check, ...] = (
     check_latest_two_snapshots_are_kept,
     check_unfinished_snapshot_is_discarded,
     check_compaction_keeps_newer_records,
+    check_records_synced_with_a_compaction_are_kept,
     check_compaction_frees_space,
     check_log_continues_after_snapshot_install,
     check_new_directory_can_begin_with_a_snapshot,

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from paxos.core.consensus.records import AcceptedRecord, PromisedRecord
 from paxos.storage.base import Identity, StorageFailed
 from paxos.storage.memory import MemoryStorage
+from paxos.testing.snapshot_checks import check_records_synced_with_a_compaction_are_kept
 from paxos.testing.storage_suite import (
     CHECKS,
     Check,
@@ -77,3 +79,43 @@ def test_conformance_suite_detects_broken_storage(
     monkeypatch.setattr(MemoryStorage, verb, broken)
     with pytest.raises(StorageBroken, match=text):
         check_storage(MemoryFixture)
+
+
+def is_compacting(storage: MemoryStorage) -> bool:
+    return storage._compaction_target > storage._disk.compacted_through
+
+
+def is_covered(storage: MemoryStorage, record: object) -> bool:
+    return isinstance(record, AcceptedRecord) and record.slot <= storage._compaction_target
+
+
+@pytest.mark.parametrize(
+    ("method", "is_lost"),
+    [
+        ("compact", lambda storage, record: True),
+        (
+            "compact",
+            lambda storage, record: not is_compacting(storage) and storage._compaction_target,
+        ),
+        ("compact", lambda storage, record: is_compacting(storage)),
+        ("append", lambda storage, record: is_compacting(storage)),
+        ("begin_snapshot", lambda storage, record: True),
+        ("reserve", lambda storage, record: True),
+        ("sync", lambda storage, record: is_compacting(storage)),
+        ("sync", lambda storage, record: is_compacting(storage) and type(record) is PromisedRecord),
+        ("sync", is_covered),
+    ],
+)
+def test_conformance_suite_detects_staged_records_lost_around_a_compaction(
+    monkeypatch: pytest.MonkeyPatch, method: str, is_lost: Callable[..., object]
+) -> None:
+    real = getattr(MemoryStorage, method)
+
+    def lossy(storage: MemoryStorage, *arguments: object) -> object:
+        staged = storage._staged_records
+        staged[:] = [record for record in staged if not is_lost(storage, record)]
+        return real(storage, *arguments)
+
+    monkeypatch.setattr(MemoryStorage, method, lossy)
+    with pytest.raises(StorageBroken, match="synced records are lost after"):
+        check_records_synced_with_a_compaction_are_kept(MemoryFixture)
