@@ -1,7 +1,7 @@
-"""The search for fields that had data before a migration, and have only their default after it.
+"""The search for fields that a migration leaves at their default, or with fewer items.
 
-A migration that builds a new state or record can simply forget one. It may also reset a field on
-purpose, so a finding is only a warning.
+A migration that builds a new state or record can simply forget a field, and new keys can collide.
+It may also drop data on purpose, so a finding is only a warning.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from statemachines.typed.codec.arms import (
     unfold,
     union_arms,
 )
+from statemachines.typed.collection_sizes import StateSizes
 from statemachines.typed.conversion import decode_fields, find_arm
 from statemachines.typed.generation import Store
 from statemachines.typed.values.encoding import to_bytes
@@ -42,22 +43,28 @@ def describe_unfilled_fields(
     """Return a warning for each such field of the state or of its records."""
     defaults: dict[str, str | None] = {}
     filled = set()
-    for path, default, value in _walk_state(new, items_max):
+    old_sizes, new_sizes = StateSizes(old.layout), StateSizes(new.layout)
+    for path, default, value in _walk_state(new, items_max, new_sizes):
         defaults[path] = default
         if path not in filled and _is_data(value, default):
             filled.add(path)
     empty = {path: default for path, default in defaults.items() if path not in filled}
-    fields = _walk_state(old, items_max) if empty else ()
     lost = {
         path: None
-        for path, default, value in fields
+        for path, default, value in _walk_state(old, items_max, old_sizes)
         if path in empty
         and (default != empty[path] if value is _OMITTED else _is_data(value, empty[path]))
     }
+    name = new.layout.cls.__qualname__
     return [
-        f"{new.layout.cls.__qualname__}{path} had data, and the migration to version {version}"
+        f"{name}{path} had data, and the migration to version {version}"
         " leaves it at its default. Unless that is intended, copy it, or use typed.carry_over"
         for path in lost
+    ] + [
+        f"{name}{path} loses items in the migration to version {version}: their number falls from"
+        f" {before} to {after}. Unless that is intended, look for colliding keys or a filter"
+        for path, before, after in old_sizes.find_shrunk(new_sizes)
+        if path not in lost
     ]
 
 
@@ -65,15 +72,21 @@ def _is_data(value: Any, default: str | None) -> bool:
     return value is not _OMITTED and to_bytes(value).hex() != default
 
 
-def _walk_state(store: Store, items_max: float) -> Iterator[_Field]:
+def _walk_state(store: Store, items_max: float, sizes: StateSizes) -> Iterator[_Field]:
+    """Yield the fields of the state and its records, and fill in ``sizes`` in the same pass."""
     schema = store.layout.schema()
     counts: Counter[str] = Counter()
     yield from _walk({}, schema, "")
     for record in read_records(store.snapshot(in_place=True)):
         name, _, *batch = record
+        is_list = store.layout.fields[name].kind is list
+        items = batch[0] // (1 if is_list else 2) if batch else 1  # a batch counts keys and values
+        field_sizes = sizes.record(name, items)
         if counts[name] < items_max:
-            counts[name] += batch[0] if batch else 1
-            yield from _walk(decode_fields([record], schema_content(schema)), schema, "")
+            counts[name] += items
+            values = decode_fields([record], schema_content(schema))
+            field_sizes.read(values[name])
+            yield from _walk(values, schema, "")
 
 
 def _walk(value: Any, schema: Schema, path: str) -> Iterator[_Field]:
