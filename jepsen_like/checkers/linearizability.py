@@ -18,7 +18,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from time import perf_counter
 
 from jepsen_like.checkers.containers import AppendList, GrowOnlySet, Queue
@@ -26,10 +26,11 @@ from jepsen_like.checkers.counter import Counter
 from jepsen_like.checkers.fast_paths import FAST_PATHS, FastPath, build_spans, can_use_fast_path
 from jepsen_like.checkers.memory_limit import MemoryMeter
 from jepsen_like.checkers.models import Model
-from jepsen_like.checkers.mutex import Mutex
+from jepsen_like.checkers.mutex import Mutex, TokenlessMutex, has_tokens
 from jepsen_like.checkers.operations import Operations, ParsedHistory, history_prefix
 from jepsen_like.checkers.registers import CasRegister, KeyValue, TextRegister
 from jepsen_like.checkers.search_scheduler import KeySearch, Limits
+from jepsen_like.checkers.state_machines import StateMachineModel, describe_crashes, is_broken
 from jepsen_like.checkers.transition_cache import TransitionTable
 from jepsen_like.history import Entry
 from jepsen_like.verdict import Verdict
@@ -127,12 +128,15 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
     started_at = perf_counter()
     if isinstance(model, str):
         model = MODELS[model]()
+    if type(model) is Mutex and not has_tokens(history):
+        model = TokenlessMutex()
     budget = budget or Budget()
     with _gc_disabled():
         meter = MemoryMeter(budget.memory_bytes)
         table = TransitionTable(model, meter)
         parsed = ParsedHistory(history, model, table)
         outcome = _check_keys(parsed, table, meter, Limits(started_at + budget.seconds, meter))
+    outcome = _qualify(outcome, model)
     return Result(
         verdict=outcome.verdict,
         model=model.name,
@@ -144,6 +148,22 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
         key=outcome.key,
         entry=outcome.entry,
     )
+
+
+def _qualify(outcome: _CheckOutcome, model: Model) -> _CheckOutcome:
+    """Add what the reader must know about the model to judge an outcome."""
+    if isinstance(model, TokenlessMutex) and outcome.verdict == "yes":
+        note = "the history has no fencing tokens, so only mutual exclusion was checked"
+        return replace(outcome, reason=f"{outcome.reason}; {note}")
+    if not isinstance(model, StateMachineModel) or outcome.verdict == "yes":
+        return outcome
+    crashes = describe_crashes(model)
+    if is_broken(model):
+        return _CheckOutcome("unknown", f"the model has a bug: it raised {crashes}")
+    if crashes:
+        note = f"the model raised {crashes}, which counts as a rejection but may be a bug in it"
+        return replace(outcome, reason=f"{outcome.reason}; {note}")
+    return outcome
 
 
 @contextmanager

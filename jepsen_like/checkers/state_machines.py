@@ -10,6 +10,7 @@ must not depend on the ``Stamp`` (time or slot), because a history does not reco
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -17,6 +18,7 @@ from typing import Any
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, BadOperation, Kind
 from jepsen_like.checkers.values import hashable_key
 from paxos.core.state_machine import Stamp, StateMachine
+from paxos.errors import is_crash
 
 ORIGIN = Stamp(slot=1, position=0, time=0)
 """The default stamp, with which every command is applied."""
@@ -39,7 +41,11 @@ class Verb:
 
 
 class StateMachineModel:
-    """A model backed by a state machine. Create a new one for each check."""
+    """A model backed by a state machine. Create a new one for each check.
+
+    As on a replica, any exception rejects the operation. The result of the check names those other
+    than ``CommandFailed``, because they may be bugs in the model.
+    """
 
     def __init__(
         self,
@@ -66,6 +72,7 @@ class StateMachineModel:
         self.told = frozenset(f for f, verb in verbs.items() if verb.decode is not None)
         self._verbs = verbs
         self._stamp = stamp
+        self._crashes: dict[type[Exception], str] = {}  # the first of each class
         self._machine = factory()
         self.initial: tuple[bytes, ...] = tuple(self._machine.snapshot())
         # Its current state, or None if unknown.
@@ -85,7 +92,7 @@ class StateMachineModel:
         expected = hashable_key(result)
 
         def step(state: tuple[bytes, ...]) -> Any:
-            response = self._run(request, verb.is_query, state)
+            response = self._run(f, request, verb.is_query, state)
             if response is None:
                 return IMPOSSIBLE  # the state machine rejected it
             if (
@@ -98,7 +105,9 @@ class StateMachineModel:
 
         return Action(step, Kind.READ if verb.is_query else Kind.CONDITIONAL)
 
-    def _run(self, request: bytes, is_query: bool, state: tuple[bytes, ...]) -> bytes | None:
+    def _run(
+        self, f: str, request: bytes, is_query: bool, state: tuple[bytes, ...]
+    ) -> bytes | None:
         """Run a command or query in ``state``. Return None if the state machine raises."""
         if self._current_state is not state:
             self._machine.restore(state)
@@ -109,10 +118,23 @@ class StateMachineModel:
                 self._current_state = state
                 return response
             return self._machine.apply(request, self._stamp)
-        except Exception:  # noqa: BLE001 - the interface treats any exception as a rejection
+        except Exception as error:  # noqa: BLE001 - the interface treats any exception as a rejection
+            if is_crash(error) and type(error) not in self._crashes:
+                frame = traceback.extract_tb(error.__traceback__)[-1]
+                self._crashes[type(error)] = f"{error!r} in {f} ({frame.filename}:{frame.lineno})"
             return None
 
     def _capture_state(self) -> tuple[bytes, ...]:
         """Take a snapshot and record it as the current state."""
         self._current_state = tuple(self._machine.snapshot())
         return self._current_state
+
+
+def describe_crashes(model: StateMachineModel) -> str:
+    """Describe the exceptions other than ``CommandFailed`` that a model has raised, if any."""
+    return " and ".join(model._crashes.values())
+
+
+def is_broken(model: StateMachineModel) -> bool:
+    """Return whether a model has used an undefined name, which is no way to reject a request."""
+    return any(issubclass(each, AttributeError | NameError) for each in model._crashes)

@@ -92,7 +92,7 @@ def check_command(
         set           []; add, read (a list in any order)
         counter       0; add, read
         queue         []; enqueue, dequeue (null if it is empty)
-        mutex         free; acquire (returns an increasing token), release
+        mutex         free; acquire (may return an increasing token), release
         tasks         a whole task log; see docs/consensus/histories.md
 
     Exit status: 3 if any file is invalid; otherwise 1 if any verdict is "no"; otherwise 2 if any is

@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks.checker import random_register_history
 from jepsen_like.checkers.linearizability import MODELS, Budget, check
-from jepsen_like.history import NEMESIS, Entry
+from jepsen_like.history import NEMESIS, Entry, HistoryError
 from tests.jepsen_like.checkers.history_builder import HistoryBuilder
 
 
@@ -203,6 +203,32 @@ def test_lock_token_that_does_not_increase_is_a_violation() -> None:
     hand = HistoryBuilder().done(1, "acquire", None, 5).done(1, "release", 5)
     assert verdict(hand, "mutex") == "yes"
     assert verdict(hand.done(2, "acquire", None, 5), "mutex") == "no"
+
+
+@pytest.mark.parametrize("names", [(None, None), ("n1", "n2"), (2, 1), ({"id": 1}, {"id": 2})])
+def test_lock_without_tokens_is_checked_for_exclusion(names: tuple[object, object]) -> None:
+    one, other = names
+    hand = HistoryBuilder().done(1, "acquire", one, one).done(1, "release", one, one)
+    result = check(hand.done(2, "acquire", other, other).history, "mutex")
+    assert result.verdict == "yes"
+    assert "only mutual exclusion" in result.reason
+    assert verdict(hand.invoke(2, "release", other).info(2).done(1, "acquire"), "mutex") == "yes"
+    assert verdict(hand.done(3, "acquire", other, other), "mutex") == "no"
+
+
+def test_release_of_a_free_lock_is_a_violation() -> None:
+    assert verdict(HistoryBuilder().done(1, "release"), "mutex") == "no"
+
+
+@pytest.mark.parametrize(("token", "expected"), [(6, "yes"), (5, "no"), (None, "no")])
+def test_lock_tokens_are_checked_if_releases_have_none(token: int | None, expected: str) -> None:
+    hand = HistoryBuilder().done(1, "acquire", None, 5).done(1, "release")
+    assert verdict(hand.done(2, "acquire", None, token), "mutex") == expected
+
+
+def test_release_with_a_malformed_token_is_bad_input() -> None:
+    with pytest.raises(HistoryError, match="takes the token"):
+        check(HistoryBuilder().done(1, "acquire", None, 5).done(1, "release", "5").history, "mutex")
 
 
 def test_nemesis_entries_are_ignored() -> None:

@@ -28,6 +28,8 @@ class ListMachine:
             raise CommandFailed("refused")
         if command == b"careless":
             raise ZeroDivisionError
+        if command == b"typo":
+            return self.elemnts
         self.elements.append(command)
         return b"%d" % len(self.elements)
 
@@ -96,3 +98,22 @@ def test_success_of_a_command_that_the_state_machine_rejects_is_a_violation(comm
 def test_unencodable_argument_raises_history_error() -> None:
     with pytest.raises(HistoryError, match="cannot encode"):
         check(HistoryBuilder().done(1, "increment", 7, 1).history, registers_model())
+
+
+@pytest.mark.parametrize(
+    ("command", "verdict", "exception"),
+    [("careless", "no", "ZeroDivisionError"), ("typo", "unknown", "elemnts")],
+)
+def test_exception_in_the_model_is_named_with_its_line(
+    command: str, verdict: str, exception: str
+) -> None:
+    result = check(HistoryBuilder().done(1, "append", command).history, list_model())
+    assert result.verdict == verdict
+    assert exception in result.reason
+    assert f"{__file__}:" in result.reason
+
+
+def test_command_failed_in_the_model_is_not_called_a_bug() -> None:
+    assert (
+        "bug" not in check(HistoryBuilder().done(1, "append", "bad").history, list_model()).reason
+    )

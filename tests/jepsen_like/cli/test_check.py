@@ -162,7 +162,6 @@ def test_check_reports_the_line_of_an_operation_that_the_model_lacks() -> None:
     [
         ("cas-register", "cas", "1"),
         ("counter", "add", '"1"'),
-        ("mutex", "release", "null"),
         ("kv-append", "append", "3"),
         ("queue", "enqueue", "null"),
     ],
