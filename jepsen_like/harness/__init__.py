@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from jepsen_like.harness.clustertest import ClusterTest, cluster_test
     from jepsen_like.harness.crashes import StateMachineCrashWarning
     from jepsen_like.harness.scenario import Scenario
+    from jepsen_like.harness.step_check import Migration, Timer
     from jepsen_like.harness.strategies import FAULTS, scenarios
     from jepsen_like.harness.verdicts import (
         InsufficientCoverage,
@@ -34,9 +35,11 @@ __all__ = [
     "ClusterTest",
     "ClusterTestWarning",
     "InsufficientCoverage",
+    "Migration",
     "PropertyViolated",
     "Scenario",
     "StateMachineCrashWarning",
+    "Timer",
     "cluster_test",
     "scenarios",
 ]
@@ -48,11 +51,13 @@ _MODULE_BY_EXPORT = {
     "ClusterTestWarning": "cluster_warnings",
     "FAULTS": "strategies",
     "InsufficientCoverage": "verdicts",
+    "Migration": "step_check",
     "PromiseBroken": "verdicts",
     "PropertyViolated": "verdicts",
     "ProvedNothing": "verdicts",
     "Scenario": "scenario",
     "StateMachineCrashWarning": "crashes",
+    "Timer": "step_check",
     "cluster_test": "clustertest",
     "scenarios": "strategies",
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ClusterTestWarning(UserWarning):
-    """A cluster test left a command untested, or found a query or field that an upgrade harms."""
+    """A cluster test left something untested, or found a stuck timer or a harmful upgrade."""
 
 
 _deferred: ContextVar[list[tuple[Warning, str, int]] | None] = ContextVar("deferred", default=None)
@@ -89,3 +90,21 @@ def describe_disturbed_queries(name: str, tally: Tally) -> list[str]:
             " only from its version on."
         )
     return texts
+
+
+def describe_stuck_timer(name: str, tally: Tally) -> list[str]:
+    """Return a warning text if a timer was still due after it had fired."""
+    text = (
+        f"pass_time() of {name} left due() in the past: {tally.stuck_timer}. A node reports such a"
+        " timer as failing, and fires it again before every batch of commands. Remove or reschedule"
+        " every timer whose time is at most at.time."
+    )
+    return [text] if tally.stuck_timer else []
+
+
+def describe_lost_data(tally: Tally) -> list[str]:
+    """Return the migrations' warning texts, with one of those that differ only in their counts."""
+    texts = {
+        re.sub(r"from \d+ to \d+", "", text): text for text in sorted(tally.migration_warnings)
+    }
+    return list(texts.values())

@@ -19,7 +19,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import cluster_warnings, crashes, failure_text, properties
+from jepsen_like.harness import cluster_warnings, crashes, failure_text, properties, step_check
 from jepsen_like.harness import cross_process as other_processes
 from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
@@ -47,6 +47,7 @@ from jepsen_like.harness.standalone_checks import (
     split_requests,
     to_standalone_scenario,
 )
+from jepsen_like.harness.step_check import StepCheck, StepFunction
 from jepsen_like.harness.strategies import FAULTS, scenarios
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.harness.typed_strategies import derive_strategies, legacy_command_strategy
@@ -76,6 +77,7 @@ def cluster_test(
     examples: int | None = None,
     elsewhere: bool = True,
     invariant: Holds | None = None,
+    step: StepFunction | Sequence[StepFunction] | None = None,
     describe: Describe | None = None,
     fail_on_exception: bool | None = None,
     upgrade_from: Factory | None = None,
@@ -107,6 +109,12 @@ def cluster_test(
             migration, on every node. The test fails if it raises or returns a false value other
             than None. If its parameter is annotated with the state class of a typed state machine,
             it receives the state instead.
+        step: A function of ``(before, after)``, or a list of them, that is called for every
+            command, timer and migration. It gets copies of the state machine or, by annotation, of
+            its state, and fails as ``invariant`` does. It may also have parameters named ``event``
+            (the command, a ``Timer`` or a ``Migration``), ``command``, ``result``, ``error`` and
+            ``at``. It is called only for the steps that fit its annotations, and for a failed
+            command only if it has ``error``. The test fails if it is never called.
         describe: A function that formats a command or query for failure reports. By default,
             reports show typed requests as objects, and other requests as bytes.
         fail_on_exception: Whether an exception other than ``CommandFailed`` fails the test, or only
@@ -117,8 +125,9 @@ def cluster_test(
 
     Raises:
         ValueError: ``nodes_max`` or ``clients_max`` is out of range, or a fault type is unknown.
-        TypeError: ``machine`` or ``upgrade_from`` is not callable. The test itself raises this if
-            a hand-written state machine has no ``commands``, or ``watches`` but no such method.
+        TypeError: ``machine`` or ``upgrade_from`` is not callable, or ``step`` has other
+            parameters. The test itself raises this if a hand-written state machine has no
+            ``commands``, or ``watches`` but no such method.
     """
     test = ClusterTest(
         machine,
@@ -131,6 +140,7 @@ def cluster_test(
         examples=examples,
         elsewhere=elsewhere,
         invariant=invariant,
+        step=step,
         describe=describe,
         fail_on_exception=fail_on_exception,
         upgrade_from=upgrade_from,
@@ -183,6 +193,7 @@ class ClusterTest:
         examples: int | None = None,
         elsewhere: bool = True,
         invariant: Holds | None = None,
+        step: StepFunction | Sequence[StepFunction] | None = None,
         describe: Describe | None = None,
         fail_on_exception: bool | None = None,
         upgrade_from: Factory | None = None,
@@ -213,6 +224,8 @@ class ClusterTest:
         self._example_count = examples
         self._use_subprocesses = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
+        steps = step if isinstance(step, list | tuple) else () if step is None else [step]
+        self._step_checks = tuple(map(StepCheck, steps))
         self._describe = describe
         self._fail_on_exception = fail_on_exception
 
@@ -236,7 +249,9 @@ class ClusterTest:
         if isinstance(sample, typed.Machine):
             self.name = type(sample.state).__name__  # its factory is often named "machine"
         strict = is_typed if self._fail_on_exception is None else self._fail_on_exception
-        subject = MachineUnderTest(self._machine, self._invariant, strict, self._upgrade_from)
+        subject = MachineUnderTest(
+            self._machine, self._invariant, strict, self._upgrade_from, self._step_checks
+        )
         sources = self._build_strategies(sample)
         location = self._factory_location()
         stages = self._build_stages(subject, location)
@@ -282,10 +297,16 @@ class ClusterTest:
             faults=bool(self._faults),
             upgrade=upgrade,
         )
+        checks, counts = self._step_checks, self.tally.step_counts
+        gaps += step_check.describe_unused_checks(checks, counts, upgrade=upgrade)
         if gaps:
             raise InsufficientCoverage(
                 failure_text.format_inconclusive(self.name, gaps, self.tally)
             )
+        oldest, newest = supported_versions(sample)
+        if oldest < newest:
+            for text in step_check.describe_unchecked_migration(checks, counts, upgrade=upgrade):
+                cluster_warnings.warn(text, *self.source_location)
 
     def _expected_commands(self, sample: StateMachine) -> list[str]:
         """Return the commands that should have succeeded. The user's strategy may omit some."""
@@ -297,7 +318,8 @@ class ClusterTest:
         for text in (
             *cluster_warnings.describe_untested_commands(self.name, expected_commands, self.tally),
             *cluster_warnings.describe_disturbed_queries(self.name, self.tally),
-            *sorted(self.tally.migration_warnings),
+            *cluster_warnings.describe_stuck_timer(self.name, self.tally),
+            *cluster_warnings.describe_lost_data(self.tally),
         ):
             cluster_warnings.warn(text, *self.source_location)
 
@@ -405,4 +427,7 @@ def _identity(scenario: Scenario) -> Scenario:
 
 
 def _format_search_summary(failure: SmallestFailure) -> str:
-    return f"(found in {failure.search_runs} runs, shrunk in {failure.shrink_runs} more)"
+    summary = f"(found in {failure.search_runs} runs, shrunk in {failure.shrink_runs} more)"
+    if failure.shrinking_timed_out:
+        return f"Shrinking ran out of time, so some of these steps may be irrelevant.\n{summary}"
+    return summary

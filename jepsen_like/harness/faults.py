@@ -159,7 +159,8 @@ class FaultInjector:
             self.bands.append(Band(kind, str(node.voter), started_at, self._cluster.world.now, 1))
 
     def _jump_clock(self, node: SimNode, seconds: int) -> str:
-        node.clock.wall_error_us += seconds * 1_000_000
+        error_us = node.clock.wall_error_us + seconds * 1_000_000
+        node.clock.set_wall_clock_error(error_us, self._cluster.world.now)
         self.injected_counts["clock jump"] += 1
         return f"{node.voter}'s clock jumps by {seconds} s"
 

@@ -32,8 +32,10 @@ from jepsen_like.harness.properties import (
     require,
 )
 from jepsen_like.harness.reference import ReferenceMachine
+from jepsen_like.harness.step_check import Transition, copy_of
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
+from paxos.core.serving.timers import TIMER_ADVANCE_MIN_US
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable
 from paxos.errors import is_crash
 
@@ -118,8 +120,19 @@ class InstrumentedMachine:
     def pass_time(self, at: Stamp) -> None:
         """Fire the timers that are due, and compare the state with the reference."""
         due, at = self.next_timer(), self._oracle.time.shift_stamp(at)
-        if due is not None and due <= at.time:
-            self._run(Timers(at))
+        if due is None or due > at.time:
+            return
+        if not self._run(Timers(at)).failed:
+            self._note_stuck_timer(due, at)
+
+    def _note_stuck_timer(self, fired: int, at: Stamp) -> None:
+        """Record a timer that a node would report as failing; see ``TimerScheduler.fire``."""
+        if self._oracle.stuck_timer or not self._runs_newest_version():
+            return
+        due = self.next_timer()
+        if due is not None and due <= at.time and due < fired + TIMER_ADVANCE_MIN_US:
+            state = current_formatter().state(snapshot_bytes(self._machine))
+            self._oracle.stuck_timer = f"after at.time={at.time}, due() returns {due} for {state}"
 
     def _paxos_take_effect(self) -> int:
         """Return the checksum of the latest changes, for the replica's results digest."""
@@ -128,6 +141,8 @@ class InstrumentedMachine:
 
     def _run(self, entry: LogEntry) -> Answer:
         before = snapshot_bytes(self._machine)
+        factory = self._reference_machine.factory
+        earlier = copy_of(self._machine, factory) if self._needs_step_check(entry) else None
         response = entry.run(self._machine)
         is_command = isinstance(entry, Command)
         if response.error is not None:
@@ -172,8 +187,25 @@ class InstrumentedMachine:
             and not isinstance(entry, Adoption)
         ):
             self._check_invariant(invariant, entry, after)
+        if earlier is not None:
+            step = Transition(entry, response, earlier, self._machine, factory)
+            for check in self._oracle.subject.step_checks:
+                check.run(step, self._oracle.step_counts)
         self._read_next_chunk()
         return response
+
+    def _needs_step_check(self, entry: LogEntry) -> bool:
+        """Whether the user's step checks apply to an entry, and no other node has run it yet."""
+        oracle = self._oracle
+        if (
+            not oracle.subject.step_checks
+            or self._reference_machine is not oracle.new
+            or entry.key in oracle.new.index_by_key
+        ):
+            return False
+        if isinstance(entry, Migration):  # earlier ones only set up a new, empty state machine
+            return entry.at.version > oracle.deployed_version
+        return not isinstance(entry, Adoption) and entry.at.version == oracle.newest_version
 
     def _on_error(self, entry: LogEntry, error: Exception) -> None:
         if isinstance(error, MachineIncompatible):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from statemachines import typed
@@ -42,17 +44,26 @@ class Invariant:
             state = machine.state
             if _is_state_class(self._annotation, state.__class__):
                 argument = state
-        try:
-            result = self._predicate(argument)
-        except Exception as error:  # noqa: BLE001 - any exception is a violation
-            # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
-            lines = [line.strip() for line in str(error).splitlines()]
-            message_lines = [line for line in lines if line and not line.startswith("+")]
-            text = ": ".join(
-                [f"raises {type(error).__qualname__}", *message_lines[:MESSAGE_LINES_MAX]]
-            )
-            return text + _format_hint(argument, error)
-        return "" if result is None or result else f"returns {result!r}"
+        return evaluate(partial(self._predicate, argument), [argument])
+
+
+def evaluate(check: Callable[[], object], arguments: Sequence[object]) -> str:
+    """Call a user's check of some machines or states. Return how it fails, or "" if it holds."""
+    try:
+        result = check()
+    except (Exception, *_pytest_failures()) as error:  # noqa: BLE001 - each is a violation
+        # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
+        lines = [line.strip() for line in str(error).splitlines()]
+        message_lines = [line for line in lines if line and not line.startswith("+")]
+        text = ": ".join([f"raises {type(error).__qualname__}", *message_lines[:MESSAGE_LINES_MAX]])
+        return text + "".join(_format_hint(argument, error) for argument in arguments)
+    return "" if result is None or result else f"returns {result!r}"
+
+
+def _pytest_failures() -> tuple[type[BaseException], ...]:
+    """Return what ``pytest.fail`` raises, which is not an ``Exception``."""
+    pytest = sys.modules.get("pytest")
+    return () if pytest is None else (pytest.fail.Exception,)
 
 
 def _parameter_annotation(predicate: Holds) -> object:
@@ -69,7 +80,7 @@ def _is_state_class(annotation: object, state: type) -> bool:
     return annotation is state
 
 
-def _format_hint(argument: object, error: Exception) -> str:
+def _format_hint(argument: object, error: BaseException) -> str:
     if (
         isinstance(argument, typed.Machine)
         and isinstance(error, AttributeError)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from jepsen_like.harness import properties
@@ -12,6 +13,7 @@ from jepsen_like.harness.log_entries import Command, LogEntry, Logged
 from jepsen_like.harness.machine_calls import Answer, Factory
 from jepsen_like.harness.properties import PropertyViolation, diff_snapshots, require
 from jepsen_like.harness.reference import ReferenceMachine
+from jepsen_like.harness.step_check import StepCounts
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.sim.exception_site import exception_site
 from paxos.core.ids import Slot
@@ -30,11 +32,14 @@ class Oracle:
         new: The reference for ``subject.factory``.
         old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
         newest_version: The newest version that the new code supports.
+        deployed_version: The newest version that the code which nodes start with supports.
         initial_data: In an upgrade with initial data, the factory whose data every node begins
             with. The new code replays the log from there too.
         time: The jumps of the state machine's time.
         crashes: The first unexpected exception from each place in the code.
         migration_warnings: What the rehearsals have warned about.
+        stuck_timer: The first timer that was still due after it had fired, or "".
+        step_counts: The calls of the user's step checks.
     """
 
     def __init__(self, subject: MachineUnderTest, *, upgrade: bool = False) -> None:
@@ -46,9 +51,12 @@ class Oracle:
             if has_initial_data(self.old.machine) or has_initial_data(self.new.machine):
                 self.initial_data = subject.upgrade_from
         self.newest_version = supported_versions(self.new.machine)[1]
+        self.deployed_version = supported_versions(self.old.machine)[1]
         self.time = TimeOffsetTracker()
         self.crashes: dict[str, Crash] = {}
         self.migration_warnings: set[str] = set()
+        self.stuck_timer = ""
+        self.step_counts: StepCounts = Counter()
         self._reference_machines = list(dict.fromkeys((self.new, self.old)))
 
     @property

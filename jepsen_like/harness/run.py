@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from jepsen_like.harness.crashes import Crash
 from jepsen_like.harness.log_entries import Command, Logged
 from jepsen_like.harness.scenario import Scenario
+from jepsen_like.harness.step_check import StepCounts
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import Band, Slots
 from paxos.core.state_machine import request_name
@@ -68,7 +69,9 @@ class Tally:
         rejection_examples: The first error message of each such name.
         unavailable_queries: The queries that were refused until a new version took effect.
         changed_queries: An example of each query whose answer changed without a new version.
-        migration_warnings: The texts about fields that a migration has left at their default.
+        migration_warnings: The texts about data that a migration may have lost.
+        stuck_timer: The first timer that was still due after it had fired, or "".
+        step_counts: The calls of the user's step checks.
     """
 
     runs: int = 0
@@ -91,6 +94,8 @@ class Tally:
     unavailable_queries: set[str] = field(default_factory=set)
     changed_queries: dict[str, str] = field(default_factory=dict)
     migration_warnings: set[str] = field(default_factory=set)
+    stuck_timer: str = ""
+    step_counts: StepCounts = field(default_factory=Counter)
 
     def count_commands(self, log: Iterable[Logged]) -> None:
         """Count the outcomes of the commands in a log, by name."""
@@ -122,6 +127,8 @@ class Tally:
         self.rejections.update(other.rejections)
         self.rejection_examples = other.rejection_examples | self.rejection_examples
         self.migration_warnings |= other.migration_warnings
+        self.stuck_timer = self.stuck_timer or other.stuck_timer
+        self.step_counts.update(other.step_counts)
         self.unavailable_queries |= other.unavailable_queries
         self.changed_queries = other.changed_queries | self.changed_queries
 

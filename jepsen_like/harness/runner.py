@@ -541,6 +541,8 @@ class _Runner:
         run.tally.count_commands(run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.migration_warnings = self._oracle.migration_warnings
+        run.tally.stuck_timer = self._oracle.stuck_timer
+        run.tally.step_counts = self._oracle.step_counts
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(
             self._fault_injector.bands, key=lambda fault_interval: fault_interval.start_s

@@ -58,11 +58,13 @@ class SmallestFailure(NamedTuple):
         run: The failing run.
         search_runs: The number of scenarios run up to the first failure.
         shrink_runs: The number of additional runs used for shrinking.
+        shrinking_timed_out: Whether smaller scenarios were left untried.
     """
 
     run: Run
     search_runs: int
     shrink_runs: int
+    shrinking_timed_out: bool
 
 
 @dataclass(slots=True)
@@ -78,6 +80,7 @@ class _Search:
     results: dict[Scenario, bool] = field(default_factory=dict)  # True if the scenario failed
     search_runs: int = 0
     shrink_runs: int = 0
+    shrinking_timed_out: bool = False
     started_at: float = field(default_factory=time.monotonic)
     failure_found_at: float = 0.0
 
@@ -127,6 +130,7 @@ class _Search:
             stage_scenario = stage.derive_scenario(scenario)
             if stage_scenario not in runs:
                 if time.monotonic() - self.failure_found_at > SHRINK_TIMEOUT_S:
+                    self.shrinking_timed_out = True
                     return False
                 self.shrink_runs += 1
                 run = stage.run(stage_scenario)
@@ -186,7 +190,10 @@ def search(
     found = state.best
     if found is None:
         return None, state.tally
-    return SmallestFailure(found, state.search_runs, state.shrink_runs), state.tally
+    failure = SmallestFailure(
+        found, state.search_runs, state.shrink_runs, state.shrinking_timed_out
+    )
+    return failure, state.tally
 
 
 def _apply_settings(

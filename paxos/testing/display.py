@@ -80,20 +80,20 @@ class TypedFormatter(BytesFormatter):
     def request(self, data: bytes) -> str:
         """Format a request as, for example, ``Take(count=1)``."""
         for request in self._decode_requests(data):
-            return _short_repr(request)
+            return short_repr(request)
         return super().request(data)
 
     def result(self, request: bytes, data: bytes) -> str:
         """Format the result of a request as the value that a client receives."""
         for each in self._decode_requests(request):
             with suppress(Exception):
-                return _short_repr(decode_result(each, data))
+                return short_repr(decode_result(each, data))
         return super().result(request, data)
 
     def state(self, snapshot: bytes) -> str:
         """Format a snapshot as the state dataclass."""
         for state in self._decode_states(snapshot):
-            return _short_repr(state)
+            return short_repr(state)
         return super().state(snapshot)
 
     def difference(self, snapshot: bytes, other: bytes) -> str:
@@ -104,10 +104,10 @@ class TypedFormatter(BytesFormatter):
                     "", _restore_state(machine, snapshot), _restore_state(machine, other)
                 )
                 return (
-                    f"{path.removeprefix('.')}={_short_repr(value)}" if path else _short_repr(value)
+                    f"{path.removeprefix('.')}={short_repr(value)}" if path else short_repr(value)
                 )
         for state in self._decode_states(snapshot):  # the two snapshots have different fields
-            return _short_repr(state)
+            return short_repr(state)
         return super().difference(snapshot, other)
 
     def _decode_requests(self, data: bytes) -> Iterator[object]:
@@ -165,6 +165,7 @@ def _child_values(value: Any) -> dict[str, object]:
     return {}
 
 
-def _short_repr(value: object) -> str:
+def short_repr(value: object) -> str:
+    """Return the ``repr`` of a value, truncated after ``VALUE_BYTES_MAX`` characters."""
     text = repr(value)
     return text if len(text) <= VALUE_BYTES_MAX else f"{text[:VALUE_BYTES_MAX]}..."

@@ -331,3 +331,11 @@ def test_run_with_only_rejected_commands_has_insufficient_coverage() -> None:
         "the state machine rejected all 3 commands",
         "no fault occurred while a request was in flight",
     ]
+
+
+def test_clock_that_jumps_and_is_corrected_gets_time_to_settle() -> None:
+    add = Ask(1, b"add")
+    for seed in range(78, 82):
+        steps = (add, Wait(5000), ClockJump(2, -3600), Wait(300), ClockJump(2, 3600), add)
+        run = run_scenario(Scenario(2, 1, steps, seed=seed), MachineUnderTest(planted.Counter))
+        assert run.text == ""
