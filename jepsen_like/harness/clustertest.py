@@ -224,7 +224,7 @@ class ClusterTest:
         self._example_count = examples
         self._use_subprocesses = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
-        steps = step if isinstance(step, list | tuple) else () if step is None else [step]
+        steps = step if isinstance(step, Sequence) else () if step is None else [step]
         self._step_checks = tuple(map(StepCheck, steps))
         self._describe = describe
         self._fail_on_exception = fail_on_exception

@@ -51,7 +51,7 @@ def evaluate(check: Callable[[], object], arguments: Sequence[object]) -> str:
     """Call a user's check of some machines or states. Return how it fails, or "" if it holds."""
     try:
         result = check()
-    except (Exception, *_pytest_failures()) as error:  # noqa: BLE001 - each is a violation
+    except _failure_types() as error:
         # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
         lines = [line.strip() for line in str(error).splitlines()]
         message_lines = [line for line in lines if line and not line.startswith("+")]
@@ -60,10 +60,10 @@ def evaluate(check: Callable[[], object], arguments: Sequence[object]) -> str:
     return "" if result is None or result else f"returns {result!r}"
 
 
-def _pytest_failures() -> tuple[type[BaseException], ...]:
-    """Return what ``pytest.fail`` raises, which is not an ``Exception``."""
+def _failure_types() -> tuple[type[BaseException], ...]:
+    """Return what a failing check raises. ``pytest.fail`` does not raise an ``Exception``."""
     pytest = sys.modules.get("pytest")
-    return () if pytest is None else (pytest.fail.Exception,)
+    return (Exception,) if pytest is None else (Exception, pytest.fail.Exception)
 
 
 def _parameter_annotation(predicate: Holds) -> object:
