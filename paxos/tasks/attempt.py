@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -126,6 +126,11 @@ def waiting_for(task_id: str) -> Iterator[None]:
         attempt._on_awaited(tuple(attempt._awaited))
 
 
+def observe_run(job: Job) -> AbstractContextManager[object]:
+    """Return a context for the run of a task's function. ``paxos.tracing`` replaces this."""
+    return nullcontext()
+
+
 def call_function(function: TaskFunction[..., Any], job: Job) -> Result | Awaitable[Any]:
     """Call a function. Pass what an async one returns to ``await_result``."""
     try:
@@ -139,7 +144,7 @@ def call_function(function: TaskFunction[..., Any], job: Job) -> Result | Awaita
             f"{mismatch_prefix(job.node, job.kind)}{error}; the task needs a worker with a"
             " compatible signature"
         ) from error
-    with _logging_failure(job):
+    with nullcontext() if function.is_async else observe_run(job), _logging_failure(job):
         value = function(**arguments)
     # A blocking decorator of an async function may either run it or return its coroutine.
     return value if inspect.isawaitable(value) else _encode_result(function, value)
@@ -153,7 +158,7 @@ async def await_result(
         called = call_function(function, job)
     if isinstance(called, tuple):
         return called
-    with _logging_failure(job):
+    with observe_run(job), _logging_failure(job):
         value = await called
     return _encode_result(function, value)
 
