@@ -3,7 +3,8 @@
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
-from fastapi import Body, FastAPI, HTTPException
+from fastapi import Body, FastAPI, HTTPException, Request
+from fastapi.responses import JSONResponse
 
 import paxos
 
@@ -16,11 +17,12 @@ async def lifespan(app: FastAPI):
 
 
 app = FastAPI(lifespan=lifespan)
+app.add_middleware(paxos.web.Bookmarks)  # a read with max_age includes the user's own writes
 
 
 @app.get("/settings/{key:path}")
 async def read(key: str) -> dict[str, Any]:
-    entry = await app.state.config.get(key)
+    entry = await app.state.config.get(key, max_age=1)
     if not entry.mod_revision:
         raise HTTPException(404, f"{key} does not exist")
     return {"value": entry.value, "changed": entry.mod_revision}
@@ -32,3 +34,9 @@ async def write(key: str, changed: int, value: Annotated[Any, Body()]) -> dict[s
     if not done.succeeded:
         raise HTTPException(409, f"{key} was changed by another client")
     return {"changed": done.revision}
+
+
+@app.exception_handler(paxos.PaxosError)
+@app.exception_handler(paxos.RequestInvalid)
+async def explain(request: Request, error: Exception) -> JSONResponse:
+    return JSONResponse(*paxos.web.error_response(error))

@@ -11,10 +11,13 @@ def create_app() -> Flask:
     # All threads share one client. Forked workers reconnect automatically.
     config = paxos.blocking.open_client().config
     app = Flask(__name__)
+    app.wsgi_app = paxos.web.WSGIBookmarks(app.wsgi_app)  # max_age includes the user's own writes
+    app.register_error_handler(paxos.PaxosError, paxos.web.error_response)
+    app.register_error_handler(paxos.RequestInvalid, paxos.web.error_response)
 
     @app.get("/settings/<path:key>")
     def read(key: str) -> dict[str, Any]:
-        entry = config.get(key)
+        entry = config.get(key, max_age=1)
         if not entry.mod_revision:
             abort(404, f"{key} does not exist")
         return {"value": entry.value, "changed": entry.mod_revision}

@@ -6,7 +6,8 @@ Set PAXOS_DATA, PAXOS_URL and PAXOS_PEERS, and run: uvicorn web_replica:app --po
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
-from fastapi import Body, FastAPI, HTTPException
+from fastapi import Body, FastAPI, HTTPException, Request
+from fastapi.responses import JSONResponse
 
 import paxos
 
@@ -38,3 +39,9 @@ async def read(key: str) -> Any:
 @app.put("/settings/{key:path}")
 async def write(key: str, value: Annotated[Any, Body()]) -> None:
     await app.state.config.put(key, value)
+
+
+@app.exception_handler(paxos.PaxosError)
+@app.exception_handler(paxos.RequestInvalid)
+async def explain(request: Request, error: Exception) -> JSONResponse:
+    return JSONResponse(*paxos.web.error_response(error))

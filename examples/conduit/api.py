@@ -261,17 +261,11 @@ async def delete_comment(db: Database, user_id: UserId, slug: str, comment_id: i
 @app.exception_handler(paxos.RequestInvalid)
 @app.exception_handler(TimeoutError)
 async def explain(request: Request, error: Exception) -> JSONResponse:
-    match error:
-        case conduit.NotFound():
-            status = 404
-        case conduit.Forbidden():
-            status = 403
-        case paxos.CommandCrashed() | paxos.ResultTooLarge():  # a bug in the state machine
-            status = 500
-        case paxos.ResultUnavailable():  # an earlier try succeeded, but its result was erased
-            return JSONResponse({}, 208)
-        case paxos.CommandFailed() | paxos.RequestInvalid():  # rejected: nothing changed
-            status = 422
-        case _:  # refused, or the outcome is unknown: retry with the same key
-            status = 503
-    return JSONResponse({"errors": {"body": [str(error)]}}, status)
+    body, status = paxos.web.error_response(error)
+    if isinstance(error, conduit.NotFound):
+        status = 404
+    elif isinstance(error, conduit.Forbidden):
+        status = 403
+    elif status == 409:
+        status = 422  # RealWorld's status for any other rejection
+    return JSONResponse({"errors": {"body": [body["detail"]]}}, status)

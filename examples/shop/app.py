@@ -51,13 +51,4 @@ async def ready() -> None:
 @app.exception_handler(paxos.RequestInvalid)
 @app.exception_handler(TimeoutError)
 async def explain(request: Request, error: Exception) -> JSONResponse:
-    match error:
-        case paxos.CommandCrashed() | paxos.ResultTooLarge():
-            status = 500  # a bug in the state machine
-        case paxos.ResultUnavailable():
-            status = 208  # an earlier try succeeded, but its result was erased
-        case paxos.CommandFailed() | paxos.RequestInvalid():
-            status = 409  # rejected: nothing changed
-        case _:
-            status = 503  # the command may or may not have run: retry
-    return JSONResponse(str(error), status)
+    return JSONResponse(*paxos.web.error_response(error))

@@ -6,5 +6,6 @@ Example::
 """
 
 from paxos.web.middleware import Bookmarks, WSGIBookmarks
+from paxos.web.statuses import error_response
 
-__all__ = ["Bookmarks", "WSGIBookmarks"]
+__all__ = ["Bookmarks", "WSGIBookmarks", "error_response"]

@@ -74,7 +74,7 @@ def test_shop_is_ready_with_one_dead_peer_but_not_with_two(tmp_path):
         == 0
     )
     command = [sys.executable, "-B", "-c", PROBING_PROGRAM, tmp_path / "shop/cluster.toml"]
-    assert subprocess.check_output(command, cwd=SHOP.parent, text=True).split() == ["200", "503"]
+    assert subprocess.check_output(command, cwd=SHOP.parent, text=True).split() == ["200", "504"]
 
 
 def test_scenarios_run_exactly_the_blocks_that_the_manual_marks():
