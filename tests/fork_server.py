@@ -16,7 +16,9 @@ from contextlib import suppress
 PRELOADED = (
     "paxos.cli.cluster.serve",
     "paxos.cli.cluster.edge",
+    "paxos.cluster.code_checks",
     "paxos.cluster.startup",
+    "paxos.peer_node",
     "paxos.storage.segments",
     "statemachines.edge_config.machine",
     "statemachines.task_log.machine",

@@ -21,14 +21,10 @@ from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from paxos.logging import setup as log_setup
-from paxos.replay.comparison import ReplayComparison
 from paxos.replay.history import History, read_history
 from paxos.replay.record import NodeRun, RecordedEntries, chunks_digest
-from paxos.replay.scratch import scratch_machines
-from paxos.replay.startup import requires_exact_replay
 from paxos.storage.base import StorageError
-from statemachines.edge_config.machine import EdgeConfig
-from statemachines.task_log.machine import TaskLog
+from statemachines.common.machine_kinds import find_builtin_class
 
 LIMITS_FILE_NAME = "limits.json"
 
@@ -92,7 +88,7 @@ def _limits_of(machines: Mapping[str, StateMachine]) -> LimitsByMachine:
     return {
         name: asdict(cast("Any", each)._configured_limits)
         for name, each in machines.items()
-        if type(each).__init__ in (EdgeConfig.__init__, TaskLog.__init__)
+        if (builtin := find_builtin_class(each)) and type(each).__init__ is builtin.__init__
     }
 
 
@@ -118,6 +114,11 @@ def _replay(
     history: History, run: NodeRun, machines: Mapping[str, StateMachine], limits: LimitsByMachine
 ) -> list[bytes]:
     """Return the digests of the results and states of a trial replay with ``limits``."""
+    # Imported lazily, because the limits rarely change.
+    from paxos.replay.comparison import ReplayComparison
+    from paxos.replay.scratch import scratch_machines
+    from paxos.replay.startup import requires_exact_replay
+
     # Versioned state machines take part, because a stub cannot apply their activation entries.
     others = {n: m for n, m in machines.items() if n not in limits and requires_exact_replay(m)}
     with scratch_machines(others) as trial_machines:

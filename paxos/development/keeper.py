@@ -42,8 +42,7 @@ from paxos.development.saved_state import (
     read_executor,
 )
 from paxos.logging.setup import NodeLog
-from statemachines.edge_config.machine import EdgeConfig
-from statemachines.task_log.machine import TaskLog
+from statemachines.common.machine_kinds import find_builtin_class
 
 
 class StateKeeper:
@@ -59,7 +58,7 @@ class StateKeeper:
         self._directory = directory
         self._log = log
         # The built-in ones change by themselves, for example when a worker starts.
-        self._own = {n: m for n, m in machines.items() if type(m) not in (EdgeConfig, TaskLog)}
+        self._own = {n: m for n, m in machines.items() if type(m) is not find_builtin_class(m)}
         # Their sections at the first save, or None before it.
         self._first_sections: dict[str, list[bytes]] | None = None
         self._origin = CURRENT  # where ``state`` was found

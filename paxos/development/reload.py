@@ -32,7 +32,7 @@ from paxos.core.state_machine import (
 from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
 from paxos.runtime.user_code.code_fingerprint import fingerprint_code
-from statemachines.task_log.machine import TaskLog
+from statemachines.common.machine_kinds import is_task_log
 from statemachines.typed import Machine
 from statemachines.typed.interface import (
     Mismatch,
@@ -103,7 +103,7 @@ def _load(name: str, machine: StateMachine, saved: SavedState) -> int:
     oldest, newest = supported_versions(machine)
     drops_tasks = name in saved.notes.drops_tasks
     is_new = name not in saved.sections and name not in running_machines(saved)
-    if is_new or (drops_tasks and isinstance(machine, TaskLog)):
+    if is_new or (drops_tasks and is_task_log(machine)):
         return newest if isinstance(machine, HasSchema) else oldest
     chunks, active = saved.sections.get(name, []), saved.versions.get(name)
     version, schema = (1, b"") if active is None else (active.entry.version, active.entry.schema)

@@ -9,8 +9,8 @@ from functools import partial
 
 from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
+from paxos.cluster.code_checks import check_determinism
 from paxos.cluster.machines import DEFAULT_MACHINES, MachineClaim
-from paxos.cluster.startup import check_determinism
 from paxos.codec.snapshot import encode
 from paxos.core.config import FEATURE
 from paxos.core.errors import ConfigurationInvalid

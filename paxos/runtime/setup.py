@@ -7,18 +7,20 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos.core.config import Configurations, Part
 from paxos.core.ids import NodeId
 from paxos.core.limits import Limits, Timing
 from paxos.core.state_machine import StateMachine
 from paxos.logging.flight_recorder import FlightRecorder
-from paxos.replay.recorder import RecordingConfig
 from paxos.runtime.network.connections import Member
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Identity, Storage
 from paxos.transport import Transport
+
+if TYPE_CHECKING:
+    from paxos.replay.recorder import RecordingConfig
 
 
 def read_wall_clock_us() -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+from typing import TYPE_CHECKING
 
 from paxos import codec
 from paxos.core.config import Part
@@ -15,12 +16,12 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.recursion import locate_recursion_counter
 from paxos.core.serving.results import Applied
 from paxos.logging.setup import NodeLog
-from paxos.replay.recorder import ResultsRecorder
-from paxos.replay.startup import ReplayObserver
-from paxos.replay.unfinished import log_unfinished
 from paxos.replay.vote_file import VoteFile, make_confirmation_setup
 from paxos.runtime.reporting.startup_progress import StartupProgress
 from paxos.runtime.setup import NodeSetup
+
+if TYPE_CHECKING:
+    from paxos.replay.recorder import ResultsRecorder
 
 
 def check_interpreter() -> None:
@@ -44,6 +45,11 @@ def start_replica(
     me, machines = Voter(setup.identity.node, setup.identity.incarnation), setup.machines_for(part)
     observer, recorder = None, None
     if setup.recording is not None and part is not Part.WITNESS:
+        # Imported lazily, because only the application's state machines have a replay check.
+        from paxos.replay.recorder import ResultsRecorder
+        from paxos.replay.startup import ReplayObserver
+        from paxos.replay.unfinished import log_unfinished
+
         latest = recovered.snapshot and recovered.snapshot[0]
         log_unfinished(me.node, recovered.held, setup.recording.record, latest)
         if setup.recording.observed_machines:

@@ -94,6 +94,7 @@ class EdgeConfig:
         limits: The store's limits. They take effect once every member of the cluster has them.
     """
 
+    _is_builtin_class = True  # see ``find_builtin_class``
     _has_fast_commands = True  # see ``WorkWindow.fast_machines``
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:

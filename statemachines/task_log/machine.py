@@ -67,6 +67,7 @@ class TaskLog:
 
     has_calendar_timers = True  # see ``paxos.core.serving.timers``
     is_task_log = True
+    _is_builtin_class = True  # see ``find_builtin_class``
     _has_fast_commands = True  # see ``WorkWindow.fast_machines``
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 

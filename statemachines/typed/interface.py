@@ -16,17 +16,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from paxos.core.state_machine import Placement, Stamp
 from statemachines.typed import active_schema as active_schema
-from statemachines.typed.checks.code_walk import ATTRIBUTE_LOADS as ATTRIBUTE_LOADS
-from statemachines.typed.checks.code_walk import GLOBAL_LOADS as GLOBAL_LOADS
-from statemachines.typed.checks.code_walk import OUR_PACKAGES as OUR_PACKAGES
-from statemachines.typed.checks.code_walk import CodeWalk as CodeWalk
-from statemachines.typed.checks.code_walk import closure_of as closure_of
-from statemachines.typed.checks.code_walk import codes_of as codes_of
-from statemachines.typed.checks.code_walk import instructions_of as instructions_of
-from statemachines.typed.checks.code_walk import is_standard as is_standard
-from statemachines.typed.checks.code_walk import module_of as module_of
-from statemachines.typed.checks.code_walk import package_of as package_of
-from statemachines.typed.checks.code_walk import path_of as path_of
 from statemachines.typed.checks.determinism import scan_code as scan_code
 from statemachines.typed.checks.findings import EXEMPTION_COMMENT as EXEMPTION_COMMENT
 from statemachines.typed.codec.arms import Schema as Schema
@@ -69,7 +58,6 @@ from statemachines.typed.sending import decode_rejections as decode_rejections
 from statemachines.typed.sending import describe_command as describe_command
 from statemachines.typed.sending import describe_outcome as describe_outcome
 from statemachines.typed.sending import queue_errors as queue_errors
-from statemachines.typed.store.repetition import is_trial_run as is_trial_run
 from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
 from statemachines.typed.values.access import allow_long_reads
 from statemachines.typed.values.access import fail_call as fail_call
@@ -87,8 +75,6 @@ from statemachines.typed.values.names import is_typed_dict as is_typed_dict
 from statemachines.typed.values.nesting import call_with_stack as call_with_stack
 from statemachines.typed.values.records import Decoding as Decoding
 from statemachines.typed.values.state import StateError as StateError
-from statemachines.typed.values.stopping import STOP_REQUEST as STOP_REQUEST
-from statemachines.typed.values.stopping import StopRequest as StopRequest
 from statemachines.typed.values.zones import join_zones as join_zones
 from statemachines.typed.values.zones import split_zones as split_zones
 from statemachines.typed.values.zones import without_zones as without_zones

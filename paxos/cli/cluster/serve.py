@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 import click
 import trio
 
-from paxos import peer_node, service
+from paxos import service
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
@@ -277,6 +277,8 @@ def _runner_from_peers(
     dev: bool | None,
     tuning: dict[str, str],
 ) -> NodeRunner:
+    from paxos import peer_node  # lazy: a node of a cluster file needs no formation
+
     has_data_directory = options["data"] or os.environ.get("PAXOS_DATA")
     if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data_directory):
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
+from statemachines.common.machine_kinds import is_task_log, is_typed
 from statemachines.common.quota import HasQuota
-from statemachines.task_log.machine import TaskLog
 
 if TYPE_CHECKING:
     from statemachines.common.quota import Usage
@@ -30,10 +30,8 @@ class MachineStats:
     def __init__(self, replica: Replica, machines: Mapping[str, StateMachine]) -> None:
         self._replica = replica
         self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
-        self._typed_machines: dict[str, Any] = {
-            name: each for name, each in machines.items() if hasattr(type(each), "_outbox_backlog")
-        }
-        self._task_logs = {n: m for n, m in machines.items() if isinstance(m, TaskLog)}
+        self._typed_machines: dict[str, Any] = {n: m for n, m in machines.items() if is_typed(m)}
+        self._task_logs: dict[str, Any] = {n: m for n, m in machines.items() if is_task_log(m)}
         # The applied slot at the last digest, and when it was first seen.
         self._last_progress = (0, 0.0)
 

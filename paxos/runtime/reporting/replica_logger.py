@@ -10,7 +10,7 @@ from paxos.logging.format_bytes import difference_text
 from paxos.logging.setup import NodeLog
 from paxos.runtime.network.request_stats import RequestTotals
 from paxos.runtime.user_code.command_errors import CommandErrorLogger, difference_fields
-from paxos.runtime.user_code.first_execution import ProposalTracker
+from paxos.runtime.user_code.proposal_tracker import ProposalTracker
 
 
 class ReplicaLogger:

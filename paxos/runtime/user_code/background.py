@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from paxos.core.serving.host import BackgroundJob
-from statemachines.typed.interface import STOP_REQUEST, StopRequest
+from statemachines.common.stopping import STOP_REQUEST, StopRequest
 
 SWITCH_INTERVAL_S = 0.0005
 

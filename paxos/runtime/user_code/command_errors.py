@@ -24,7 +24,7 @@ from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 from paxos.replay.descriptions import command_name, format_command
-from paxos.runtime.user_code.first_execution import is_repeated_execution
+from paxos.runtime.user_code.proposal_tracker import is_repeated_execution
 
 DISTINCT_ERRORS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""

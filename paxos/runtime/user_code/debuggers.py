@@ -8,8 +8,9 @@ from types import FunctionType
 
 from paxos.core.state_machine import StateMachine
 from paxos.replay.record import is_built_in
+from statemachines.common.code_walk import codes_of
 from statemachines.typed import Machine
-from statemachines.typed.interface import codes_of, scan_code, user_functions
+from statemachines.typed.interface import scan_code, user_functions
 
 _BREAKPOINT_NAMES = frozenset({"breakpoint", "set_trace"})
 

@@ -18,7 +18,7 @@ from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
 from paxos.replay.descriptions import command_name, format_command
 from paxos.runtime.user_code.thread_inspection import is_user_frame, name_running_code
-from statemachines.typed import Machine
+from statemachines.common.machine_kinds import is_typed
 
 _KINDS = {
     Executor.query.__code__: "query",
@@ -88,7 +88,7 @@ def name_slow_call(thread_id: int) -> tuple[str, bool]:
     if executor is None or (is_user_name and name.endswith(".apply")):
         return name, is_user_name
     machine, _, command = executor.current_command or ("", 0, None)
-    is_typed = isinstance(executor.versions.machines.get(machine), Machine)
-    if is_typed and command and (wire_name := command_name(command)):
+    is_typed_command = is_typed(executor.versions.machines.get(machine))
+    if is_typed_command and command and (wire_name := command_name(command)):
         return f"{wire_name}.apply", True
     return name, is_user_name

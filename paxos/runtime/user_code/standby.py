@@ -30,7 +30,7 @@ from paxos.runtime.user_code.background import BackgroundThreads
 from paxos.runtime.user_code.running_call import name_slow_call
 from paxos.runtime.user_code.stalls import SlowCall
 from paxos.support.clocks import monotonic
-from statemachines.typed.interface import STOP_REQUEST, StopRequest
+from statemachines.common.stopping import STOP_REQUEST, StopRequest
 
 R = TypeVar("R")
 

@@ -19,7 +19,7 @@ from logging import Logger
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from statemachines.typed.checks.code_walk import closure_of, codes_of
+from statemachines.common.code_walk import closure_of, codes_of
 from statemachines.typed.checks.set_order import parse_function
 from statemachines.typed.values.encoding import SCALARS
 from statemachines.typed.values.names import is_record

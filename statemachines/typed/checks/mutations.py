@@ -16,7 +16,7 @@ from inspect import getattr_static
 from types import FunctionType
 from typing import Any
 
-from statemachines.typed.checks.code_walk import closure_of
+from statemachines.common.code_walk import closure_of
 from statemachines.typed.values.encoding import SCALARS
 from statemachines.typed.values.identity import identity
 from statemachines.typed.values.sorted_map import SortedMap

@@ -17,7 +17,7 @@ from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from statemachines.typed.checks.code_walk import (
+from statemachines.common.code_walk import (
     ATTRIBUTE_LOADS,
     codes_of,
     instructions_of,

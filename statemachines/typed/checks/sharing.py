@@ -26,7 +26,7 @@ from typing import Any, get_args, get_origin
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from statemachines.typed.checks.code_walk import (
+from statemachines.common.code_walk import (
     ATTRIBUTE_LOADS,
     CONSTRUCTORS,
     GLOBAL_LOADS,

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from paxos.core.state_machine import Stamp
+from statemachines.common.stopping import StopPoints
 from statemachines.typed.codec.serializers import Convert
 from statemachines.typed.requests.base import Watch, get_codec
 from statemachines.typed.requests.outbox import Outbox
 from statemachines.typed.values.access import allow_long_reads, set_stop_points
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.encoding import Mismatch, to_bytes
-from statemachines.typed.values.stopping import StopPoints
 
 _CONSTANTS = {each: to_bytes(each) for each in (None, False, True)}
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextvars import ContextVar
 from functools import cache, partial
 from traceback import walk_stack
 from typing import Any
 
+from statemachines.common.trial_runs import TRIAL_NETWORK_EVENTS
 from statemachines.typed.checks.findings import is_exempt
 from statemachines.typed.store.object_store import ObjectStore
 from statemachines.typed.values.state import StateError
@@ -29,8 +29,6 @@ _NETWORK_EVENTS = (
     "smtplib.send",
 )
 _LOGGING_PACKAGES = ("logging", "loguru", "structlog")
-
-_network_events: ContextVar[list[str]] = ContextVar("network_events")
 
 
 def check_repeatable(store: ObjectStore, name: str, command: Callable[[Any], bytes]) -> None:
@@ -55,13 +53,8 @@ def check_repeatable(store: ObjectStore, name: str, command: Callable[[Any], byt
             )
 
 
-def is_trial_run() -> bool:
-    """Whether the caller is within one of the two runs of ``check_repeatable``."""
-    return _network_events.get(None) is not None
-
-
 def _run_offline(command: Callable[[Any], bytes], events: list[str], state: Any) -> bytes:
-    _network_events.set(events)  # the context ends with the call
+    TRIAL_NETWORK_EVENTS.set(events)  # the context ends with the call
     return command(state)
 
 
@@ -71,7 +64,7 @@ def _install_audit_hook() -> None:
 
 
 def _refuse_network(event: str, _: object) -> None:
-    if event not in _NETWORK_EVENTS or (events := _network_events.get(None)) is None:
+    if event not in _NETWORK_EVENTS or (events := TRIAL_NETWORK_EVENTS.get(None)) is None:
         return
     for frame, line in walk_stack(sys._getframe()):
         package = str(frame.f_globals.get("__name__")).partition(".")[0]

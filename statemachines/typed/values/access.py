@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, NoReturn
 
+from statemachines.common.stopping import StopPoints
 from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.state import StateError
-from statemachines.typed.values.stopping import StopPoints
 
 
 class Access:

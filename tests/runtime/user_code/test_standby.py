@@ -19,7 +19,7 @@ from paxos.core.serving.host import LATE_POLLS, BackgroundJob
 from paxos.runtime.user_code import standby as standby_module
 from paxos.runtime.user_code.background import SWITCH_INTERVAL_S
 from paxos.runtime.user_code.standby import Standby
-from statemachines.typed.values.stopping import STOP_REQUEST, StopPoints
+from statemachines.common.stopping import STOP_REQUEST, StopPoints
 from tests.waiting import HANG_GUARD_S, wait_until
 
 

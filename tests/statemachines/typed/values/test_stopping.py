@@ -12,14 +12,14 @@ import pytest
 from paxos import typed
 from paxos.core.errors import Interrupted
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.typed.requests.base import Encoding, encode
-from statemachines.typed.values.encoding import from_bytes
-from statemachines.typed.values.stopping import (
+from statemachines.common.stopping import (
     ITEMS_PER_CHECK_MAX,
     STOP_REQUEST,
     StopPoints,
     StopRequest,
 )
+from statemachines.typed.requests.base import Encoding, encode
+from statemachines.typed.values.encoding import from_bytes
 
 COUNT = 40
 LOCK = threading.Lock()

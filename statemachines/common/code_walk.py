@@ -2,8 +2,9 @@
 
 Three analyses subclass it, and each decides what to follow and what to record:
 
-- ``determinism`` reports known mistakes. A finding stops a node, so in doubt it is silent.
-- ``sharing`` decides whether code may run in a thread. In doubt, it may not.
+- ``typed.checks.determinism`` reports known mistakes. A finding stops a node, so in doubt it is
+  silent.
+- ``typed.checks.sharing`` decides whether code may run in a thread. In doubt, it may not.
 - ``paxos.runtime.user_code.code_fingerprint`` hashes the code. In doubt, it includes more.
 
 Test a value with ``type(value)``, because ``isinstance`` runs the code of a lazy proxy.

@@ -1,0 +1,108 @@
+"""The start-up checks of the application's state machines: determinism, and the replay."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from paxos.cluster import ClusterFile
+from paxos.cluster.machines import MachineInvalid
+from paxos.cluster.replay_check import (
+    FindingCounts,
+    read_accepted_findings,
+)
+from paxos.core.ids import NodeId
+from paxos.core.state_machine import StateMachine
+from paxos.logging import setup as log_setup
+from paxos.logging.flight_recorder import FlightRecorder
+from paxos.replay.history import read_history
+from paxos.replay.record import NodeRun, read_record
+from paxos.replay.recorder import RecordingConfig
+from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
+from paxos.replay.unfinished import log_unfinished
+from paxos.runtime.user_code.watchdog import Watchdog
+from paxos.storage.base import StorageError
+from paxos.support import simulation
+from statemachines.typed import Machine
+from statemachines.typed.interface import EXEMPTION_COMMENT, checks_determinism, index_findings
+
+
+def count_findings(machine: StateMachine) -> FindingCounts | None:
+    """Return the number of each kind of finding, or None if the scan is turned off."""
+    if not isinstance(machine, Machine):
+        return {}
+    if not checks_determinism(machine):
+        return None
+    return {key: len(texts) for key, texts in index_findings(machine).items()}
+
+
+async def check_determinism(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> None:
+    """Raise ``MachineInvalid`` if the scan has a finding that the node has not run with before."""
+    for name, machine in machines.items():
+        if isinstance(machine, Machine) and machine.nondeterminism:
+            await _check_findings(cluster, node, name, machine)
+
+
+async def _check_findings(
+    cluster: ClusterFile, node: NodeId, name: str, machine: Machine[Any]
+) -> None:
+    """Refuse new findings. Code that is deployed must keep running, so it gets a warning."""
+    has_joined = any(entry.id == node for entry in cluster.joined)
+    accepted: FindingCounts | None = None if has_joined else {}
+    if cluster.storage != "memory":
+        accepted = await simulation.run_in_thread(
+            read_accepted_findings, cluster.data_directory(node), name, has_joined
+        )
+    new = [
+        text
+        for key, texts in index_findings(machine).items()
+        if accepted is not None and len(texts) > accepted.get(key, 0)
+        for text in texts
+    ]
+    if new:
+        raise MachineInvalid(
+            f"state machine {name!r} is not deterministic, so its replicas would diverge:\n"
+            + "".join(f"  {each}\n" for each in dict.fromkeys(new))
+            + "If a line cannot affect the state or a result, end it with the comment"
+            f" `{EXEMPTION_COMMENT}`. To turn off every check, pass check_determinism=False to"
+            " typed.Machine"
+        )
+    for each in machine.nondeterminism:
+        log_setup.logger(node=node).warning(
+            "a state machine is not deterministic", code="nondeterminism", machine=name, why=each
+        )
+
+
+async def check_replay(
+    cluster: ClusterFile, node: NodeId, run: NodeRun, machines: Mapping[str, StateMachine]
+) -> RecordingConfig | None:
+    """Check the code against the recorded results, or leave that to the node's own replay."""
+    directory = cluster.data_directory(node)
+    exact_replay_machines = tuple(
+        name for name, machine in machines.items() if requires_exact_replay(machine)
+    )
+    can_observe_replay = cluster.storage == "segments" and all(
+        supports_replay_observer(machines[n]) for n in exact_replay_machines
+    )
+    if exact_replay_machines and not can_observe_replay:
+        try:
+            history = await simulation.run_in_thread(read_history, directory)
+        except (StorageError, OSError) as error:
+            # If the log itself is the cause, loading it fails next, and gives the fix.
+            log_setup.logger(node=node).warning(
+                "the replay check was skipped", code="replay_check_skipped", why=str(error)
+            )
+        else:
+            with log_setup.recording_to(FlightRecorder(directory)):
+                log = log_setup.logger(node=node)
+            log_unfinished(node, history.entries, history.record, history.latest)
+            # Not in a worker thread: a state machine is only ever used by its node's thread.
+            with Watchdog(log):
+                check_at_startup(history, run, machines)
+            return RecordingConfig(directory, run, history.record)
+    record = await simulation.run_in_thread(read_record, directory, cluster.cluster)
+    return RecordingConfig(
+        directory, run, record, exact_replay_machines if can_observe_replay and record.run else ()
+    )
