@@ -43,11 +43,10 @@ def error_response(error: BaseException) -> tuple[dict[str, str], int]:
     status = _select_status(error)
     if status not in _DETAILS:
         return {"detail": str(error)}, status
-    log = logging.getLogger("paxos")
     if status == 500:
-        log.error("responding with HTTP status 500", exc_info=error)
+        logging.getLogger("paxos").error("responding with HTTP status 500", exc_info=error)
     else:  # ``%r`` keeps a user's line breaks out of the log
-        log.warning("responding with HTTP status %d to %r", status, error)
+        logging.getLogger("paxos").warning("responding with HTTP status %d to %r", status, error)
     return {"detail": _DETAILS[status]}, status
 
 
