@@ -18,6 +18,7 @@ from jepsen_like.edge_sim.program import SHARED_KEYS, SiteWorkload, Violation
 from jepsen_like.edge_sim.world import Cluster, Edge, RunContext
 from jepsen_like.outcome import Outcome
 from jepsen_like.sim.rng import stream
+from jepsen_like.trio_scheduling import seeded_scheduling
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import staleness
 from paxos.edge.conflicts import RULES
@@ -80,12 +81,8 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
 
 @contextmanager
 def _deterministic_scheduler(seed: int) -> Iterator[None]:
-    """Seed trio's scheduler, through the hook that it has for Hypothesis, and hide suspensions."""
-    with (
-        mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
-        mock.patch("trio._core._run._r", random.Random(seed)),
-        mock.patch.object(staleness, "read_suspended_us", lambda: 0),
-    ):
+    """Seed trio's scheduler, and hide suspensions."""
+    with seeded_scheduling(seed), mock.patch.object(staleness, "read_suspended_us", lambda: 0):
         yield
 
 
