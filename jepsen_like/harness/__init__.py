@@ -1,4 +1,4 @@
-"""Property-based testing of your own state machine on simulated clusters with injected faults.
+"""Tests of your own state machine or whole application, on simulated clusters with faults.
 
 Example::
 
@@ -17,6 +17,8 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from jepsen_like.harness.apps.apptest import app_test
+    from jepsen_like.harness.apps.world import World
     from jepsen_like.harness.cluster_warnings import ClusterTestWarning
     from jepsen_like.harness.clustertest import ClusterTest, cluster_test
     from jepsen_like.harness.crashes import StateMachineCrashWarning
@@ -40,6 +42,8 @@ __all__ = [
     "Scenario",
     "StateMachineCrashWarning",
     "Timer",
+    "World",
+    "app_test",
     "cluster_test",
     "scenarios",
 ]
@@ -58,6 +62,8 @@ _MODULE_BY_EXPORT = {
     "Scenario": "scenario",
     "StateMachineCrashWarning": "crashes",
     "Timer": "step_check",
+    "World": "apps.world",
+    "app_test": "apps.apptest",
     "cluster_test": "clustertest",
     "scenarios": "strategies",
 }
@@ -70,8 +76,8 @@ def __getattr__(name: str) -> Any:
     try:
         return getattr(importlib.import_module(f"{__name__}.{module}"), name)
     except ModuleNotFoundError as error:
-        if error.name != "hypothesis":
+        if error.name not in ("httpx", "hypothesis", "time_machine"):
             raise
         raise ModuleNotFoundError(
-            f"{__name__} needs hypothesis: pip install 'multipaxos[test]'", name=error.name
+            f"{__name__} needs {error.name}: pip install 'multipaxos[test]'", name=error.name
         ) from None

@@ -25,7 +25,7 @@ from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
 from jepsen_like.harness.invariant import Holds, Invariant
 from jepsen_like.harness.machine_calls import Factory
-from jepsen_like.harness.options import Options
+from jepsen_like.harness.options import TEST_ATTRIBUTE_NAME, Options
 from jepsen_like.harness.properties import Describe
 from jepsen_like.harness.run import Run, Tally
 from jepsen_like.harness.runner import run_scenario
@@ -60,9 +60,6 @@ from paxos.testing.state_machine_suite import at_newest
 from paxos.testing.typed_requests import Request, encode_request, has_timers
 from statemachines import typed
 from statemachines.typed.interface import command_schemas
-
-TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
-"""The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
 
 
 def cluster_test(

@@ -9,6 +9,9 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
+"""The attribute of a generated test function through which the plugin sets these options."""
+
 EXAMPLES_UNLIMITED = 1_000_000
 """An effectively unlimited number of examples, used with a time budget."""
 

@@ -72,11 +72,12 @@ def pytest_configure(config: pytest.Config) -> None:
     """Reject at startup any option that would make every cluster test fail."""
     replay: str | None = config.getoption("paxos_replay")
     if replay:
+        from jepsen_like.harness.apps import plan
         from jepsen_like.harness.scenario import BadScenario, read_scenario
 
         try:
-            read_scenario(replay)
-        except BadScenario as error:
+            (plan.decode_token if replay.startswith(plan.TOKEN_PREFIX) else read_scenario)(replay)
+        except (BadScenario, ValueError) as error:
             raise pytest.UsageError(f"--paxos-replay: {error}") from error
     if config.getoption("paxos_report") is not None:
         from jepsen_like import report
@@ -147,5 +148,5 @@ def pytest_runtest_makereport(
 
 
 def _get_cluster_test(item: pytest.Item) -> ClusterTest | None:
-    # Same as clustertest.ATTRIBUTE. Importing it would load the whole harness in every test run.
+    # Same as options.TEST_ATTRIBUTE_NAME, which a test run without cluster tests need not load.
     return getattr(getattr(item, "obj", None), "paxos_cluster_test", None)

@@ -25,6 +25,13 @@ class PropertyViolated(ClusterTestFailed):
         self.run = run
 
 
+class ApplicationFailed(PropertyViolated):
+    """A run of an ``app_test`` has failed. It has no scenario, and so no attribute ``run``."""
+
+    def __init__(self, text: str) -> None:
+        ClusterTestFailed.__init__(self, text)
+
+
 class InsufficientCoverage(ClusterTestFailed):
     """No property was violated, but coverage was too low for the test to be conclusive."""
 

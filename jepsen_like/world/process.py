@@ -105,7 +105,9 @@ class Process:
         with self._scope:
             async with trio.open_nursery() as self._nursery:
                 self.spawn(main)
-                await (trio.sleep_forever() if self.loop is None else self.loop.drive())
+                if self.loop is not None:
+                    await self.loop.drive()
+                await trio.sleep_forever()
 
     def spawn(self, function: Callable[[], Awaitable[None]]) -> None:
         """Run a function in the process's event loop, in an empty context."""

@@ -67,7 +67,7 @@ class Simulation(trio.abc.Instrument):
         self._spin_jump_s = 0.0
 
     def run(self, main: Callable[[], Awaitable[None]]) -> None:
-        """Run the trio function ``main`` outside any process, until it ends or ``finish`` is called."""
+        """Run the trio function ``main`` outside any process, until it ends or the run does."""
         was_collecting = gc.isenabled()
         gc.disable()  # finalizers would run at moments that depend on earlier runs
         seams.running.process = self._outside

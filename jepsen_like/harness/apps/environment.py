@@ -1,0 +1,206 @@
+"""The standard library as an application sees it in a simulation.
+
+Clocks and randomness follow the seed, and what a seed cannot reproduce is refused. Only public
+names are replaced, and each replacement does the real thing outside a simulated process: a library
+that is imported during a run may keep a reference to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import logging
+import os
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, redirect_stdout
+from functools import partial, wraps
+from io import TextIOBase
+from typing import Any, Protocol
+from unittest import mock
+
+import time_machine
+import trio
+
+from jepsen_like.harness.apps.timeline import Timeline
+from jepsen_like.world.asyncio_loop import SOCKET_ALTERNATIVE
+from jepsen_like.world.simulation import EPOCH_S
+from paxos.support import simulation as seams
+from paxos.support.event_loops import sleep
+
+_THREAD = ("a thread", "start an async task, or call the function with asyncio.to_thread")
+_SOCKET = ("a real socket", SOCKET_ALTERNATIVE)
+_SUBPROCESS = ("a subprocess", "replace it with a fake")
+_NESTED_LOOP = ("a blocking call of async code", "make the caller async, and await that code")
+
+_REFUSED: dict[tuple[Any, str], tuple[str, str]] = {
+    (threading.Thread, "start"): _THREAD,
+    (threading.Condition, "wait"): ("a blocking wait", "await an asyncio or trio primitive"),
+    (time, "sleep"): ("time.sleep", "make the function async, and await its library's sleep"),
+    **{(socket.socket, name): _SOCKET for name in ("bind", "connect", "connect_ex", "sendto")},
+    **{(socket, name): _SOCKET for name in ("getaddrinfo", "gethostbyname")},
+    (subprocess.Popen, "__init__"): _SUBPROCESS,
+    **{(os, name): _SUBPROCESS for name in ("fork", "system")},
+    (asyncio, "run"): _NESTED_LOOP,
+    (trio, "run"): _NESTED_LOOP,
+    **{(trio.from_thread, name): _NESTED_LOOP for name in ("run", "run_sync")},
+}
+
+_CLOCKS = ("monotonic", "perf_counter")
+
+
+class _Run(Protocol):
+    """What the replacements need from the run."""
+
+    seed: int
+    now: float
+    timeline: Timeline
+
+    @property
+    def entropy(self) -> random.Random:
+        """The randomness of the running process's own code."""
+
+
+_runs: list[_Run] = []
+"""The run in progress, if any."""
+
+
+def _replace(stack: ExitStack, owner: Any, name: str, simulated: Callable[..., Any]) -> None:
+    real = getattr(owner, name)
+
+    @wraps(real)
+    def dispatch(*arguments: Any, **options: Any) -> Any:
+        function = simulated if _runs and seams.current() is not None else real
+        return function(*arguments, **options)
+
+    stack.enter_context(mock.patch.object(owner, name, dispatch))
+
+
+def _refuse(reason: tuple[str, str], *_: object, **__: object) -> None:
+    seams.refuse(*reason)
+
+
+async def _call_inline(function: Callable[..., Any], *arguments: Any, **_: object) -> Any:
+    await sleep(0)
+    return function(*arguments)
+
+
+@contextmanager
+def simulated_environment(run: _Run, *, shows_output: bool) -> Iterator[Callable[[], None]]:
+    """Replace the standard library's clocks, randomness and output. Call this inside ``trio.run``.
+
+    Args:
+        run: The run.
+        shows_output: Whether ``print`` also reaches the terminal, as a debugger needs.
+
+    Yields:
+        A function to call whenever the virtual time has advanced.
+    """
+    with ExitStack() as stack:
+        _runs.append(run)
+        stack.callback(_runs.pop)
+        for (owner, name), reason in _REFUSED.items():
+            _replace(stack, owner, name, partial(_refuse, reason))
+        _replace_randomness(stack, run.seed)
+        _replace_libraries(stack)
+        for name in _CLOCKS:
+            _replace(stack, time, name, lambda: _runs[-1].now)
+            _replace(stack, time, f"{name}_ns", lambda: round(_runs[-1].now * 1e9))
+        _capture_output(stack, run.timeline, shows_output)
+        traveler = stack.enter_context(time_machine.travel(EPOCH_S, tick=False))
+        yield lambda: traveler.move_to(EPOCH_S + run.now)
+
+
+def _replace_randomness(stack: ExitStack, seed: int) -> None:
+    stack.callback(random.setstate, random.getstate())
+    random.seed(seed)
+    real_seed = random.Random.seed
+
+    def seed_generator(generator: random.Random, a: Any = None, version: int = 2) -> None:
+        real_seed(generator, _runs[-1].entropy.getrandbits(128) if a is None else a, version)
+
+    _replace(stack, random.Random, "seed", seed_generator)
+    _replace(stack, os, "urandom", lambda count: _runs[-1].entropy.randbytes(count))
+    _replace(stack, random.SystemRandom, "random", lambda _: _runs[-1].entropy.random())
+    _replace(stack, random.SystemRandom, "randbytes", lambda _, n: _runs[-1].entropy.randbytes(n))
+    _replace(
+        stack, random.SystemRandom, "getrandbits", lambda _, k: _runs[-1].entropy.getrandbits(k)
+    )
+
+
+def _replace_libraries(stack: ExitStack) -> None:
+    _replace(stack, trio.to_thread, "run_sync", _call_inline)
+    if importlib.util.find_spec("anyio"):  # it runs the ``def`` routes of Starlette and FastAPI
+        import anyio.from_thread
+        import anyio.to_thread
+
+        _replace(stack, anyio.to_thread, "run_sync", _call_inline)
+        for name in ("run", "run_sync"):
+            _replace(stack, anyio.from_thread, name, partial(_refuse, _NESTED_LOOP))
+    if importlib.util.find_spec("prometheus_client"):
+        import prometheus_client
+
+        # Its one registry would refuse the metrics of a module's second copy as duplicates.
+        _replace(stack, prometheus_client.REGISTRY, "register", lambda _: None)
+
+
+def _capture_output(stack: ExitStack, timeline: Timeline, shows_output: bool) -> None:
+    """Send output and logs to the timeline. Those of hundreds of runs would bury the report."""
+    output: Any = _TimelineOutput(timeline, sys.stdout if shows_output else None)
+    stack.enter_context(redirect_stdout(output))
+    root = logging.getLogger()
+    stack.enter_context(mock.patch.object(root, "handlers", [_TimelineHandler(timeline)]))
+    stack.callback(root.setLevel, root.level)
+    # Each copy of a module would add its handlers again, for good.
+    real_add = logging.Logger.addHandler
+
+    def add_handler(logger: logging.Logger, handler: logging.Handler) -> None:
+        if isinstance(handler, logging.NullHandler):  # a library's, which must outlast the run
+            real_add(logger, handler)
+        elif type(handler) is not logging.StreamHandler:
+            real_add(logger, handler)
+            stack.callback(logger.removeHandler, handler)
+
+    _replace(stack, logging.Logger, "addHandler", add_handler)
+
+
+class _TimelineOutput(TextIOBase):
+    def __init__(self, timeline: Timeline, terminal: Any) -> None:
+        self._timeline, self._terminal = timeline, terminal
+        self._partial_line = ""
+
+    def write(self, text: str, /) -> int:
+        if self._terminal is not None:
+            self._terminal.write(text)
+        *lines, self._partial_line = (self._partial_line + text).split("\n")
+        for line in filter(None, lines):
+            self._timeline.add(_running_name(), f"prints: {line}")
+        return len(text)
+
+    def flush(self) -> None:
+        if self._terminal is not None:
+            self._terminal.flush()
+
+
+class _TimelineHandler(logging.Handler):
+    def __init__(self, timeline: Timeline) -> None:
+        super().__init__()
+        self._timeline = timeline
+
+    def emit(self, record: logging.LogRecord) -> None:
+        # The timeline already has the faults that nodes report, and the requests that httpx does.
+        if record.name in ("paxos", "httpx") and record.levelno < logging.ERROR:
+            return
+        error = record.exc_info[1] if record.exc_info else None
+        text = record.getMessage() + ("" if error is None else f": {error!r}")
+        self._timeline.add(_running_name(), f"logs: {text}")
+
+
+def _running_name() -> str:
+    process = seams.current()
+    return "thread" if process is None else process.name

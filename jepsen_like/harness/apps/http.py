@@ -1,0 +1,283 @@
+"""HTTP between simulated processes: an ASGI server, and a load balancer as httpx's transport.
+
+Each request has its own connection, which carries ASGI messages instead of bytes. As behind a real
+load balancer, a lost instance shows as a status: 502 if it dies or is cut off during the request,
+503 if no instance is up, and 504 after ``GATEWAY_TIMEOUT_S``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+from unittest import mock
+from urllib.parse import unquote
+
+import httpx
+
+from jepsen_like.harness.apps.timeline import Event, Timeline
+from jepsen_like.sim.rng import stream
+from jepsen_like.world.network import Channel, Listener
+from jepsen_like.world.process import Process
+from jepsen_like.world.simulation import Simulation
+from jepsen_like.world.timers import Signal
+from paxos.core.errors import PaxosError
+from paxos.support import simulation as seams
+from paxos.transport import ChannelClosed
+
+Message = dict[str, Any]
+App = Callable[
+    [Message, Callable[[], Awaitable[Message]], Callable[[Message], Awaitable[None]]],
+    Awaitable[None],
+]
+
+GATEWAY_TIMEOUT_S = 60.0
+
+_RESPONSE_ERRORS = (PaxosError, TimeoutError, httpx.HTTPError)
+"""What faults can cause. A route that raises one answers 500, and any other fails the test."""
+
+
+class _Connection:
+    """One end of a request's connection, for a task of either event loop."""
+
+    def __init__(self, simulation: Simulation, channel: Channel) -> None:
+        self.channel = channel
+        self._simulation = simulation
+        self._messages: deque[Message] = deque()
+        self._changed = Signal()
+        channel.on_ready = self._wake
+
+    def _wake(self) -> None:
+        changed, self._changed = self._changed, Signal()
+        changed.set()
+
+    def send(self, message: Message) -> None:
+        if not self.channel.closed:  # as in a real server, the handler continues anyway
+            self.channel.send_nowait([message])
+
+    async def receive(self, timeout_s: float = math.inf) -> Message:
+        """Return the next message, or raise ``ChannelClosed`` or ``TimeoutError``."""
+        expired = Signal()
+        if timeout_s < math.inf:
+            for callback in (expired.set, self._wake):
+                self._simulation.timers.call_later(timeout_s, callback)
+        while not self._messages:
+            self._messages += self.channel.receive_nowait()
+            if not self._messages:
+                if expired.is_set:
+                    raise TimeoutError
+                await self._changed.wait()
+        return self._messages.popleft()
+
+
+class Server:
+    """Runs an ASGI application in one process."""
+
+    def __init__(
+        self, simulation: Simulation, timeline: Timeline, process: Process, app: App
+    ) -> None:
+        self._simulation, self._timeline = simulation, timeline
+        self._process, self._app = process, app
+        self._state: Message = {}
+
+    async def run(self) -> None:
+        """Run the lifespan, and serve until the process is killed."""
+        events: list[Message] = [{"type": "lifespan.startup"}]
+
+        async def receive() -> Message:
+            if not events:
+                await Signal().wait()
+            return events.pop()
+
+        async def send(message: Message) -> None:
+            if message["type"] == "lifespan.startup.complete":
+                self._listen()
+            elif message["type"] == "lifespan.startup.failed":
+                failures.append(message.get("message", ""))
+
+        failures: list[str] = []
+        scope = {"type": "lifespan", "asgi": {"version": "3.0"}, "state": self._state}
+        try:
+            await self._app(scope, receive, send)
+        except Exception:
+            if not events:
+                raise  # otherwise the application does not support lifespans
+        if failures:
+            raise RuntimeError(f"the application failed to start: {failures[0]}")
+        self._listen()
+        await Signal().wait()
+
+    def _listen(self) -> None:
+        def accept(channel: Channel) -> None:
+            self._process.spawn(partial(self._handle, _Connection(self._simulation, channel)))
+
+        address = _address(self._process.name)
+        self._simulation.network.listeners[address] = Listener(self._process.endpoint, accept)
+
+    async def _handle(self, connection: _Connection) -> None:
+        try:
+            scope = await connection.receive()
+        except ChannelClosed:
+            return
+        requests = [{"type": "http.request", "body": scope.pop("body"), "more_body": False}]
+        has_started = False
+
+        async def receive() -> Message:
+            if requests:
+                return requests.pop()
+            with suppress(ChannelClosed):
+                await connection.receive()
+            return {"type": "http.disconnect"}
+
+        async def send(message: Message) -> None:
+            nonlocal has_started
+            has_started = True
+            connection.send(message)
+
+        try:
+            await self._app(scope | {"state": dict(self._state)}, receive, send)
+        except* _RESPONSE_ERRORS as errors:
+            self._timeline.add(self._process.name, f"raises {errors.exceptions[0]!r}")
+        if not has_started:
+            connection.send({"type": "http.response.start", "status": 500})
+            connection.send({"type": "http.response.body", "body": b"Internal Server Error"})
+        connection.channel.close()
+
+
+def _address(host: str) -> str:
+    return f"http://{host}"
+
+
+class LoadBalancer(httpx.AsyncBaseTransport):
+    """Sends each request to a random running instance of the service that its host names.
+
+    Args:
+        simulation: The run.
+        timeline: Records the requests.
+        on_request: Called with the sender and the receiver of each request.
+
+    Attributes:
+        services: The instances of each service. An instance's own name is a service too.
+        statuses: How often each status was returned.
+    """
+
+    def __init__(
+        self, simulation: Simulation, timeline: Timeline, on_request: Callable[[str, str], None]
+    ) -> None:
+        self.services: dict[str, Sequence[str]] = {}
+        self.statuses: Counter[int] = Counter()
+        self._simulation, self._timeline, self._on_request = simulation, timeline, on_request
+        self._rng = stream(simulation.seed, "load balancer")
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """Take the requests of every ``httpx.AsyncClient`` during the block."""
+        real = httpx.AsyncHTTPTransport.handle_async_request
+
+        async def handle(transport: Any, request: httpx.Request) -> httpx.Response:
+            if seams.current() is None:
+                return await real(transport, request)
+            return await self.handle_async_request(request)
+
+        with mock.patch.object(httpx.AsyncHTTPTransport, "handle_async_request", handle):
+            yield
+
+    def is_up(self, instance: str) -> bool:
+        """Return whether an instance has finished its startup, and is alive."""
+        listener = self._simulation.network.listeners.get(_address(instance))
+        return listener is not None and not listener.endpoint.is_closed
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        """Send a request, and return once the response has begun."""
+        process, network = self._simulation.current, self._simulation.network
+        if (instances := self.services.get(request.url.host)) is None:
+            raise process.refuse(
+                f"the real host {request.url.host}",
+                f"run a fake with world.serve(fake, name={request.url.host!r})",
+            )
+        scope = _make_scope(request, process.name, await request.aread())
+        instance = self._rng.choice([each for each in instances if self.is_up(each)] or instances)
+        target = request.url.raw_path.decode()
+        event = self._timeline.add_request(process.name, f"{request.method} {instance}{target}")
+        if (channel := network.open(process.endpoint, _address(instance))) is None:
+            await network.timers.sleep(network.draw_latency_s(process.name, instance))
+            return self._fail(event, 503, "no instance is reachable")
+        connection = _Connection(self._simulation, channel)
+        connection.send(scope)
+        self._on_request(process.name, instance)
+        timeout_s = request.extensions.get("timeout", {}).get("read") or math.inf
+        try:
+            start = await connection.receive(min(timeout_s, GATEWAY_TIMEOUT_S))
+        except ChannelClosed:
+            return self._fail(event, 502, "the connection to the instance was lost")
+        except BaseException as error:
+            channel.close()
+            if not isinstance(error, TimeoutError):
+                raise
+            if timeout_s > GATEWAY_TIMEOUT_S:
+                return self._fail(event, 504, "the instance did not respond")
+            self._timeline.complete(event, "the client timed out")
+            raise httpx.ReadTimeout("timed out", request=request) from None
+        self.statuses[start["status"]] += 1
+        self._timeline.complete(event, str(start["status"]))
+        body = _Body(connection, request, timeout_s)
+        headers = [(name, value) for name, value in start.get("headers", ())]
+        if not any(name.lower() == b"content-length" for name, _ in headers):
+            return httpx.Response(start["status"], headers=headers, stream=body)
+        try:  # the balancer buffers a body of known length, so that no client gets half of one
+            content = b"".join([chunk async for chunk in body])
+        except httpx.ReadError:
+            return self._fail(event, 502, "the connection to the instance was lost")
+        finally:
+            channel.close()
+        return httpx.Response(start["status"], headers=headers, stream=httpx.ByteStream(content))
+
+    def _fail(self, event: Event, status: int, reason: str) -> httpx.Response:
+        self.statuses[status] += 1
+        self._timeline.complete(event, f"{status}, {reason}")
+        return httpx.Response(status, json={"detail": reason})
+
+
+class _Body(httpx.AsyncByteStream):
+    """The body of a response, as it arrives."""
+
+    def __init__(self, connection: _Connection, request: httpx.Request, timeout_s: float) -> None:
+        self._connection, self._request, self._timeout_s = connection, request, timeout_s
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        has_more = True
+        while has_more:
+            try:
+                message = await self._connection.receive(self._timeout_s)
+            except ChannelClosed:
+                raise httpx.ReadError("the connection was lost", request=self._request) from None
+            except TimeoutError:
+                raise httpx.ReadTimeout("timed out", request=self._request) from None
+            has_more = message.get("more_body", False)
+            yield bytes(message.get("body", b""))
+
+    async def aclose(self) -> None:
+        self._connection.channel.close()
+
+
+def _make_scope(request: httpx.Request, sender: str, body: bytes) -> Message:
+    url = request.url
+    raw_path = url.raw_path.partition(b"?")[0]
+    return {
+        "type": "http",
+        "asgi": {"version": "3.0", "spec_version": "2.3"},
+        "http_version": "1.1",
+        "method": request.method,
+        "scheme": url.scheme,
+        "path": unquote(raw_path.decode()),
+        "raw_path": raw_path,
+        "query_string": url.query,
+        "root_path": "",
+        "headers": [(name.lower(), value) for name, value in request.headers.raw],
+        "client": (sender, 0),
+        "server": (url.host, url.port or 80),
+        "body": body,
+    }

@@ -1,0 +1,124 @@
+"""The plan of one run: a seed and its faults, and their replay token.
+
+A test may take a second or an hour, so a fault is tied to a request, not to a time. Most faults
+thereby strike while a request is in flight, where the bugs are.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from jepsen_like.sim.rng import stream
+
+FAULTS = ("delay", "disconnect", "partition", "kill", "power cut")
+
+TOKEN_PREFIX = "a1-"  # noqa: S105 - not a secret
+
+DURATIONS_S = (0.3, 1, 3, 6, 12, 12, 20)
+"""They straddle the election timeout, a client's timeout and a worker's lease."""
+
+_FAULTS_PER_RUN = (2, 3, 3, 4, 5)
+_WEIGHTS = {"delay": 4, "partition": 2}  # these have more variants that matter
+_TOKEN_BYTES_MAX = 64 * 1024
+_DIRECTIONS = ("from", "to", "to and from")
+
+
+class Fault(NamedTuple):
+    """One fault.
+
+    Attributes:
+        request: It is triggered by the request with this number, counted in ``World.faults``.
+        after_s: It begins this long after that request was sent.
+        kind: One of ``FAULTS``.
+        target: The request's "sender" or "receiver", all "nodes", or a number that picks a process.
+        direction: Which messages of the target a delay holds up.
+        seconds: How long it lasts.
+    """
+
+    request: int
+    after_s: float
+    kind: str
+    target: str | int
+    direction: str
+    seconds: float
+
+
+class Plan(NamedTuple):
+    """Everything that decides how a run goes, besides the code."""
+
+    seed: int
+    faults: tuple[Fault, ...] = ()
+
+
+def draw_plan(seed: int, kinds: Sequence[str], request_count: int) -> Plan:
+    """Return a plan for a test that makes about ``request_count`` requests without faults."""
+    if not kinds or not request_count:
+        return Plan(seed)
+    rng, faults = stream(seed, "faults"), []
+    weights = [_WEIGHTS.get(kind, 1) for kind in kinds]
+    for _ in range(rng.choice(_FAULTS_PER_RUN)):
+        (kind,) = rng.choices(kinds, weights)
+        targets: list[str | int] = ["sender", "sender", "receiver", rng.randrange(720)]
+        if kind == "power cut":
+            targets += ["nodes", "nodes"]
+        elif kind == "partition":  # a follower that is cut off serves stale reads
+            targets = ["receiver", *[rng.randrange(720)] * 3]
+        after_s = round(rng.random() * rng.choice((0, 0, 0.05, 1)), 3)
+        faults.append(
+            Fault(
+                rng.randrange(request_count),
+                after_s,
+                kind,
+                rng.choice(targets),
+                rng.choice(_DIRECTIONS),
+                rng.choice(DURATIONS_S),
+            )
+        )
+    return Plan(seed, tuple(sorted(faults, key=lambda fault: fault[:2])))
+
+
+def encode_token(plan: Plan, digest: str) -> str:
+    """Return a replay token that needs no shell quoting. ``digest`` is that of the run."""
+    text = json.dumps([plan.seed, digest, *plan.faults], separators=(",", ":"))
+    data = zlib.compress(text.encode(), 9, -zlib.MAX_WBITS)
+    return TOKEN_PREFIX + base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def decode_token(token: str) -> tuple[Plan, str]:
+    """Return the plan and the digest of a replay token.
+
+    Raises:
+        ValueError: It is not the token of an application test.
+    """
+    body = token.strip().removeprefix(TOKEN_PREFIX)
+    if body == token.strip():
+        raise ValueError(
+            f"the replay token of an application test starts with {TOKEN_PREFIX}: copy the whole"
+            " command from the failure report, including the name of its test"
+        )
+    try:
+        data = base64.b64decode(body + "=" * (-len(body) % 4), altchars=b"-_", validate=True)
+        text = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, _TOKEN_BYTES_MAX)
+        seed, digest, *faults = json.loads(text)
+        return Plan(int(seed), tuple(map(_decode_fault, faults))), str(digest)
+    except (zlib.error, ValueError, TypeError, RecursionError) as error:
+        raise ValueError(f"the token is truncated or mistyped: {error}") from error
+
+
+def _decode_fault(fields: Any) -> Fault:
+    fault = Fault(*fields)
+    match fields:
+        case [
+            int(),
+            0 | float(),
+            str(kind),
+            "sender" | "receiver" | "nodes" | int(),
+            str(direction),
+            int() | float(),
+        ] if kind in FAULTS and direction in _DIRECTIONS:
+            return fault
+    raise ValueError(f"{fields!r} is not a fault")

@@ -1,0 +1,159 @@
+"""The commands and reads of all clients, as seen on the simulated network."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+
+from jepsen_like.harness.apps.timeline import Event, Timeline
+from paxos import codec
+from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.core.messages import KEEPALIVE, Read, ReadAnswer, Results, Status, Submit
+from paxos.testing.display import BytesFormatter, make_formatter
+from statemachines.edge_config import format as config
+from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand
+
+if TYPE_CHECKING:
+    from jepsen_like.harness.run import Tally
+    from jepsen_like.world.network import Channel
+
+
+_CONFIG_OPERATIONS = {
+    config.PUT: "put",
+    config.DELETE: "delete",
+    config.COMPARE_AND_SET: "compare and set",
+    config.TRANSACTION: "transaction",
+    config.GET: "get",
+    config.RANGE: "list",
+    config.ADD: "add",
+    config.GRANT: "grant a lease",
+    config.RENEW: "renew lease",
+    config.REVOKE: "revoke lease",
+    config.QUEUE_POSITION: "wait for a turn",
+}
+
+
+class _ConfigFormatter(BytesFormatter):
+    """Shows the operation of a request to the configuration store, with its keys and values."""
+
+    def request(self, data: bytes) -> str:
+        try:
+            _, operation, *fields = msgpack.unpackb(data, strict_map_key=False)
+        except (ValueError, TypeError):
+            return f"config: {super().request(data)}"
+        if operation in (config.RENEW, config.REVOKE):
+            fields = [str(each) for each in fields]
+        return (
+            f"config: {_CONFIG_OPERATIONS.get(operation, 'request')} {_list_texts(fields)}".strip()
+        )
+
+    def result(self, request: bytes, data: bytes) -> str:
+        try:
+            fields = msgpack.unpackb(data, strict_map_key=False)
+        except ValueError:
+            return super().result(request, data)
+        if not isinstance(fields, list):
+            return "done"
+        return (
+            "not applied"
+            if any(each is False for each in fields)
+            else _list_texts(fields) or "done"
+        )
+
+
+def _list_texts(value: object) -> str:
+    """Return the keys and values in a decoded message, without numbers and content types."""
+    if isinstance(value, list):
+        return " ".join(filter(None, map(_list_texts, value)))
+    if isinstance(value, bytes) and value:
+        return f"= {value.decode(errors='backslashreplace')}"
+    is_shown = isinstance(value, str) and not value.startswith(("application/", "text/"))
+    return str(value) if is_shown else ""
+
+
+def _split_key(data: bytes) -> tuple[bytes, str]:
+    """Return a typed command without its idempotency key, and the text that shows that key."""
+    with suppress(ValueError, TypeError):
+        name, fields = msgpack.unpackb(data)
+        if name == KEYED_COMMAND:
+            keyed = KeyedCommand(*fields)
+            return keyed.command, f" with key {keyed.key!r}"
+    return data, ""
+
+
+class Traffic:
+    """Counts what clients have completed. For a report, it also adds that to the timeline.
+
+    Args:
+        tally: Receives the counts.
+        timeline: Receives the requests, or None to save the time of formatting them.
+    """
+
+    def __init__(self, tally: Tally, timeline: Timeline | None) -> None:
+        self._tally, self._timeline = tally, timeline
+        # A worker's polls would drown the rest, so the task queue is left out.
+        self._formatters: dict[str, BytesFormatter] = {"config": _ConfigFormatter()}
+        # A request that a client sends again has one event.
+        self._requests: dict[Hashable, tuple[Event, BytesFormatter, bytes]] = {}
+        self._reads: dict[tuple[Channel, int], Hashable] = {}
+
+    def learn_machines(self, machines: Mapping[str, Any]) -> None:
+        """Prepare to format the requests of a node's state machines."""
+        for name, machine in machines.items() if self._timeline is not None else ():
+            if name not in self._formatters and name not in DEFAULT_MACHINES:
+                factory = machine if callable(machine) else lambda machine=machine: machine
+                self._formatters[name] = make_formatter(factory)
+
+    def on_send(self, channel: Channel, frames: list[bytes]) -> None:
+        """Observe frames from a client."""
+        for message in _decode(codec.decode_client, frames) if self._timeline is not None else ():
+            if isinstance(message, Submit):
+                for number, command in enumerate(message.commands, message.first):
+                    self._add((message.session, number), channel, message.machine, command)
+            elif isinstance(message, Read):
+                key = (channel.own_host, message.number, message.query)
+                self._reads[channel, message.number] = key
+                self._add(key, channel, message.machine, message.query)
+
+    def _add(self, key: Hashable, channel: Channel, machine: str, data: bytes) -> None:
+        formatter = self._formatters.get(machine)
+        if self._timeline is not None and formatter is not None and key not in self._requests:
+            data, key_text = _split_key(data)
+            event = self._timeline.add_request(channel.own_host, formatter.request(data) + key_text)
+            self._requests[key] = event, formatter, data
+
+    def on_receive(self, channel: Channel, frames: list[bytes]) -> None:
+        """Observe frames for a client."""
+        for message in _decode(codec.decode_answer, frames):
+            if isinstance(message, Results):
+                for result in message.results:
+                    self._tally.commands += result.status in (Status.DONE, Status.FAILED)
+                    self._tally.refusals += result.status == Status.FAILED
+                    self._complete((message.session, result.request), result.status, result.data)
+            elif isinstance(message, ReadAnswer) and message.number != KEEPALIVE.number:
+                self._tally.reads += message.status == Status.DONE
+                key = self._reads.get((channel, message.number))
+                self._complete(key, message.status, message.data, f" from {channel.other_host}")
+                if message.status == Status.DONE:  # another client may use the same number
+                    self._requests.pop(key, None)
+
+    def _complete(self, key: Hashable, status: int, data: bytes, origin: str = "") -> None:
+        if self._timeline is not None and key in self._requests:
+            event, formatter, request = self._requests[key]
+            text = (
+                formatter.result(request, data)
+                if status == Status.DONE
+                else f"{Status(status).name.lower()}: {data.decode(errors='replace')}"
+            )
+            self._timeline.complete(event, text + origin)
+
+
+def _decode(decode: Callable[[bytes], object], frames: Iterable[bytes]) -> Iterator[object]:
+    for frame in frames:
+        try:
+            yield decode(frame)
+        except codec.ProtocolError:
+            pass  # it belongs to the handshake
