@@ -17,6 +17,9 @@ from paxos.net.succession import Succession, read_succession, read_upstream
 EDGE_MACHINE = "config"
 """The state machine that an edge serves from its own log, which outlives a restore."""
 
+EMBEDDED_EDGE_URL = "memory://edge"
+"""The URL of an edge's own client, which connects before a handshake can name the upstream."""
+
 
 class ClusterIdentity:
     """The cluster of one client. With follower reads, both of its connections share this.
@@ -29,7 +32,7 @@ class ClusterIdentity:
         current: What the latest handshake said about the cluster.
         is_pinned: Whether the client refuses a successor too.
         forwarded_watches: Follows the cluster behind an edge.
-        is_edge: Whether the latest handshake was with an edge.
+        is_edge: Whether the client uses an edge.
         tag: The cluster's short name in bookmarks. After a change to a successor, it changes only
             once the client has forgotten its slots, because other threads compare both.
     """
@@ -78,7 +81,8 @@ class ClusterIdentity:
         self.forwarded_watches.set_upstream(upstream, is_reported=is_replaced)
         if is_replaced:
             self._on_replaced(previous, welcome.cluster)
-        self.is_edge, self.tag = bool(upstream), _make_tag(self.cluster)
+        self.is_edge |= bool(upstream)
+        self.tag = _make_tag(self.cluster)
 
 
 def _make_tag(cluster: str) -> bytes:

@@ -38,6 +38,7 @@ from paxos.core.messages import (
 )
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.net.urls import deduplicate_urls, format_url_errors, qualify_urls
+from paxos.support import simulation
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
@@ -292,7 +293,7 @@ class _SnapshotDownload:
             return  # a response to a request on an earlier connection
         if not response.data:
             raise LookupError(f"snapshot {self.name} does not exist on the node")
-        await trio.to_thread.run_sync(self._write_chunk, response.data)
+        await simulation.run_in_thread(self._write_chunk, response.data)
 
     def _write_chunk(self, data: bytes) -> None:
         self._write(data)
