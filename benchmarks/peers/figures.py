@@ -14,11 +14,14 @@ LEVELS = (1, 16, 64, 256, 1024)
 
 EMBEDDED_LEVELS = (1, 16, 64, 1024)
 WEB_CONNECTIONS = (3, 48)
+WEB_ROUND_TRIP_MS = 50
+WEB_DISTANCE = f"{WEB_ROUND_TRIP_MS} ms round trip"
 CONNECTIONS = 8
 DELAY_MS = 1
 DELAY = f"{DELAY_MS} ms network delay"
 
 OURS = "multipaxos"
+BOOKMARKS = f"{OURS} with bookmarks"
 PEERS = ("etcd", "ZooKeeper", "NATS")
 FLOOR = "floor"
 SQLITE = "SQLite"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from benchmarks.overload.tables import tables as overload_tables
 from benchmarks.peers.figures import (
+    BOOKMARKS,
     EMBEDDED_LEVELS,
     FLOOR,
     LEVELS,
@@ -25,6 +26,7 @@ from benchmarks.peers.figures import (
     RATES,
     ROWS,
     TARGETS,
+    WEB_DISTANCE,
     WEB_PEERS,
     WIDE_AREA,
     WIDE_AREA_DELAYS_MS,
@@ -106,8 +108,23 @@ def tpcc_section(record: Record) -> str:
 
 
 def web_section(record: Record) -> str:
-    """Return the table that compares the web service with PostgreSQL, with its conditions."""
-    return _postgresql_section(record, "90 % reads", WEB_PEERS)
+    """Return the tables of the web service on one site and on three, with their conditions.
+
+    Bookmarks get rows of their own, so that no reader takes them for linearizable reads.
+    """
+    near: Samples = {}
+    distant: Samples = {}
+    for system, figures in record["samples"].items():
+        for row, values in figures.items():
+            if row.endswith(WEB_DISTANCE):
+                distant.setdefault(system, {})[row.removesuffix(f", {WEB_DISTANCE}")] = values
+            else:
+                near.setdefault(system, {})[row] = values
+    for row, values in near.pop(BOOKMARKS, {}).items():
+        for system, figures in near.items():  # the others have no such mode, and repeat their row
+            figures[f"with bookmarks: {row}"] = values if system == OURS else figures.get(row, [])
+    text = _postgresql_section({**record, "samples": near}, "90 % reads", WEB_PEERS)
+    return f"{text}\n\n{_cases_table(distant, f'{WEB_DISTANCE}, one run')}" if distant else text
 
 
 def _postgresql_section(record: Record, corner: str, peers: Sequence[str]) -> str:
@@ -136,10 +153,13 @@ def distance_section(record: Record) -> str:
 
 
 def _cases_section(record: Record, corner: str) -> str:
-    samples = record["samples"]
+    return f"{measured_on(record)}\n\n{_cases_table(record['samples'], corner)}"
+
+
+def _cases_table(samples: Samples, corner: str) -> str:
     rows = dict.fromkeys(row for figures in samples.values() for row in figures)
     cells = [[row, *(number(figure(samples, each, row), "") for each in samples)] for row in rows]
-    return f"{measured_on(record)}\n\n{table([corner, *samples], cells)}"
+    return table([corner, *samples], cells)
 
 
 def large_state_section(record: Record) -> str:

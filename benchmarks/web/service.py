@@ -8,12 +8,15 @@ from contextlib import asynccontextmanager
 from typing import Any, NamedTuple, get_type_hints
 
 import paxos
-from benchmarks.peers.figures import ASYNCPG, SQLALCHEMY
+from benchmarks.peers.figures import ASYNCPG, BOOKMARKS, SQLALCHEMY
 from benchmarks.web.shop import PAGE_ROWS, Get, Item, Like, Page, machine
 from paxos import typed
 
 POOL_SIZE = 16
-"""A database connection for each of a process's HTTP connections."""
+"""A database connection for each of the users that a process serves at once, on average."""
+
+MAX_AGE_S = 1.0
+"""With bookmarks, how old another user's latest write may be before a read must include it."""
 
 
 class Store(NamedTuple):
@@ -28,9 +31,10 @@ class Store(NamedTuple):
 async def _open_replica() -> AsyncIterator[Store]:
     async with paxos.open_node(machines={"shop": machine}) as node:
         shop = typed.Client(node.client, "shop")
+        max_age = MAX_AGE_S if os.environ["WEB_STORE"] == BOOKMARKS else None
         yield Store(
-            lambda key: shop.read(Get(key)),
-            lambda owner, limit: shop.read(Page(owner, limit)),
+            lambda key: shop.read(Get(key), max_age=max_age),
+            lambda owner, limit: shop.read(Page(owner, limit), max_age=max_age),
             lambda key, by: shop.submit(Like(key, by)),
         )
 
@@ -112,4 +116,8 @@ def create_app() -> Any:
     async def like_item(key: int, by: int = Body(embed=True)) -> Item:
         return await app.state.store.like(key, by)
 
+    if os.environ["WEB_STORE"] == BOOKMARKS:
+        from paxos.web import Bookmarks  # an earlier release lacks it
+
+        return Bookmarks(app)
     return app

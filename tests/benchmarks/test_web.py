@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from benchmarks.peers import page
-from benchmarks.peers.figures import OURS, WEB_PEERS, web_rate
+from benchmarks.peers import network, page
+from benchmarks.peers.figures import BOOKMARKS, OURS, WEB_DISTANCE, WEB_PEERS, web_rate
 from benchmarks.support.children import ClusterFailed, children
 from benchmarks.tpcc import postgres
 from benchmarks.web.__main__ import PACKAGES, main, start_service
@@ -23,12 +23,27 @@ def test_page_and_readme_compare_with_both_peers():
     assert "| 300 | 600 (PostgreSQL, asyncpg) | 2.0 times worse |" in readme
 
 
+def test_bookmarks_have_labeled_rows_and_distant_replicas_have_their_own_table():
+    near, distant = web_rate(3), f"{web_rate(3)}, {WEB_DISTANCE}"
+    samples = {
+        OURS: {near: [300.0], distant: [50.0]},
+        BOOKMARKS: {near: [900.0], distant: [250.0]},
+        **{name: {near: [600.0]} for name in WEB_PEERS},
+    }
+    text = page.SECTIONS["web"](page.read_records()["embedded"] | {"samples": samples})
+    assert f"| {near} | 300 | 600 | 600 | 0.50 | 0.50 |" in text
+    assert f"| with bookmarks: {near} | 900 | 600 | 600 | 1.50 | 1.50 |" in text
+    assert text.endswith(f"| {OURS} | {BOOKMARKS} |\n| --- | --- | --- |\n| {near} | 50 | 250 |")
+
+
 @pytest.mark.slow
-def test_check_passes_after_a_load_and_notices_a_lost_update(tmp_path):
+@pytest.mark.parametrize("system", [OURS, BOOKMARKS])
+def test_check_passes_after_a_load_and_notices_a_lost_update(tmp_path, system):
     with children("web", tmp_path) as owned:
-        load = start_service(owned, OURS, page.ROOT)
-        while not load.likes:
+        load = start_service(owned, system, page.ROOT)
+        while load.likes.total() < 10:
             asyncio.run(load.run(3, 0.2))
+        assert bool(load.returned_cookies) == (system == BOOKMARKS)
         asyncio.run(load.check())
         load.likes[3] += 1
         with pytest.raises(ClusterFailed, match="owner 3 "):
@@ -40,7 +55,8 @@ def test_check_passes_after_a_load_and_notices_a_lost_update(tmp_path):
 def test_tiny_run_measures_and_checks_every_system(capsys):
     for name in PACKAGES:
         pytest.importorskip(name, reason="it is part of the extra `bench`")
-    main(["--rounds=1", "--seconds=1"])
+    main(["--rounds=1", "--seconds=1", *(["--only=near"] if network.unavailable() else [])])
     table = capsys.readouterr().out
     assert f"| {web_rate(48)} |" in table
+    assert f"| with bookmarks: {web_rate(48)} |" in table
     assert "not measured" not in table
