@@ -123,7 +123,9 @@ def web_section(record: Record) -> str:
     for row, values in near.pop(BOOKMARKS, {}).items():
         for system, figures in near.items():  # the others have no such mode, and repeat their row
             figures[f"with bookmarks: {row}"] = values if system == OURS else figures.get(row, [])
-    text = _postgresql_section({**record, "samples": near}, "90 % reads", WEB_PEERS)
+    text = measured_on(record)
+    if near:
+        text = _postgresql_section({**record, "samples": near}, "90 % reads", WEB_PEERS)
     return f"{text}\n\n{_cases_table(distant, f'{WEB_DISTANCE}, one run')}" if distant else text
 
 

@@ -156,6 +156,8 @@ def _add_distant_run(
         record["failures"][WEB_DISTANCE] = [reason]
         return
     run = run_rounds(systems, turn, 1, record["window_s"], parent)
+    if not record["samples"]:  # it is the only part
+        record["rounds"], record["other_cores"] = run["rounds"], run["other_cores"]
     for system, figures in run["samples"].items():
         record["samples"].setdefault(system, {}).update(figures)
     for system, texts in run["failures"].items():
