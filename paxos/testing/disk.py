@@ -71,7 +71,8 @@ class _Inode:
 
     def power_cut(self, kept: Collection[int]) -> None:
         """Apply a power cut, keeping only durable data and the sectors in ``kept``."""
-        self.durable_data = self._merge_sectors(kept)
+        if kept:
+            self.durable_data = self._merge_sectors(kept)
         self.cached_data = bytearray(self.durable_data)
         self.dirty_sectors.clear()
 
@@ -113,6 +114,7 @@ class _DiskState:
         self.steps = 0
         self.generation = 0  # incremented by each kill, which invalidates open files and locks
         self.crash_at: int | None = None
+        self.on_crash: Callable[[], None] | None = None
         self.has_crashed = False
         self.syncs_until_failure: int | None = None
         self.sync_errno = errno.EIO
@@ -127,6 +129,8 @@ class _DiskState:
             raise Crashed
         if self.steps == self.crash_at:
             self.has_crashed = True
+            if self.on_crash is not None:
+                self.on_crash()
             raise Crashed
         self.steps += 1
 
@@ -229,9 +233,12 @@ class ModelDisk:
 
     # --- faults ---------------------------------------------------------------------------------
 
-    def crash_at(self, step: int) -> None:
-        """Raise ``Crashed`` when ``steps`` reaches ``step``."""
-        self._state.crash_at = step
+    def crash_at(self, step: int, on_crash: Callable[[], None] | None = None) -> None:
+        """Raise ``Crashed`` when ``steps`` reaches ``step``, and at every step until ``kill``.
+
+        ``on_crash`` is called once before that, so it runs before the caller's ``finally`` blocks.
+        """
+        self._state.crash_at, self._state.on_crash = step, on_crash
 
     def fail_sync(self, nth: int = 1, error: int = errno.EIO) -> None:
         """Make the ``nth`` upcoming fsync of a file or directory fail. Later ones succeed."""
@@ -249,7 +256,7 @@ class ModelDisk:
         """Simulate SIGKILL. Unsynced writes stay readable but do not become durable."""
         self._state.generation += 1
         self._state.locks.clear()
-        self._state.crash_at = None
+        self._state.crash_at = self._state.on_crash = None
         self._state.has_crashed = False
         self._state.syncs_until_failure = None
         self._state.write_limits.clear()

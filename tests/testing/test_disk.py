@@ -154,6 +154,16 @@ def test_injected_crash_stops_all_disk_io_at_the_chosen_step(disk: ModelDisk) ->
         file.sync()
 
 
+def test_crash_callback_runs_once_before_the_caller_unwinds(disk: ModelDisk) -> None:
+    calls = []
+    disk.crash_at(disk.steps, lambda: calls.append("crash"))
+    for _ in range(2):
+        with pytest.raises(Crashed):
+            disk.make_directory(Path("/other"))
+        calls.append("unwound")
+    assert calls == ["crash", "unwound", "unwound"]
+
+
 def test_lock_is_held_until_released_or_killed(disk: ModelDisk) -> None:
     lock = disk.lock(HERE)
     with pytest.raises(DirectoryInUse):
