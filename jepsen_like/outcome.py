@@ -1,4 +1,4 @@
-"""The result of one seed in the simulators that model consensus: edges and formation."""
+"""The result of one seed in the profiles that are separate simulators."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 
 from jepsen_like.verdict import Verdict
@@ -25,3 +26,10 @@ EXIT_CODE_BY_VERDICT: dict[Verdict, ExitCode] = {
     "no": ExitCode.VIOLATION,
     "unknown": ExitCode.INCONCLUSIVE,
 }
+
+
+def format_verdict(violations: int, subject: str, gaps: Sequence[str]) -> str:
+    """Return the start of a sweep's last line. ``subject`` is what a seed can violate."""
+    if violations:
+        return f"{violations} seeds violate {subject}"
+    return "unknown, because coverage is insufficient" if gaps else "no violation"

@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
 
 from jepsen_like import report
-from jepsen_like.cli.exits import ExitCode
+from jepsen_like.cli.exits import ExitCode, format_verdict
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.sim import replay
 from jepsen_like.sim.failure_text import format_step
@@ -37,7 +37,7 @@ from jepsen_like.verdict import Verdict
 TRACE_TAIL_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
-STANDALONE_PROFILES = ("deployments", "edges", "formation")
+STANDALONE_PROFILES = ("deployments", "edges", "formation", "nodes")
 """The profiles that run a separate simulator instead of the protocol simulator."""
 
 VERDICT_BY_EXIT_CODE: dict[int, Verdict] = {
@@ -129,7 +129,8 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     " (the task log), outbox (enqueued tasks and idempotency keys), locks (a leased lock), rights"
     " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), gray"
     " (one node or link stays degraded), edges (edges of a modeled cluster), formation (starting"
-    " from a peer list) or deployments (edited code without a version).",
+    " from a peer list), deployments (edited code without a version) or nodes (whole nodes with"
+    " their runtime, disks and clients).",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."
@@ -456,8 +457,7 @@ def _format_summary(
             "shortfalls": gaps,
         }
         return json.dumps(fields)
-    found = len(summary.violations)
-    verdict = f"{found} seeds violate an invariant" if found else "no violation"
+    verdict = format_verdict(len(summary.violations), "an invariant", gaps)
     counts = " ".join(f"{name.replace(' ', '-')}={count}" for name, count in effects.items())
     return (
         f"{verdict}: {summary.seeds} seeds, {summary.deliveries} deliveries,"

@@ -11,14 +11,15 @@ from functools import partial
 
 import click
 
-from jepsen_like.cli.exits import ExitCode
+from jepsen_like.cli.exits import ExitCode, format_verdict
 from jepsen_like.deploy_sim import simulation as deployments
 from jepsen_like.edge_sim import simulation as edges
 from jepsen_like.formation_sim import simulation as formation
+from jepsen_like.node_sim import simulation as nodes
 from jepsen_like.outcome import Outcome
 from jepsen_like.time_limit import time_limit
 
-SIMULATORS = {"deployments": deployments, "edges": edges, "formation": formation}
+SIMULATORS = {"deployments": deployments, "edges": edges, "formation": formation, "nodes": nodes}
 """Each has ``simulate``, ``summary`` and ``REQUIRED_EVENTS``."""
 
 SEEDS_PER_CHUNK = 5
@@ -52,7 +53,7 @@ def run_standalone_profile(
     else:
         for text in () if violations else gaps:
             click.echo(f"insufficient coverage: {text}")
-        verdict = f"{violations} seeds violate a property" if violations else "no violation"
+        verdict = format_verdict(violations, "a property", gaps)
         click.echo(f"{verdict}: {len(seeds)} seeds in {seconds} s, {simulator.summary(hits)}")
     return status
 

@@ -137,6 +137,7 @@ def test_insufficient_coverage_exits_2() -> None:
     done = run_simulate("--seeds", f"{alone}:{alone + 2}")
     assert done.returncode == 2, done.stdout + done.stderr
     assert "insufficient coverage: " in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("unknown")
 
 
 @pytest.mark.slow

@@ -44,6 +44,7 @@ SEEDS = {
     "edges": Seeds(gate=60, batch=60, batches=5),
     "formation": Seeds(gate=150, batch=100, batches=3),
     "deployments": Seeds(gate=100, batch=50, batches=6),
+    "nodes": Seeds(gate=25, batch=25, batches=4),
 }
 
 RARE_POINT_SEEDS_MAX = 10_000

@@ -1,0 +1,73 @@
+"""The world of one run, with its plan, its trace and its counts of events."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import contextmanager
+from typing import Any, NoReturn
+
+import structlog
+
+from jepsen_like.node_sim.plan import generate_plan
+from jepsen_like.outcome import Violation
+from jepsen_like.world.simulation import Simulation
+
+CORRUPTION_CODES = (
+    *("bad_frame", "fetched_snapshot_corrupt", "snapshot_corrupt", "snapshot_restore_failed"),
+    *("peer_rolled_back", "state_machine_raised", "frame_too_large_to_send"),
+)
+"""Log events that no injected fault explains."""
+
+
+class RunContext(Simulation):
+    """A simulation that records events and violations.
+
+    Attributes:
+        hits: How often each event has occurred. A node's log events count under their codes.
+        has_faults: Whether faults may still begin.
+    """
+
+    def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
+        super().__init__(seed)
+        self.plan = generate_plan(seed)
+        self.hits: Counter[str] = Counter()
+        self.has_faults = True
+        self._trace = trace
+
+    def record(self, who: str, event: str, detail: object = "") -> None:
+        """Count an event, and add it to the trace."""
+        self.hits[event] += 1
+        if self._trace is not None:
+            self._trace(f"{self.now:9.4f} {who:<9} {event} {detail}".rstrip())
+
+    def violate(self, name: str, text: str) -> None:
+        """End the run. Unlike an exception, this cannot be caught by the code under test."""
+        self.fail(Violation(name, f"at {self.now:.4f} s, {text}"))
+
+    @contextmanager
+    def capturing_logs(self) -> Iterator[None]:
+        """Record the library's log events instead of printing them."""
+        previous = structlog.get_config() if structlog.is_configured() else None
+        structlog.configure(
+            processors=[self._on_log_event],
+            wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
+            cache_logger_on_first_use=False,
+        )
+        try:
+            yield
+        finally:
+            structlog.reset_defaults()
+            if previous is not None:
+                structlog.configure(**previous)
+
+    def _on_log_event(self, _: object, __: str, fields: MutableMapping[str, Any]) -> NoReturn:
+        if not self.current.is_dead:
+            code, name = fields.pop("code"), self.current.name
+            self.record(name, code, fields)
+            if fields.get("temporary"):
+                self.hits[f"temporary {code}"] += 1
+            if code in CORRUPTION_CODES:
+                self.violate("no unexplained failure", f"{name} logs {code}: {fields}")
+        raise structlog.DropEvent

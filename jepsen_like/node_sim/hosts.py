@@ -1,0 +1,234 @@
+"""The machines that run the nodes: their disks, and the restarts of their processes."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Literal, cast
+
+import trio
+
+import paxos
+from jepsen_like.node_sim.context import RunContext
+from jepsen_like.node_sim.journal import MACHINE_NAME, Journal
+from jepsen_like.node_sim.votes import DIRECTORY, CheckedLog, CheckedTransport, VoteChecker
+from jepsen_like.outcome import Violation
+from jepsen_like.sim.rng import stream
+from jepsen_like.world.cluster import node_url, simulate_options
+from jepsen_like.world.network import Outage
+from jepsen_like.world.process import Process
+from paxos.client.client import Client
+from paxos.cluster import ClusterFile
+from paxos.core.ids import NodeId
+from paxos.runtime.node import Node
+from paxos.service import StartOptions
+from paxos.storage import segments
+from paxos.storage.base import StorageFailed, StorageFull
+from paxos.testing.disk import ModelDisk
+
+Crash = Literal["kill", "power cut"]
+
+RESTART_DELAY_S = 0.3
+"""How long a node stays down after it has exited by itself."""
+
+_RECOVERY_CRASH_PROBABILITY = 0.15
+_RECOVERY_STEPS = 16
+"""About how many disk operations a start takes."""
+
+
+class Host:
+    """One node, in all its lives.
+
+    Attributes:
+        node: The running node, or None while it is down or starting.
+        is_retired: Whether the node is gone for good.
+    """
+
+    def __init__(self, hosts: Hosts, cluster: ClusterFile, node: NodeId) -> None:
+        self.id, self.name, self.url = node, f"node-{node}", node_url(node)
+        self.cluster = cluster
+        self.is_witness = cluster.node(node).part == "witness"
+        self.node: Node | None = None
+        self.is_retired = False
+        self._hosts, self._context = hosts, hosts.context
+        self._rng = stream(self._context.seed, "host", node)
+        self._checker = VoteChecker(self._context, self.name, is_witness=self.is_witness)
+        self._disk = ModelDisk()
+        self._disk.random_bytes = stream(self._context.seed, "file IDs", node).randbytes
+        self._disk.copies_on_write = self._rng.random() < 0.3
+        self._stop_scope = trio.CancelScope()
+        self._down_s = RESTART_DELAY_S
+        self._power_outage: Outage | None = None
+        self._excuses: set[type[Exception]] = set()  # the errors that this life's faults explain
+        segments.create(DIRECTORY, cluster.identity(node), disk=self._disk)
+        self._context.start(self.name, self._run)
+
+    # --- the process ---
+
+    def make_options(self, process: Process, options: StartOptions) -> StartOptions:
+        """Open the log, and return the options of the node in ``process``."""
+        log = CheckedLog(self._disk, self.cluster.identity(self.id), self._checker)
+        options = simulate_options(options, process, log, self._context.read_wall_clock_us)
+        transport = CheckedTransport(self._context, process, self._checker)
+        return replace(options, transport_for=transport.select)
+
+    async def _run(self, process: Process) -> None:
+        self._stop_scope = trio.CancelScope()
+        try:
+            with self._stop_scope:
+                await self._serve(process)
+        except (StorageFailed, StorageFull) as error:
+            if not process.is_dead:
+                if type(error) not in self._excuses:
+                    raise
+                self._context.record(self.name, f"stopped by {type(error).__name__}", error)
+        if not process.is_dead:
+            self._end_process()
+
+    async def _serve(self, process: Process) -> None:
+        machines = {MACHINE_NAME: partial(self._hosts.make_machine, self.name)}
+        async with paxos.open_node(machines=machines) as node:
+            if not process.is_dead:
+                self.node = cast("Node", node)
+                self._checker.check_recovered(self.node.replica)
+                await self._hosts.run_application(self, process, self.node.client)
+            await trio.sleep_forever()
+
+    def _end_process(self) -> None:
+        self.node = None
+        self._disk.crash_at(self._disk.steps)  # cancelled tasks must not clean up their files
+        self._context.process(self.name).kill()
+        self._context.timers.call_later(self._down_s, self._restart)
+        self._down_s = RESTART_DELAY_S
+
+    def _restart(self) -> None:
+        if self.is_retired:
+            return
+        self._disk.kill()
+        if self._power_outage is not None:
+            self._context.network.end(self._power_outage)
+            self._power_outage = None
+            self._lose_unsynced_writes()
+        self._excuses = set() if self._disk.capacity is None else {StorageFull}
+        self._context.record(self.name, "restart")
+        self._context.restart(self.name)
+        if self._context.has_faults and self._rng.random() < _RECOVERY_CRASH_PROBABILITY:
+            kind: Crash = self._rng.choice(("kill", "power cut"))
+            self.at_disk_step(self._rng.randrange(_RECOVERY_STEPS), partial(self.crash, kind, 0.05))
+
+    def _lose_unsynced_writes(self) -> None:
+        unsynced, share = self._disk.unsynced(), self._rng.choice((0, 0.5, 0.9))
+        kept = {each for each in unsynced if self._rng.random() < share}
+        if len(kept) < len(unsynced):
+            self._context.record(self.name, "unsynced data lost", f"{len(kept)}/{len(unsynced)}")
+        self._disk.power_cut(kept)
+
+    # --- faults ---
+
+    def crash(self, kind: Crash, down_s: float) -> None:
+        """Kill the process, and restart it later. A power cut also affects a node that is down."""
+        self._context.record(self.name, kind)
+        if kind == "power cut" and self._power_outage is None:
+            # Its peers get no reset, and must find out by a timeout.
+            self._power_outage = Outage(lambda *link: self.name in link)
+            self._context.network.begin(self._power_outage)
+        if not self._context.process(self.name).is_dead:
+            self._down_s = down_s
+            self._end_process()
+
+    def stop(self, down_s: float) -> None:
+        """Leave the node's context, as a deployment does, and restart it later."""
+        if self.node is not None:
+            self._context.record(self.name, "clean stop")
+            self._down_s = down_s
+            self._stop_scope.cancel()
+
+    def retire(self) -> None:
+        """Destroy the node and its disk."""
+        self.is_retired = True
+        self.crash("kill", RESTART_DELAY_S)
+
+    def at_disk_step(self, steps: int, crash: Callable[[], None]) -> None:
+        """Call ``crash``, which must kill this node, after so many more disk operations."""
+
+        def on_crash() -> None:
+            event = "crash during recovery" if self.node is None else "crash inside a disk write"
+            self._context.record(self.name, event)
+            crash()
+
+        if not self._context.process(self.name).is_dead:
+            self._disk.crash_at(self._disk.steps + steps, on_crash)
+
+    def fail_fsync(self, nth: int) -> None:
+        """Make one of the next fsyncs of this life fail."""
+        self._excuses.add(StorageFailed)
+        self._disk.fail_sync(nth, errno.EIO)
+
+    def shorten_writes(self, sizes: list[int]) -> None:
+        """Let the next writes of this life take only so many bytes each."""
+        self._disk.script_writes(sizes)
+
+    def fill_disk(self) -> None:
+        """Leave no free space."""
+        self._excuses.add(StorageFull)
+        self._disk.capacity = 0
+
+    def free_disk(self) -> None:
+        """Undo ``fill_disk``."""
+        self._disk.capacity = None
+
+
+class Hosts:
+    """All hosts of a run. It is the world's ``Placement``.
+
+    Args:
+        context: The run.
+        run_application: Runs in the process of each node, with the node's own client.
+    """
+
+    def __init__(
+        self,
+        context: RunContext,
+        run_application: Callable[[Host, Process, Client], Awaitable[None]],
+    ) -> None:
+        self.context, self.run_application = context, run_application
+        self._hosts: dict[str, Host] = {}
+        self._machines: list[tuple[str, Journal]] = []
+
+    @property
+    def active(self) -> list[Host]:
+        """The hosts that are not retired."""
+        return [host for host in self._hosts.values() if not host.is_retired]
+
+    def add(self, cluster: ClusterFile, node: NodeId) -> None:
+        """Create a node's data directory, and start the node."""
+        host = Host(self, cluster, node)
+        self._hosts[host.name] = host
+
+    def make_machine(self, host: str) -> Journal:
+        """Return a state machine for a host, and keep it for ``compare_machines``."""
+        self._machines.append((host, machine := Journal(self.context.plan.ballast_bytes)))
+        return machine
+
+    def compare_machines(self) -> None:
+        """Raise ``Violation`` if two state machines have ever differed at one log position."""
+        first: dict[tuple[int, int], tuple[int, str]] = {}
+        for host, machine in self._machines:
+            for position, checksum in machine.checksums.items():
+                expected, other = first.setdefault(position, (checksum, host))
+                if checksum != expected:
+                    text = f"{host} and {other} have different states after slot {position[0]}"
+                    raise Violation("equal replicas", text)
+
+    def place_client(self, target: Any, near: str | int | None) -> tuple[Any, str | None]:
+        """See ``Placement``."""
+        return target, node_url(near) if isinstance(near, int) else near
+
+    def place_node(
+        self, process: Process, options: StartOptions
+    ) -> tuple[ClusterFile, NodeId, StartOptions]:
+        """See ``Placement``."""
+        host = self._hosts[process.name]
+        return host.cluster, host.id, host.make_options(process, options)

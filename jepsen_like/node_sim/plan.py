@@ -1,0 +1,88 @@
+"""The shape and the settings of one seed's cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from jepsen_like.sim.rng import stream
+from jepsen_like.world.cluster import make_cluster
+from paxos.cluster import ClusterFile
+from paxos.core.limits import Limits
+from paxos.runtime.disk.snapshots.store import INLINE_RESTORE_BYTES_MAX
+from paxos.runtime.options import NodeOptions
+
+Change = Literal["none", "add", "add witness", "remove", "replace", "replace lost disk"]
+
+LARGE_VALUE_BYTES = 40 * 1024
+"""Enough for fragments, and for a batch that a power cut can tear in many places."""
+
+SEGMENT_BYTES = 192 * 1024
+"""Little more than a node needs in order to vote, so that a short run fills several segments."""
+
+_SHAPES = {"v": 1, "vv": 1, "vvv": 13, "vvw": 3, "vvvvv": 1}
+"""The weights of the founding members, where ``v`` is a voter and ``w`` is a witness."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a seed decides before its run.
+
+    Attributes:
+        cluster: The founders' cluster file.
+        change: The membership change.
+        faults_s: How long faults are injected.
+        large_share: The share of writes with a large value.
+        ballast_bytes: The size of an empty state, which decides how a snapshot is restored.
+    """
+
+    cluster: ClusterFile
+    change: Change
+    faults_s: float
+    large_share: float
+    ballast_bytes: int
+
+    def __str__(self) -> str:
+        roles = ", ".join(each.part for each in self.cluster.nodes)
+        limits = self.cluster.limits
+        return (
+            f"{roles}; change: {self.change}; sync: {self.cluster.serving.sync};"
+            f" snapshot_entries: {limits.snapshot_entries}; kept_entries: {limits.kept_entries};"
+            f" snapshot_chunk_bytes: {limits.snapshot_chunk_bytes}; ballast: {self.ballast_bytes}"
+        )
+
+
+def generate_plan(seed: int) -> Plan:
+    """Return the plan of a seed."""
+    rng = stream(seed, "plan")
+    [shape] = rng.choices(list(_SHAPES), list(_SHAPES.values()))
+    cluster = make_cluster(len(shape))
+    nodes = tuple(
+        replace(entry, part="witness") if role == "w" else entry
+        for entry, role in zip(cluster.nodes, shape, strict=True)
+    )
+    is_large_state = rng.random() < 0.04
+    limits = Limits(
+        command_bytes_max=64 * 1024,
+        submission_bytes_max=96 * 1024,
+        batch_bytes_max=rng.choice((1024, 64 * 1024)),
+        promise_bytes_max=rng.choice((200, 64 * 1024)),
+        snapshot_entries=rng.choice((6, 12, 25, 1000)),
+        kept_entries=rng.choice((0, 1, 4)),
+        snapshot_chunk_bytes=64 * 1024 if is_large_state else rng.choice((512, 4096, 32 * 1024)),
+    )
+    serving = NodeOptions(
+        sync=rng.choice(("inline", "thread")),
+        disk_retry_s=0.2,
+        peer_unsent_bytes_max=rng.choice((1024, NodeOptions().peer_unsent_bytes_max)),
+    )
+    changes: list[Change] = ["none"] * 6 + ["add", "replace"]
+    if shape.count("v") >= 3:
+        changes += ["add witness", "remove", "replace lost disk"]
+    return Plan(
+        replace(cluster, nodes=nodes, limits=limits, serving=serving),
+        rng.choice(changes),
+        faults_s=rng.uniform(2, 5),
+        large_share=rng.choice((0, 0.03, 0.2)),
+        ballast_bytes=INLINE_RESTORE_BYTES_MAX if is_large_state else rng.choice((0, 6000)),
+    )

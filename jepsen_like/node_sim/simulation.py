@@ -1,0 +1,181 @@
+"""One simulated run of nodes: faults, then progress, then a power cut of all nodes."""
+
+from __future__ import annotations
+
+import json
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+import paxos
+from jepsen_like.node_sim.context import RunContext
+from jepsen_like.node_sim.hosts import Host, Hosts
+from jepsen_like.node_sim.journal import KEYS, MACHINE_NAME
+from jepsen_like.node_sim.nemesis import Nemesis
+from jepsen_like.node_sim.operator import Operator
+from jepsen_like.node_sim.workload import PAUSE_S_MAX, Workload
+from jepsen_like.outcome import Outcome, Violation
+from jepsen_like.world.cluster import node_url
+from jepsen_like.world.process import Process
+from paxos.client.client import Client
+
+PROGRESS_TIMEOUT_S: Final = 20.0
+"""How long each step after the faults may take. A silent connection is dropped after 5 s."""
+
+POLL_INTERVAL_S: Final = 0.05
+
+CLIENTS: Final = ("client-1", "client-2")
+"""The first uses the leader, and the second is near a node. One node has an embedded client."""
+
+REQUIRED_EVENTS: Final = (
+    *("append ok", "append info", "append fail", "read ok", "session read", "max_age read"),
+    *("large write", "vote checked", "sync: inline", "sync: thread"),
+    *("kill", "power cut", "clean stop", "crash inside a disk write", "crash during recovery"),
+    *("unsynced data lost", "torn write discarded", "stopped by StorageFailed", "disk_full"),
+    *("snapshot_saved", "snapshot_fetched", "log compacted", "started from a snapshot"),
+    *("leadership transferred", "backup taken", "temporary snapshot_saved"),
+    *("membership: add", "membership: add witness", "membership: remove", "membership: replace"),
+    "membership: replace lost disk",
+)
+"""The events that a range of seeds must reach. Those with underscores are a node's log events."""
+
+
+def summary(hits: Counter[str]) -> str:
+    """Describe what a range of seeds did."""
+    reads = hits["read ok"] + hits["session read"] + hits["max_age read"]
+    return (
+        f"{hits['append ok']} writes, {reads} reads, {hits['restart']} restarts,"
+        f" {hits['snapshot_fetched']} snapshot transfers,"
+        f" {hits['change settled']} membership changes"
+    )
+
+
+def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. The same seed gives the same run."""
+    context = RunContext(seed, trace)
+    scenario = _Scenario(context)
+    with context.capturing_logs():
+        context.run(scenario.run)
+    context.record("world", "digest", context.digest)
+    try:
+        scenario.check()
+    except Violation as violation:
+        return Outcome(seed, violation.name, str(violation), dict(context.hits))
+    return Outcome(seed, "", "", dict(context.hits))
+
+
+class _Scenario:
+    """The phases of a run."""
+
+    def __init__(self, context: RunContext) -> None:
+        self._context = context
+        self._workload = Workload(context)
+        context.placement = self._hosts = Hosts(context, self._run_embedded_client)
+        self._operator = Operator(context, self._hosts)
+        self._final_lists: dict[str, list[int]] = {}
+        founders = context.plan.cluster.nodes
+        self._voters = [each.id for each in founders if each.part == "voter"]
+        # As in a peer list, the clients know the URL of a node that may join.
+        joiners = 0 if context.plan.change in ("none", "remove") else 1
+        self._urls = [node_url(node + 1) for node in range(len(founders) + joiners)]
+
+    async def run(self) -> None:
+        context, workload = self._context, self._workload
+        context.record("world", f"sync: {context.plan.cluster.serving.sync}", context.plan)
+        for entry in context.plan.cluster.nodes:
+            self._hosts.add(context.plan.cluster, entry.id)
+        near = self._voters[context.seed % len(self._voters)]
+        context.start(CLIENTS[0], partial(self._run_client, None))
+        context.start(CLIENTS[1], partial(self._run_client, near))
+        context.start("operator", self._run_operator)
+        await trio.sleep(0.5)
+        await Nemesis(context, self._hosts).run()
+
+        context.record("world", "faults ended")
+        await self._wait(partial(self._find_idle_client, context.now))
+        await self._wait(lambda: self._operator.waits_for)
+        await self._wait(partial(self._find_lagging_node, workload.acknowledged_slot))
+
+        workload.is_running = False
+        for name in CLIENTS:  # or a retry could repair the loss of a write
+            context.process(name).kill()
+        for host in self._hosts.active:
+            host.crash("power cut", 0.1)
+        context.start("auditor", self._read_final_lists)
+        await self._wait(lambda: "" if self._final_lists else "the final read is refused")
+        await self._wait(self._find_different_node)
+
+    def check(self) -> None:
+        """Raise the run's violation, if it has one."""
+        self._hosts.compare_machines()
+        if isinstance(error := self._context.error, Violation):
+            raise error
+        if error is not None:
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            text = f"at {self._context.now:.4f} s, {frame.name} raised {error!r}"
+            raise Violation("no unexplained failure", text) from error
+        self._workload.check_final_lists(self._final_lists)
+        self._workload.check_history()
+
+    # --- processes ---
+
+    async def _run_client(self, near: int | None, process: Process) -> None:
+        async with paxos.open_client(self._urls, near=near) as client:
+            await self._workload.run(process, client)
+
+    async def _run_embedded_client(self, host: Host, process: Process, client: Client) -> None:
+        if host.id == self._voters[self._context.seed // 7 % len(self._voters)]:
+            await self._workload.run(process, client, 2 * PAUSE_S_MAX)
+
+    async def _run_operator(self, _: Process) -> None:
+        async with paxos.open_client(self._urls, timeout=0.2) as client:
+            await self._operator.run(client)
+
+    async def _read_final_lists(self, process: Process) -> None:
+        lists: dict[str, list[int]] = {}
+        async with paxos.open_client(self._urls) as client:
+            for key in KEYS:
+                while key not in lists:  # a refusal takes the whole timeout
+                    if (numbers := await self._workload.read(process, client, key)) is not None:
+                        lists[key] = numbers
+        self._final_lists = lists
+
+    # --- progress ---
+
+    async def _wait(self, find_obstacle: Callable[[], str]) -> None:
+        deadline = self._context.now + PROGRESS_TIMEOUT_S
+        while obstacle := find_obstacle():
+            if self._context.now > deadline:
+                self._context.violate(
+                    "progress", f"{PROGRESS_TIMEOUT_S:g} s have passed, and {obstacle}"
+                )
+            await trio.sleep(POLL_INTERVAL_S)
+
+    def _find_idle_client(self, since_s: float) -> str:
+        idle = [name for name in CLIENTS if self._workload.last_write_s.get(name, 0) < since_s]
+        return f"{idle[0]} has no acknowledged write" if idle else ""
+
+    def _find_lagging_node(self, slot: int) -> str:
+        for host in self._hosts.active:
+            if (node := host.node) is None:
+                return f"{host.name} is down"
+            position = node.replica.learner.decided_through
+            if (position if host.is_witness else node.applied_through) < slot:
+                return f"{host.name} has not reached slot {slot}"
+        return ""
+
+    def _find_different_node(self) -> str:
+        for host in self._hosts.active:
+            if (node := host.node) is None:
+                return f"{host.name} is down"
+            for key, final in () if host.is_witness else self._final_lists.items():
+                _, data = node.replica.executor.query(MACHINE_NAME, key.encode())
+                if data[:1] != b"[" or json.loads(data)[: len(final)] != final:
+                    return f"{host.name} lacks the final list of key {key}"
+        return ""
