@@ -31,11 +31,12 @@ def resolve_consistency(level: LevelName, max_age: float | None) -> Freshness:
     """
     if level != "linearizable":
         check_choice(level, LEVELS, "level")
+        if max_age is not None:
+            raise ValueError(f"give level={level!r} or max_age, not both")
     if max_age is None:
         return level
-    if level != "linearizable":
-        raise ValueError(f"give level={level!r} or max_age, not both")
-    check_seconds(max_age, "max_age")
+    if type(max_age) not in (int, float):
+        check_seconds(max_age, "max_age")
     if not 0 <= max_age <= MAX_AGE_S:
         raise ValueError(f"max_age must be from 0 to {MAX_AGE_S:g} seconds, not {max_age!r}")
     return float(max_age)

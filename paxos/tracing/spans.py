@@ -126,7 +126,7 @@ def _open_task_run(tracer: Tracer, job: Job) -> _SpanContext:
         "messaging.operation.name": "process",
         "messaging.operation.type": "process",
         "messaging.destination.name": job.kind,
-        "paxos.task.attempt": job.attempt,
+        "multipaxos.task.attempt": job.attempt,
     }
     root = context.Context()  # the span in which the worker was started is not the task's cause
     return _activate(

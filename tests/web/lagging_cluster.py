@@ -19,32 +19,7 @@ from tests.cli.replicas import paxos as run_cli
 from tests.waiting import wait_until
 
 NODES = (1, 2, 3)
-MACHINES = {"config": "statemachines.edge_config:EdgeConfig", "m": f"{__name__}:Counter"}
-
-
-class Counter:
-    """Counts commands, and rejects the query ``nonzero`` until there is one."""
-
-    def __init__(self):
-        self.count = 0
-
-    def apply(self, command, at):
-        self.count += 1
-        return b""
-
-    def query(self, query):
-        if query == b"nonzero" and not self.count:
-            raise paxos.CommandFailed("not found")
-        return b"%d" % self.count
-
-    def watch(self, query):
-        return self.query(b"")
-
-    def snapshot(self):
-        return [self.query(b"")]
-
-    def restore(self, chunks):
-        self.count = int(b"".join(chunks))
+MACHINES = {"config": "statemachines.edge_config:EdgeConfig", "m": "tests.web.counter:Counter"}
 
 
 class Relay:

@@ -12,7 +12,7 @@ import paxos
 from paxos.client.bookmark import current_bookmark
 from paxos.web import Bookmarks, WSGIBookmarks
 from paxos.web.tokens import DELETIONS_MAX
-from tests.web.lagging_cluster import Counter
+from tests.web.counter import Counter
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,8 @@ from paxos.embedding.node_thread import BlockingNode
 from paxos.testing.processes import free_base_port
 from tests.client.flavors import FLAVORS, Awaited
 from tests.waiting import until, wait_until
-from tests.web.lagging_cluster import NODES, Counter, LaggingCluster
+from tests.web.counter import Counter
+from tests.web.lagging_cluster import NODES, LaggingCluster
 
 flavors = pytest.mark.parametrize("flavor", FLAVORS)
 
