@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 import pytest
 from own_storage import Store, StoreLog, key_of
 
+import paxos
+from jepsen_like.harness import World, app_test
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import Identity, StorageFailed
 from paxos.testing import storage_suite
@@ -75,3 +77,15 @@ class StoreFixture(Store):
 @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
 def test_store_log_keeps_the_contract(check: storage_suite.Check) -> None:
     check(StoreFixture)
+
+
+@app_test(machines={}, storage=StoreFixture, examples=30)
+async def test_cluster_on_the_store_loses_no_write(world: World) -> None:
+    acknowledged = []
+    async with paxos.open_client() as client:
+        async with world.faults():
+            for key in map(str, range(40)):
+                with contextlib.suppress(paxos.OutcomeUnknown, paxos.RequestRefused):
+                    await client.config.put(key, True)
+                    acknowledged.append(key)
+        assert [key for key in acknowledged if not (await client.config.get(key)).value] == []

@@ -1,5 +1,4 @@
 from dataclasses import dataclass, field
-from functools import cache
 from typing import Literal
 from uuid import UUID
 
@@ -66,16 +65,11 @@ class ReceiptSent(typed.Command[Shop, None]):
             order.receipts += 1
 
 
-@cache
-def shop_client() -> typed.BlockingClient:
-    client = paxos.blocking.open_client()  # reads the same variables as open_node
-    return typed.BlockingClient(client, "shop")
-
-
 @task(attempts=10)  # if the function raises, the worker tries again
-def send_receipt(order_id: UUID, email: str) -> None:
+async def send_receipt(order_id: UUID, email: str) -> None:
     print("receipt for", email, flush=True)  # call your mail provider here
-    shop_client().submit(ReceiptSent(order_id), key=current_task().id)
+    async with paxos.open_client() as client:  # reads the same variables as open_node
+        await typed.Client(client, "shop").submit(ReceiptSent(order_id), key=current_task().id)
 
 
 @dataclass(frozen=True)

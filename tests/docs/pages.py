@@ -23,7 +23,7 @@ CHAPTERS = (
     ROOT / "docs/start/tutorial.md",
     *(
         ROOT / "docs/start/tutorial" / f"{name}.md"
-        for name in ("test", "http", "tasks", "replicate", "upgrade", "restore")
+        for name in ("test", "http", "tasks", "replicate", "upgrade", "restore", "faults")
     ),
 )
 """The tutorial's pages, which run in this order in one session."""

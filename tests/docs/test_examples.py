@@ -20,6 +20,7 @@ EXERCISED_ELSEWHERE = {
     "conduit/conduit.py": ("examples/conduit/api.py", "import conduit"),
     "conduit/export.py": ("tests/client/test_conduit_example.py", "conduit/export.py"),
     "counter_service.py": ("README.md", "<!-- file: examples/counter_service.py -->"),
+    "extending/register.py": ("examples/extending/test_register.py", "from register import"),
     "sales.py": ("examples/edge_site.py", "from sales import"),
     "shop/app.py": ("docs/start/tutorial/http.md", "uvicorn app:app"),
     "shop/load.py": ("docs/start/tutorial/replicate.md", "python load.py"),

@@ -20,7 +20,7 @@ from tests.docs.edits import after_edit, edited_file
 from tests.docs.pages import CHAPTERS, ROOT, Block, Command, blocks_of, commands_of
 
 SHOP = ROOT / "examples" / "shop"
-SERVICE = ("shop.py", "app.py", "test_shop.py", "test_orders.py")
+SERVICE = ("shop.py", "app.py", "test_shop.py", "test_orders.py", "test_faults.py")
 
 
 def blocks_in(*pages: Path) -> list[Block]:
