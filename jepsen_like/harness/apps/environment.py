@@ -111,7 +111,7 @@ def simulated_environment(run: _Run, *, shows_output: bool) -> Iterator[Callable
         for name in _CLOCKS:
             _replace(stack, time, name, lambda: _runs[-1].now)
             _replace(stack, time, f"{name}_ns", lambda: round(_runs[-1].now * 1e9))
-        _capture_output(stack, run.timeline, shows_output)
+        _capture_output(stack, run.timeline.add_output, shows_output)
         traveler = stack.enter_context(time_machine.travel(EPOCH_S, tick=False))
         yield lambda: traveler.move_to(EPOCH_S + run.now)
 
@@ -149,12 +149,12 @@ def _replace_libraries(stack: ExitStack) -> None:
         _replace(stack, prometheus_client.REGISTRY, "register", lambda _: None)
 
 
-def _capture_output(stack: ExitStack, timeline: Timeline, shows_output: bool) -> None:
+def _capture_output(stack: ExitStack, record: Callable[[str], None], shows_output: bool) -> None:
     """Send output and logs to the timeline. Those of hundreds of runs would bury the report."""
-    output: Any = _TimelineOutput(timeline, sys.stdout if shows_output else None)
+    output: Any = _TimelineOutput(record, sys.stdout if shows_output else None)
     stack.enter_context(redirect_stdout(output))
     root = logging.getLogger()
-    stack.enter_context(mock.patch.object(root, "handlers", [_TimelineHandler(timeline)]))
+    stack.enter_context(mock.patch.object(root, "handlers", [_TimelineHandler(record)]))
     stack.callback(root.setLevel, root.level)
     # Each copy of a module would add its handlers again, for good.
     real_add = logging.Logger.addHandler
@@ -170,8 +170,8 @@ def _capture_output(stack: ExitStack, timeline: Timeline, shows_output: bool) ->
 
 
 class _TimelineOutput(TextIOBase):
-    def __init__(self, timeline: Timeline, terminal: Any) -> None:
-        self._timeline, self._terminal = timeline, terminal
+    def __init__(self, record: Callable[[str], None], terminal: Any) -> None:
+        self._record, self._terminal = record, terminal
         self._partial_line = ""
 
     def write(self, text: str, /) -> int:
@@ -179,7 +179,7 @@ class _TimelineOutput(TextIOBase):
             self._terminal.write(text)
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in filter(None, lines):
-            self._timeline.add(_running_name(), f"prints: {line}")
+            self._record(f"prints: {line}")
         return len(text)
 
     def flush(self) -> None:
@@ -188,9 +188,9 @@ class _TimelineOutput(TextIOBase):
 
 
 class _TimelineHandler(logging.Handler):
-    def __init__(self, timeline: Timeline) -> None:
+    def __init__(self, record: Callable[[str], None]) -> None:
         super().__init__()
-        self._timeline = timeline
+        self._record = record
 
     def emit(self, record: logging.LogRecord) -> None:
         # The timeline already has the faults that nodes report, and the requests that httpx does.
@@ -198,9 +198,4 @@ class _TimelineHandler(logging.Handler):
             return
         error = record.exc_info[1] if record.exc_info else None
         text = record.getMessage() + ("" if error is None else f": {error!r}")
-        self._timeline.add(_running_name(), f"logs: {text}")
-
-
-def _running_name() -> str:
-    process = seams.current()
-    return "thread" if process is None else process.name
+        self._record(f"logs: {text}")

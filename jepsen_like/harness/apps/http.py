@@ -199,10 +199,14 @@ class LoadBalancer(httpx.AsyncBaseTransport):
                 f"run a fake with world.serve(fake, name={request.url.host!r})",
             )
         scope = _make_scope(request, process.name, await request.aread())
-        instance = self._rng.choice([each for each in instances if self.is_up(each)] or instances)
+        instance, channel = request.url.host, None
+        for each in self._rng.sample(instances, len(instances)):  # it skips those that refuse
+            if (channel := network.open(process.endpoint, _address(each))) is not None:
+                instance = each
+                break
         target = request.url.raw_path.decode()
         event = self._timeline.add_request(process.name, f"{request.method} {instance}{target}")
-        if (channel := network.open(process.endpoint, _address(instance))) is None:
+        if channel is None:
             await network.timers.sleep(network.draw_latency_s(process.name, instance))
             return self._fail(event, 503, "no instance is reachable")
         connection = _Connection(self._simulation, channel)

@@ -57,17 +57,26 @@ class Nemesis:
         self.request_count = 0
         self.injected: list[Injected] = []
         self.is_active = False
+        self._first_request_at = 0.0
         self._simulation, self._timeline = simulation, timeline
         self._faults, self._node_hosts = faults, node_hosts
 
     def on_request(self, sender: str, receiver: str) -> None:
         """Count a request that has just been sent."""
         if self.is_active:
+            if not self.request_count:
+                self._first_request_at = self._simulation.now
             for fault in self._faults:
                 if fault.request == self.request_count:
                     inject = partial(self._inject, fault, sender, receiver)
                     self._simulation.timers.call_later(fault.after_s, inject)
             self.request_count += 1
+
+    def pin(self, injected: Injected) -> Fault:
+        """Return a fault with the same time and target, which no other fault can shift."""
+        target = "nodes" if injected.fault.target == "nodes" else injected.target
+        after_s = injected.start_s - self._first_request_at
+        return injected.fault._replace(request=0, after_s=after_s, target=target)
 
     def heal(self) -> None:
         """End all faults, and inject no more."""
@@ -102,7 +111,8 @@ class Nemesis:
             return hosts
         if isinstance(fault.target, int):
             return hosts and [hosts[fault.target % len(hosts)]]
-        choices = (sender, receiver) if fault.target == "sender" else (receiver, sender)
+        by_role = {"sender": (sender, receiver), "receiver": (receiver, sender)}
+        choices = by_role.get(fault.target, (fault.target,))
         return [host for host in choices if host in hosts][:1]
 
     def _make_outage(self, fault: Fault, hosts: Sequence[str]) -> tuple[str, Outage | None]:

@@ -34,7 +34,8 @@ class Fault(NamedTuple):
         request: It is triggered by the request with this number, counted in ``World.faults``.
         after_s: It begins this long after that request was sent.
         kind: One of ``FAULTS``.
-        target: The request's "sender" or "receiver", all "nodes", or a number that picks a process.
+        target: The request's "sender" or "receiver", all "nodes", the name of a process, or a
+            number that picks one.
         direction: Which messages of the target a delay holds up.
         seconds: How long it lasts.
     """
@@ -116,7 +117,7 @@ def _decode_fault(fields: Any) -> Fault:
             int(),
             0 | float(),
             str(kind),
-            "sender" | "receiver" | "nodes" | int(),
+            str() | int(),
             str(direction),
             int() | float(),
         ] if kind in FAULTS and direction in _DIRECTIONS:

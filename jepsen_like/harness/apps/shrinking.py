@@ -33,10 +33,11 @@ def shrink(run: AppRun, execute: Callable[[Plan], AppRun]) -> tuple[AppRun, int,
 
 def _iter_smaller_plans(run: AppRun) -> Iterator[Plan]:
     faults = [each.fault for each in run.nemesis.injected]
-    for size in range(len(faults)):
-        yield from (Plan(run.seed, subset) for subset in itertools.combinations(faults, size))
-    # Without a fault, the others are tied to other requests. And one long fault at the right moment
-    # often does what several short ones did together.
+    pinned = [run.nemesis.pin(each) for each in run.nemesis.injected]
+    yield Plan(run.seed)
+    for size, choices in itertools.product(range(1, len(faults)), (pinned, faults)):
+        yield from (Plan(run.seed, subset) for subset in itertools.combinations(choices, size))
+    # One long fault at the right moment often does what several short ones did together.
     rng = stream(run.seed, "shrinking")
     for size in range(1, len(faults)):
         for _ in range(_VARIATIONS):

@@ -50,6 +50,11 @@ class Timeline:
             self.events.append(event)
         return event
 
+    def add_output(self, text: str) -> None:
+        """Record a line of the running process, unless that is only being torn down."""
+        if not (process := self._simulation.current).is_dead:
+            self.add(process.name, text)
+
     def add_request(self, who: str, text: str) -> Event:
         """Record a request, whose result ``complete`` adds."""
         event = self.add(who, text)

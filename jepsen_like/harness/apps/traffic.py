@@ -12,6 +12,7 @@ from jepsen_like.harness.apps.timeline import Event, Timeline
 from paxos import codec
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.messages import KEEPALIVE, Read, ReadAnswer, Results, Status, Submit
+from paxos.core.state_machine import request_name
 from paxos.testing.display import BytesFormatter, make_formatter
 from statemachines.edge_config import format as config
 from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand
@@ -99,6 +100,7 @@ class Traffic:
         # A request that a client sends again has one event.
         self._requests: dict[Hashable, tuple[Event, BytesFormatter, bytes]] = {}
         self._reads: dict[tuple[Channel, int], Hashable] = {}
+        self._final_events: set[int] = set()
 
     def learn_machines(self, machines: Mapping[str, Any]) -> None:
         """Prepare to format the requests of a node's state machines."""
@@ -122,6 +124,8 @@ class Traffic:
         formatter = self._formatters.get(machine)
         if self._timeline is not None and formatter is not None and key not in self._requests:
             data, key_text = _split_key(data)
+            if request_name(data).startswith(b"\0"):
+                return  # the library's own, such as a worker's poll
             event = self._timeline.add_request(channel.own_host, formatter.request(data) + key_text)
             self._requests[key] = event, formatter, data
 
@@ -143,6 +147,10 @@ class Traffic:
     def _complete(self, key: Hashable, status: int, data: bytes, origin: str = "") -> None:
         if self._timeline is not None and key in self._requests:
             event, formatter, request = self._requests[key]
+            if id(event) in self._final_events:
+                return  # a follower and the leader have both responded
+            if status in (Status.DONE, Status.FAILED):
+                self._final_events.add(id(event))
             text = (
                 formatter.result(request, data)
                 if status == Status.DONE

@@ -20,20 +20,21 @@ BUGS = (
 
 def run_pytest(*arguments, **variables):
     options = ["-q", "-c", os.devnull, "--rootdir", ".", "-p", "no:cacheprovider"]
+    options += ["-o", "python_functions=find_*"]
     command = [sys.executable, "-m", "pytest", *options, *arguments]
     environment = os.environ | variables
     return subprocess.run(command, cwd=PROGRAMS, env=environment, capture_output=True, text=True)
 
 
 def read_report(output):
-    return re.search(r"^test_\w+ fails: .*Replay it:\n  pytest ([^\n]+)", output, re.S | re.M)
+    return re.search(r"^find_\w+ fails: .*Replay it:\n  pytest ([^\n]+)", output, re.S | re.M)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_replays_with_any_hash_seed(bug, backend):
-    found = run_pytest(f"four_bugs.py::test_{bug}", "--paxos-seed=1", BANK_BACKEND=backend)
+    found = run_pytest(f"four_bugs.py::find_{bug}", "--paxos-seed=1", BANK_BACKEND=backend)
     report = read_report(found.stdout)
     assert report and " fails: AssertionError" in report[0], found.stdout
     assert "differs" not in found.stdout

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import re
 import socket
 import subprocess
@@ -14,10 +15,12 @@ import pytest
 import trio
 
 import paxos
+import transports
 from jepsen_like.harness import ClusterTestWarning, InsufficientCoverage, app_test
 from jepsen_like.harness.apps import shrinking
 from jepsen_like.harness.apps.plan import FAULTS, decode_token, draw_plan, encode_token
 from jepsen_like.harness.cluster_warnings import defer_warnings
+from paxos.net.poller import Poller
 from tests.jepsen_like.harness.apps.programs import bank
 from tests.jepsen_like.harness.apps.support import report_of, run
 
@@ -327,3 +330,26 @@ def test_function_must_be_async_and_take_the_world():
     for function in (write, lambda world: None, {"bank": bank.machine}):
         with pytest.raises(TypeError, match=r"async def test_orders\(world\)"):
             app_test(function)
+
+
+@slow
+def test_trio_processes_reach_each_other_through_the_library_transports():
+    async def scenario(world):
+        async def echo():
+            url = "tcp://0.0.0.0:7001"
+            with Poller() as poller:
+                async with transports.transport_for(url).listen(url, poller, lambda _: None):
+                    while True:
+                        for channel in await poller.wait(math.inf):
+                            channel.send_nowait(channel.receive_nowait())
+
+        world.start(echo)
+        await trio.sleep(1)
+        url = "tcp://echo-1:7001"
+        with Poller() as poller:
+            async with trio.open_nursery() as nursery:
+                channel = await transports.transport_for(url).connect(url, poller, nursery)
+                channel.send_nowait([b"hello"])
+                assert [each.receive_nowait() for each in await poller.wait(9)] == [[b"hello"]]
+
+    run(scenario, backend="trio")

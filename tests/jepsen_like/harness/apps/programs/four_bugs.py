@@ -1,6 +1,7 @@
 """An application test for each bug of ``bank``, with default settings.
 
-``BANK_BACKEND`` names the event loop, and ``BANK_FIXED`` corrects the bugs.
+``BANK_BACKEND`` names the event loop, and ``BANK_FIXED`` corrects the bugs. ``test_four_bugs`` runs
+these functions in another pytest.
 """
 
 import os
@@ -16,7 +17,7 @@ bank_test = app_test(machines={"bank": bank.machine}, backend=os.environ["BANK_B
 
 
 @bank_test
-async def test_retry_without_a_key(world):
+async def find_retry_without_a_key(world):
     async with bank.open_bank() as account:
         async with world.faults():
             for number in range(5):
@@ -25,7 +26,7 @@ async def test_retry_without_a_key(world):
 
 
 @bank_test
-async def test_check_then_act(world):
+async def find_check_then_act(world):
     async with bank.open_bank() as account:
         await account.submit(bank.Add(100))
         async with world.faults():
@@ -34,7 +35,7 @@ async def test_check_then_act(world):
 
 
 @bank_test
-async def test_decision_from_a_stale_read(world):
+async def find_decision_from_a_stale_read(world):
     async with bank.open_bank() as account, bank.open_bank(near=3) as warehouse:
         await account.submit(bank.Add(100))
         await warehouse.read(bank.Balance())
@@ -45,7 +46,7 @@ async def test_decision_from_a_stale_read(world):
 
 
 @bank_test
-async def test_lock_without_its_fencing_token(world):
+async def find_lock_without_its_fencing_token(world):
     issued = []
     async with world.faults():
         await world.start(bank.issue_invoices, issued, FIXED, instances=2)
