@@ -34,7 +34,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Archived, SnapshotName
 from paxos.logging.setup import logger
 from paxos.net.urls import address
-from paxos.replay.recorder import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
+from paxos.replay.digest_limits import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
 from paxos.storage.directory import IDENTITY_FILE_NAME
 from paxos.storage.disk import unique_temp_name, write_atomically
 from paxos.support.exception_groups import unwrap_groups

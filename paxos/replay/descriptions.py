@@ -13,7 +13,6 @@ from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
 from statemachines.typed.interface import (
-    DEFAULT_VALUE_MARKER,
     KEYED_COMMAND,
     SENT_COMMAND,
     KeyedCommand,
@@ -92,16 +91,6 @@ def unwrap_command(command: bytes) -> bytes:
             sent = SentCommand.parse(parse(command)[1]).command
             return sent if isinstance(sent, bytes) else command
     return command
-
-
-def format_command(command: bytes) -> str:
-    """Like ``describe_command``, but without running the application's code."""
-    return format_bytes(unwrap_command(command)).replace(f"{DEFAULT_VALUE_MARKER!r}: None, ", "", 1)
-
-
-def command_name(command: bytes) -> str:
-    """Return the wire name of a typed command, or "". This runs none of the application's code."""
-    return request_name(unwrap_command(command)).decode(errors="replace")
 
 
 def idempotency_key(command: bytes) -> str | None:

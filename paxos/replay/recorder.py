@@ -27,6 +27,7 @@ from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
 from paxos.core.serving.confirmation.gate import OPEN
 from paxos.core.serving.hooks import read_snapshot, summarize_error
+from paxos.replay.digest_limits import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
 from paxos.replay.record import (
     ALL_SLOTS,
     VERBATIM_BYTES_MAX,
@@ -56,15 +57,6 @@ PROBATION_S = 60.0
 
 DIGEST_INTERVAL_S = 1.0
 """The minimum time between two state digests."""
-
-DIGEST_TIME_FRACTION = 0.002
-"""The largest share of the time that is spent on state digests."""
-
-STATE_BYTES_MAX = 128 * 1024
-"""A larger state gets a digest only at shutdown, because hashing blocks the event loop.
-
-This concerns only the state machines that report no effects.
-"""
 
 
 class RecordingConfig(NamedTuple):

@@ -13,7 +13,7 @@ from paxos.core.consensus.records import Held
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import Activate, Rehearse, SnapshotName, Submit
 from paxos.logging.setup import logger, recording_to
-from paxos.replay.descriptions import command_name
+from paxos.replay.command_text import command_name
 from paxos.replay.history import snapshot_slot
 from paxos.replay.record import ResultsRecord
 

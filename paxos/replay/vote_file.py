@@ -20,7 +20,7 @@ from paxos.core.messages import NO_DIGEST, StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
 from paxos.core.state_machine import StateMachine
-from paxos.replay.descriptions import command_name
+from paxos.replay.command_text import command_name
 from paxos.replay.record import is_built_in
 from paxos.storage.base import Identity, StorageError
 from paxos.storage.disk import fsync_directory, full_fsync

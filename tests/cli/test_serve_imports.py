@@ -25,7 +25,7 @@ NEVER = (
     "statemachines.worker",
 )
 FORMATION = ("paxos.peer_node", "paxos.formation.rules", "paxos.operations")
-CODE_CHECKS = ("paxos.cluster.code_checks", "paxos.replay.recorder", "paxos.replay.startup")
+CODE_CHECKS = ("paxos.cluster.code_checks", "paxos.replay.recorder", "statemachines.typed")
 BUILT_INS = ("statemachines.edge_config", "statemachines.placement", "statemachines.task_log")
 
 PROGRAM = """

@@ -23,7 +23,7 @@ from paxos.core.serving.results import split_effect
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
-from paxos.replay.descriptions import command_name, format_command
+from paxos.replay.command_text import command_name, format_command
 from paxos.runtime.user_code.proposal_tracker import is_repeated_execution
 
 DISTINCT_ERRORS_MAX = 100

@@ -16,7 +16,7 @@ from paxos.core.serving.executor import Executor, applying_executors
 from paxos.core.serving.rehearsal import RehearsalCoordinator
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import VersionRegistry
-from paxos.replay.descriptions import command_name, format_command
+from paxos.replay.command_text import command_name, format_command
 from paxos.runtime.user_code.thread_inspection import is_user_frame, name_running_code
 from statemachines.common.machine_kinds import is_typed
 
