@@ -4,7 +4,6 @@ import anyio
 import pytest
 
 import paxos
-from tests.waiting import until
 
 
 @pytest.mark.slow
@@ -34,7 +33,8 @@ def test_task_groups_and_cancel_scopes_work_with_nodes_clients_and_locks(paxos_n
                 assert (await node.client.config.get("count")).value == 4
                 scope.cancel()
                 await anyio.sleep_forever()
-        await until(lambda: not node.is_running)
+        async with paxos.open_node(builtins=True) as reopened:  # the directory is free at once
+            assert (await reopened.client.config.get("count")).value == 4
 
     anyio.run(main, backend=backend)
     anyio.run(cancel_node, backend=backend)
