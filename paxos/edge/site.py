@@ -25,6 +25,7 @@ import transports
 from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
 from paxos.client.entry_points import async_entry_point
+from paxos.client.identity import EMBEDDED_EDGE_URL
 from paxos.cluster import ClusterFile
 from paxos.cluster.model import KEYS
 from paxos.cluster.tuning import read_tuning
@@ -63,9 +64,6 @@ RATE = 256 * 1024
 
 QUEUE_SIZE = 1024**3
 """The default size limit of the send queues: two weeks of ten 60-byte commands per second."""
-
-_INTERNAL_URL = "memory://edge"
-"""The internal URL of the local replica, which works before the edge accepts other clients."""
 
 _EDGE_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
@@ -298,7 +296,7 @@ class _Edge:
                 _refuse_corrupt_log(node)
             node.client = local = await stack.enter_async_context(
                 service.open_client(
-                    [_INTERNAL_URL],
+                    [EMBEDDED_EDGE_URL],
                     watch_silence=_IDLE_TIMEOUT_S,
                     transport_for=self._transport_for,
                 )
@@ -337,7 +335,7 @@ class _Edge:
         nursery.start_soon(follower.run)
         nursery.start_soon(self._stall_detector.run)
         nursery.start_soon(self._open_send_gate)
-        connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
+        connect = partial(connect_to_node, EMBEDDED_EDGE_URL, self._transport_for)
         nursery.start_soon(self._forwarder.run, connect)
         if not has_copy:
             await self._wait_for_copy(follower)
@@ -370,7 +368,7 @@ class _Edge:
     async def _open_send_gate(self) -> None:
         # A client of its own, because a refused ``send`` pauses the other commands of its client.
         await self._send_gate.run(
-            partial(service.open_client, [_INTERNAL_URL], transport_for=self._transport_for)
+            partial(service.open_client, [EMBEDDED_EDGE_URL], transport_for=self._transport_for)
         )
 
     def _configure_node(self, node: Node) -> None:
@@ -380,14 +378,14 @@ class _Edge:
         node.extensions.edge_status = self._status
         now_us = time.time_ns() // 1000
         node.extensions.get_succession = partial(self._handshake_items, now_us)
-        node.url = _INTERNAL_URL
+        node.url = EMBEDDED_EDGE_URL
 
     def _handshake_items(self, started_at: int) -> str:
         succession = encode_edge_succession(self._site, self.view.cluster, started_at)
         return f"{succession} {encode_upstream(self._forwarder.cluster_id)}".strip()
 
     def _transport_for(self, url: str) -> Transport:
-        if url == _INTERNAL_URL:
+        if url == EMBEDDED_EDGE_URL:
             return self._network.transport("edge")
         server_settings = self._cluster.serving
         return transports.transport_for(
