@@ -24,7 +24,8 @@ class ClientOptions:
         backoff_max_s: The maximum delay. The delay doubles after each failed round of all
             endpoints.
         silence_timeout_s: The response timeout. The client abandons a connection that is silent for
-            this long while a response is due. It is also the connect timeout.
+            this long while a response is due, be it to one request or to several in a row. It is
+            also the connect timeout.
         watch_silence_timeout_s: The idle timeout while only watches are pending. After half of it,
             the client sends a keepalive probe, which any replica answers immediately. This detects
             a hung replica or a dead connection.

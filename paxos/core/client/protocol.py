@@ -201,6 +201,7 @@ class Client:
         self._dial_at = -math.inf
         self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
+        self._unanswered_s = 0.0  # how long abandoned requests have waited since the last message
         self._stall_grace = StallGrace(options.silence_timeout_s / 2)
         self._replica_feature_level = FEATURE  # the connected replica's highest feature level
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
@@ -395,14 +396,16 @@ class Client:
         watch = Watch(self._next_token, machine, bytes(query), self._seen_through)
         return self._queue_queries((watch,), deadline)[0]
 
-    def cancel(self, token: int) -> None:
+    def cancel(self, token: int, now: float = -math.inf) -> None:
         """Cancel ``token``, so that it gets no outcome. A command may still be applied.
 
-        Finished and unknown tokens are ignored.
+        Finished and unknown tokens are ignored. With ``now``, the time that the request has waited
+        counts toward the connection's response timeout.
         """
         self._refusals.pop(token, None)
         entry = self._outstanding_requests.get(token)
         if entry is not None:
+            self._remember_silence(now)
             self._remove_request(entry)
 
     def abandon(self, reason: str) -> list[ClientEffect]:
@@ -477,11 +480,11 @@ class Client:
             case Answered(message=Redirect(), leader_url=leader_url):
                 self._handle_redirect(leader_url, now)
             case Answered(message=message):
-                self._idle_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at, self._unanswered_s = now, math.inf, 0.0
                 self._failover.consecutive_failures = 0
                 self._response_handlers[type(message)](message, now, out)
             case ReadsAnswered(messages=messages):
-                self._idle_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at, self._unanswered_s = now, math.inf, 0.0
                 self._failover.consecutive_failures = 0
                 for message in messages:
                     self._handle_read_response(message, now, out)
@@ -491,7 +494,7 @@ class Client:
                     applied = [r for r in results.results if r.status in _OUTCOMES_BY_STATUS]
                     self._end_requests(session, applied, now, out)
             case Receiving():
-                self._idle_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at, self._unanswered_s = now, math.inf, 0.0
             case Connected():
                 self._handle_connected(event, now)
             case Disconnected(endpoint=endpoint, why=reason):
@@ -734,7 +737,7 @@ class Client:
             self._is_connected_to_leader = True
             # A client without a session holds no lease, and its OpenSession acts as the probe.
             self._leader_probe = LeaderProbe() if self._sessions or self.holds_leases() else None
-            self._idle_since, self._probed_at = now, math.inf
+            self._idle_since, self._probed_at, self._unanswered_s = now, math.inf, 0.0
 
     def _reset_retry_state(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
@@ -754,6 +757,14 @@ class Client:
         elif self._state is _ConnectionState.CONNECTING:
             return idle_since + self._options.silence_timeout_s
         return math.inf
+
+    def _remember_silence(self, now: float) -> None:
+        """Carry the wait for a request that is about to be abandoned over to the next one.
+
+        A caller that always gives up before the response timeout would otherwise never fail over.
+        """
+        left_s = max(0.0, self._response_deadline() - now)
+        self._unanswered_s = max(self._unanswered_s, self._response_timeout_s - left_s)
 
     def _idle_deadline(self, response_deadline: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
@@ -815,6 +826,7 @@ class Client:
         """Perform all work that is due. This runs after every event."""
         for token in self._deadlines.pop_expired(now):
             entry = self._outstanding_requests[token]
+            self._remember_silence(now)
             self._finish_request(entry, self._timeout_outcome(entry, now), out)
         response_deadline = self._response_deadline()
         idle_deadline = self._idle_deadline(response_deadline)
@@ -833,7 +845,7 @@ class Client:
                 self._leader_probe = None
             if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
-                self._idle_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at = now - self._unanswered_s, math.inf
             elif not has_no_watches and now >= self._next_probe_time(self._response_deadline()):
                 self._probed_at = now
                 out.append(Transmit(KEEPALIVE))
