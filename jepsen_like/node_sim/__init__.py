@@ -6,9 +6,9 @@ connections and snapshot tasks, so only this profile runs those of ``paxos.runti
 
 Clients append to lists and read them, through the leader, a follower or an embedded node. The
 faults are clean stops, kills and power cuts, also between two disk operations and during recovery;
-stalled and reset connections, and partitions; full disks, short writes and failed fsyncs. An
-operator transfers leadership, takes backups, and adds, removes and replaces members. After the
-faults, all nodes lose power once more. The properties are:
+stalled, reset and half-open connections, and partitions; full disks, short writes and failed
+fsyncs. An operator transfers leadership, takes backups, and adds, removes and replaces members.
+After the faults, all nodes lose power once more. The properties are:
 
 - *durable votes*: A ``Prepare``, ``Promise`` or ``Accepted`` leaves only after the log has synced
   its record.

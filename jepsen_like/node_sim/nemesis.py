@@ -20,6 +20,9 @@ FAULTS = (
 FAULT_S_MAX = 1.5
 """Longer than an election, and long enough for a node to fall behind its peers' compaction."""
 
+_HALF_OPEN_SHARE = 0.15
+"""Few seeds have half-open connections, because each run must then wait for an idle timeout."""
+
 
 class Nemesis:
     """Injects random faults, with a preference for the leader."""
@@ -35,11 +38,12 @@ class Nemesis:
         """
         rng = self._rng
         pause_s_max = rng.choice((0.5, 1.0, 1.5))
+        faults = (*FAULTS, "half-open", "half-open") if rng.random() < _HALF_OPEN_SHARE else FAULTS
         async with trio.open_nursery() as nursery:
             with trio.move_on_after(self._context.plan.faults_s):
                 while True:
                     await trio.sleep(rng.random() * pause_s_max)
-                    nursery.start_soon(self._inject, rng.choice(FAULTS), self._pick_host())
+                    nursery.start_soon(self._inject, rng.choice(faults), self._pick_host())
         self._context.has_faults = False
 
     def _pick_host(self) -> Host:
@@ -61,6 +65,9 @@ class Nemesis:
             host.fail_fsync(rng.randint(1, 8))
         elif fault == "short writes":
             host.shorten_writes([rng.randint(1, 5000) for _ in range(4)])
+        elif fault == "half-open":  # as when a firewall forgets them: the other ends get no reset
+            for channel in list(self._context.process(host.name).endpoint.channels):
+                channel.reset()
         elif fault == "full disk":
             host.fill_disk()
             await trio.sleep(seconds)

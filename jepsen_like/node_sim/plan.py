@@ -74,6 +74,8 @@ def generate_plan(seed: int) -> Plan:
     serving = NodeOptions(
         sync=rng.choice(("inline", "thread")),
         disk_retry_s=0.2,
+        # A slow transfer gives faults and newer snapshots the time to interrupt it.
+        snapshot_bytes_per_s=10**8 if is_large_state else rng.choice((10**4, 10**8)),
         peer_unsent_bytes_max=rng.choice((1024, NodeOptions().peer_unsent_bytes_max)),
     )
     changes: list[Change] = ["none"] * 6 + ["add", "replace"]

@@ -33,7 +33,7 @@ CLIENTS: Final = ("client-1", "client-2")
 
 REQUIRED_EVENTS: Final = (
     *("append ok", "append info", "append fail", "read ok", "session read", "max_age read"),
-    *("large write", "vote checked", "sync: inline", "sync: thread"),
+    *("large write", "vote checked", "half-open", "sync: inline", "sync: thread"),
     *("kill", "power cut", "clean stop", "crash inside a disk write", "crash during recovery"),
     *("unsynced data lost", "torn write discarded", "stopped by StorageFailed", "disk_full"),
     *("snapshot_saved", "snapshot_fetched", "log compacted", "started from a snapshot"),
