@@ -24,7 +24,7 @@ After the faults, all nodes lose power once more. The properties are:
 - *no unexplained failure*: A node stops only for a fault of its own disk. Nothing reports corrupt
   data, because no fault corrupts any.
 - *progress*: After the faults, every client writes, the membership change ends, and every member
-  catches up.
+  catches up and is connected to all others.
 
 Read ``simulation`` first. A violation is not shrunk.
 """

@@ -99,6 +99,7 @@ class _Scenario:
         await self._wait(partial(self._find_idle_client, context.now))
         await self._wait(lambda: self._operator.waits_for)
         await self._wait(partial(self._find_lagging_node, workload.acknowledged_slot))
+        await self._wait(self._find_missing_connection, interval_s=0.5)
 
         workload.is_running = False
         for name in CLIENTS:  # or a retry could repair the loss of a write
@@ -148,14 +149,16 @@ class _Scenario:
 
     # --- progress ---
 
-    async def _wait(self, find_obstacle: Callable[[], str]) -> None:
+    async def _wait(
+        self, find_obstacle: Callable[[], str], interval_s: float = POLL_INTERVAL_S
+    ) -> None:
         deadline = self._context.now + PROGRESS_TIMEOUT_S
         while obstacle := find_obstacle():
             if self._context.now > deadline:
                 self._context.violate(
                     "progress", f"{PROGRESS_TIMEOUT_S:g} s have passed, and {obstacle}"
                 )
-            await trio.sleep(POLL_INTERVAL_S)
+            await trio.sleep(interval_s)
 
     def _find_idle_client(self, since_s: float) -> str:
         idle = [name for name in CLIENTS if self._workload.last_write_s.get(name, 0) < since_s]
@@ -168,6 +171,15 @@ class _Scenario:
             position = node.replica.learner.decided_through
             if (position if host.is_witness else node.applied_through) < slot:
                 return f"{host.name} has not reached slot {slot}"
+        return ""
+
+    def _find_missing_connection(self) -> str:
+        members = {host.id for host in self._hosts.active}
+        for host in self._hosts.active:
+            if host.node is None:
+                return f"{host.name} is down"
+            if missing := members - {host.id, *host.node.status()["peers"]}:
+                return f"{host.name} is not connected to node {min(missing)}"
         return ""
 
     def _find_different_node(self) -> str:
