@@ -59,9 +59,13 @@ def test_every_invariant_has_a_mutant() -> None:
         *("no plaintext after TLS", "no lost time", "no foreign data", "one writer"),
         "staging stops nothing",
     }
-    assert found == {
-        f"I{number}" for number in INVARIANT_NAMES
-    } | edge_properties | formation_properties | {"unchanged results", "results wait"}
+    node_properties = {
+        *("durable votes", "complete recovery", "covered compaction", "fresh reads"),
+        "no unexplained failure",
+    }
+    named = edge_properties | formation_properties | node_properties
+    numbered = {f"I{number}" for number in INVARIANT_NAMES}
+    assert found == numbered | named | {"unchanged results", "results wait"}
 
 
 @pytest.mark.nightly
