@@ -78,7 +78,7 @@ def generate_plan(seed: int) -> Plan:
         snapshot_bytes_per_s=10**8 if is_large_state else rng.choice((10**4, 10**8)),
         peer_unsent_bytes_max=rng.choice((1024, NodeOptions().peer_unsent_bytes_max)),
     )
-    changes: list[Change] = ["none"] * 6 + ["add", "replace"]
+    changes: list[Change] = ["none", "none", "none", "none", "none", "none", "add", "replace"]
     if shape.count("v") >= 3:
         changes += ["add witness", "remove", "replace lost disk"]
     return Plan(
