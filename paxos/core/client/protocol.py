@@ -767,8 +767,8 @@ class Client:
         self._unanswered_s = max(self._unanswered_s, self._response_timeout_s - left_s)
 
     def _idle_deadline(self, response_deadline: float) -> float:
-        """Return when a silent connection is abandoned, or infinity if never."""
-        if response_deadline == math.inf and self._queries.watches:
+        """Return when a silent connection with watches is abandoned, or infinity if never."""
+        if response_deadline == math.inf:
             return self._probed_at + self._keepalive_interval_s
         return response_deadline
 
@@ -828,8 +828,9 @@ class Client:
             entry = self._outstanding_requests[token]
             self._remember_silence(now)
             self._finish_request(entry, self._timeout_outcome(entry, now), out)
-        response_deadline = self._response_deadline()
-        idle_deadline = self._idle_deadline(response_deadline)
+        idle_deadline = response_deadline = self._response_deadline()
+        if self._queries.watches:
+            idle_deadline = self._idle_deadline(response_deadline)
         if now >= idle_deadline and not self._stall_grace.extend(idle_deadline, now):
             is_response_late = self._state is _ConnectionState.UP and now >= response_deadline
             if is_response_late:
