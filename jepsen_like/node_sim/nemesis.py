@@ -10,6 +10,7 @@ from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.hosts import Crash, Host, Hosts
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Outage
+from paxos.testing.disk import SECTOR_BYTES
 
 FAULTS = (
     *("crash", "crash", "crash at a disk step", "crash at a disk step", "crash at a disk step"),
@@ -64,7 +65,9 @@ class Nemesis:
         elif fault == "failed fsync":
             host.fail_fsync(rng.randint(1, 8))
         elif fault == "short writes":
-            host.shorten_writes([rng.randint(1, 5000) for _ in range(4)])
+            # Whole sectors, which a disk writes atomically. Recovery cannot tell a crash after a
+            # part of a batch's last sector from corruption, and refuses to start the node.
+            host.shorten_writes([SECTOR_BYTES * rng.choice((1, 1, 2, 8)) for _ in range(4)])
         elif fault == "half-open":  # as when a firewall forgets them: the other ends get no reset
             for channel in list(self._context.process(host.name).endpoint.channels):
                 channel.reset()
