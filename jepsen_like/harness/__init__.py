@@ -17,8 +17,8 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from jepsen_like.harness.apps.apptest import app_test
-    from jepsen_like.harness.apps.world import World
+    from jepsen_like.harness.apps.apptest import app_test as app_test
+    from jepsen_like.harness.apps.world import World as World
     from jepsen_like.harness.cluster_warnings import ClusterTestWarning
     from jepsen_like.harness.clustertest import ClusterTest, cluster_test
     from jepsen_like.harness.crashes import StateMachineCrashWarning
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
         ProvedNothing,
     )
 
+# Without ``app_test`` and ``World``: a released ``import *`` must not need their libraries.
 __all__ = [
     "FAULTS",
     "ClusterTest",
@@ -42,8 +43,6 @@ __all__ = [
     "Scenario",
     "StateMachineCrashWarning",
     "Timer",
-    "World",
-    "app_test",
     "cluster_test",
     "scenarios",
 ]

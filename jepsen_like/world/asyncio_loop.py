@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import math
 import selectors
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from typing import Any, NoReturn
 
 import sniffio
@@ -56,7 +56,20 @@ class _Numbered:
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
-    pass
+    is_observed = False
+    """Whether any code has asked for the outcome. asyncio tells that only to a finalizer."""
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self.is_observed = True
+        return super().__await__()
+
+    def result(self) -> Any:
+        self.is_observed = True
+        return super().result()
+
+    def exception(self) -> BaseException | None:
+        self.is_observed = True
+        return super().exception()
 
 
 class _Future(_Numbered, asyncio.Future[Any]):
@@ -76,12 +89,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.creators: dict[asyncio.Task[Any], asyncio.Task[Any] | None] = {}
         self.is_stepping = False
         self._numbers = itertools.count()
+        self._failures: list[tuple[_Task | None, BaseException]] = []
         self._has_work = trio.Event()
         self._virtual_selector = _Selector()
         super().__init__(self._virtual_selector)
         self._virtual_selector.loop = self
         self.set_debug(False)  # it would refuse calls from the loops of other processes
         self.set_task_factory(self._make_task)
+        self.set_exception_handler(self._on_error)
 
     def time(self) -> float:
         """Return the virtual time."""
@@ -108,8 +123,23 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def _make_task(self, _loop: object, coroutine: Any, /, **options: Any) -> asyncio.Task[Any]:
         task = _Task(next(self._numbers), coroutine, loop=self, **options)
         self.creators[task] = asyncio.current_task(self)
-        task.add_done_callback(self.creators.pop)
+        task.add_done_callback(self._on_task_done)
         return task
+
+    def _on_task_done(self, task: _Task) -> None:
+        del self.creators[task]
+        if not task.cancelled() and (error := asyncio.Task.exception(task)) is not None:
+            self._failures.append((task, error))
+
+    def _on_error(self, _loop: object, context: dict[str, Any]) -> None:
+        if "handle" in context and "exception" in context:  # a callback has raised it
+            self._failures.append((None, context["exception"]))
+        else:
+            self.default_exception_handler(context)
+
+    def list_unhandled_errors(self) -> list[BaseException]:
+        """Return the exceptions of callbacks, and of tasks whose outcome nobody has asked for."""
+        return [error for task, error in self._failures if task is None or not task.is_observed]
 
     def run_in_executor(  # type: ignore[override]
         self, executor: object, function: Callable[..., Any], *arguments: Any

@@ -43,6 +43,7 @@ class Simulation(trio.abc.Instrument):
 
     Attributes:
         now: The virtual time in seconds, as of the current task step.
+        steps: How many task steps have begun.
         error: What has ended the run, or None if it has passed.
         digest: Equal for two runs that have gone the same way.
     """
@@ -54,6 +55,7 @@ class Simulation(trio.abc.Instrument):
         self.timers = Timers()
         self.network = Network(seed, self.timers)
         self.now = 0.0
+        self.steps = 0
         self.error: BaseException | None = None
         self.digest = ""
         self.is_finished = False
@@ -200,6 +202,7 @@ class Simulation(trio.abc.Instrument):
         """Switch to the task's process, and keep ``now`` current."""
         if (process := self._owners[task]) is not self._current:
             self._switch_to(process)
+        self.steps += 1
         self._steps_at_this_time += 1
         if (now := self._clock.current_time()) != self.now:
             self._spin_jump_s = 0.0

@@ -49,6 +49,7 @@ from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
+from paxos.support import simulation
 from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Transport
 from statemachines.config_copy.machine import ConfigCopy
@@ -155,6 +156,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         StorageError: The data directory is in use, corrupt or not writable.
         TransportError: The edge cannot listen on ``listen``.
     """
+    simulation.refuse("an edge, which has a real data directory", "use paxos.open_client")
     if on_result is None:
         on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
     elif tell is not None:

@@ -216,6 +216,8 @@ class AppTest:
             raise InsufficientCoverage(text)
 
     def _shrink_and_report(self, run: AppRun, search_runs: int) -> ApplicationFailed:
+        if run.was_blocked:  # each further run would take as long
+            return self._make_error(run, [])
         failure, remarks = report.identify_failure(run), []
         run, shrink_runs, is_complete = shrinking.shrink(run, self._execute)
         if not is_complete:

@@ -10,9 +10,10 @@ from pathlib import Path
 
 from jepsen_like import report
 from jepsen_like.harness.apps import frames
+from jepsen_like.harness.apps.errors import is_unavailable
 from jepsen_like.harness.apps.run import AppRun, DidNotEnd
 from jepsen_like.harness.apps.timeline import format_events
-from jepsen_like.harness.apps.world import is_unavailable
+from jepsen_like.harness.apps.traffic import MachineCrashed
 from jepsen_like.report.facts import Band, ReportData, Step
 from jepsen_like.world.process import NotSimulated
 from paxos.core.errors import PaxosError
@@ -59,6 +60,10 @@ def describe_error(run: AppRun) -> str:
     error = unwrap(run.error)
     if isinstance(error, NotSimulated | DidNotEnd):
         return escape_multiline(str(error))
+    if isinstance(error, MachineCrashed):
+        return escape_multiline(
+            f"a state machine has crashed: {error}\nTo reject a request, raise paxos.CommandFailed."
+        )
     text = "".join(traceback.format_exception_only(error)).rstrip()
     stack = list(traceback.walk_tb(error.__traceback__))
     is_own = run.setup.isolation.is_own_file

@@ -14,6 +14,7 @@ import trio
 import paxos
 from jepsen_like.harness.apps import frames
 from jepsen_like.harness.apps.environment import simulated_environment
+from jepsen_like.harness.apps.errors import is_unavailable
 from jepsen_like.harness.apps.http import LoadBalancer
 from jepsen_like.harness.apps.modules import ModuleIsolation, Modules
 from jepsen_like.harness.apps.nemesis import TEST_PROCESS, Nemesis
@@ -21,6 +22,7 @@ from jepsen_like.harness.apps.nodes import NODE_COUNT, Nodes
 from jepsen_like.harness.apps.plan import Plan
 from jepsen_like.harness.apps.timeline import Timeline
 from jepsen_like.harness.apps.traffic import Traffic
+from jepsen_like.harness.apps.watchdog import interrupt_blocked_calls
 from jepsen_like.harness.run import Tally
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Channel
@@ -66,6 +68,8 @@ class AppRun(Simulation):
 
     Attributes:
         tally: What the run has exercised.
+        was_blocked: Whether a blocking call has ended the run, after a long real time.
+        applications: The ASGI applications that processes have served.
         lives: Every process that has run, in order.
         instances: For each process, the names of those that were started with it.
     """
@@ -75,9 +79,11 @@ class AppRun(Simulation):
         self.setup, self.plan = setup, plan
         self.tally = Tally(runs=1)
         self.timeline = Timeline(self)
+        self.was_blocked = False
+        self.applications: list[object] = []
         self.lives: list[Process] = []
         self.instances: dict[str, Sequence[str]] = {}
-        self._traffic = Traffic(self.tally, self.timeline if is_verbose else None)
+        self._traffic = Traffic(self.tally, self.timeline if is_verbose else None, self.fail)
         self.placement = self.nodes = Nodes(
             self,
             setup.storage,
@@ -94,6 +100,8 @@ class AppRun(Simulation):
 
         async def run_test(_: Process) -> None:
             await test()
+            for process in self.lives:
+                self._check_background_tasks(process)
             self.finish()
 
         async def main() -> None:
@@ -106,8 +114,14 @@ class AppRun(Simulation):
             await trio.sleep(self.setup.timeout_s)
             self.fail(DidNotEnd(self._describe_waiting()))
 
-        with self.setup.isolation.installed(), self.balancer.installed(), ExitStack() as stack:
+        with (
+            interrupt_blocked_calls(self) as was_blocked,
+            self.setup.isolation.installed(),
+            self.balancer.installed(),
+            ExitStack() as stack,
+        ):
             self.run(main)
+        self.was_blocked = was_blocked.is_set()
         self.tally.deliveries = self.network.deliveries
         self.tally.effects.update(each.fault.kind for each in self.nemesis.injected if each.effects)
         try:
@@ -130,6 +144,13 @@ class AppRun(Simulation):
     async def _run_node(self, _: Process) -> None:
         async with paxos.open_node(machines=self.setup.machines, builtins=True):
             await trio.sleep_forever()
+
+    def _check_background_tasks(self, process: Process) -> None:
+        """Fail for an exception that asyncio would only log, as one in a trio task does."""
+        if process.loop is not None and not process.is_dead:  # a kill may prevent its retrieval
+            for error in process.loop.list_unhandled_errors():
+                if not is_unavailable(error):
+                    self.fail(error)
 
     def _describe_waiting(self) -> str:
         parts = [

@@ -12,7 +12,7 @@ from jepsen_like.harness.apps.timeline import Event, Timeline
 from paxos import codec
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.messages import KEEPALIVE, Read, ReadAnswer, Results, Status, Submit
-from paxos.core.state_machine import request_name
+from paxos.core.state_machine import CRASH_PREFIX, request_name
 from paxos.testing.display import BytesFormatter, make_formatter
 from statemachines.edge_config import format as config
 from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand
@@ -35,6 +35,10 @@ _CONFIG_OPERATIONS = {
     config.REVOKE: "revoke lease",
     config.QUEUE_POSITION: "wait for a turn",
 }
+
+
+class MachineCrashed(Exception):
+    """A command or query has raised an exception other than ``CommandFailed``."""
 
 
 class _ConfigFormatter(BytesFormatter):
@@ -91,10 +95,13 @@ class Traffic:
     Args:
         tally: Receives the counts.
         timeline: Receives the requests, or None to save the time of formatting them.
+        fail: Ends the run with an error.
     """
 
-    def __init__(self, tally: Tally, timeline: Timeline | None) -> None:
-        self._tally, self._timeline = tally, timeline
+    def __init__(
+        self, tally: Tally, timeline: Timeline | None, fail: Callable[[Exception], None]
+    ) -> None:
+        self._tally, self._timeline, self._fail = tally, timeline, fail
         # A worker's polls would drown the rest, so the task queue is left out.
         self._formatters: dict[str, BytesFormatter] = {"config": _ConfigFormatter()}
         # A request that a client sends again has one event.
@@ -157,6 +164,9 @@ class Traffic:
                 else f"{Status(status).name.lower()}: {data.decode(errors='replace')}"
             )
             self._timeline.complete(event, text + origin)
+        if status == Status.FAILED and data.startswith(CRASH_PREFIX.encode()):
+            # Here, because the application's error handler would turn it into a status.
+            self._fail(MachineCrashed(data.decode(errors="replace")))
 
 
 def _decode(decode: Callable[[bytes], object], frames: Iterable[bytes]) -> Iterator[object]:

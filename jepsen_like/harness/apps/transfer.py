@@ -10,6 +10,7 @@ import asyncio
 import dataclasses
 import enum
 import importlib
+import inspect
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -118,9 +119,10 @@ class Transfer:
         return rebuilt
 
     def _is_hazard(self, value: object) -> bool:
-        """Return whether a value is a lock, or a mutable object with methods of a copied module."""
+        """Return whether a value is a lock, an application or a mutable object of the user."""
         kind = type(value)
-        if isinstance(value, _LOCKS):
+        is_application = callable(value) and inspect.iscoroutinefunction(kind.__call__)
+        if isinstance(value, _LOCKS) or is_application:
             return True
         if kind.__module__ not in self._source or isinstance(value, enum.Enum | tuple | type):
             return False

@@ -10,19 +10,15 @@ from typing import Any, Generic, TypeVar
 
 import httpx
 
+from jepsen_like.harness.apps.errors import is_unavailable
 from jepsen_like.harness.apps.http import App, Server
 from jepsen_like.harness.apps.modules import Modules
 from jepsen_like.harness.apps.run import AppRun
 from jepsen_like.harness.apps.transfer import Transfer
 from jepsen_like.world.process import Process
 from jepsen_like.world.timers import Signal
-from paxos.errors import NodeFailed, OutcomeUnknown, RequestInvalid, RequestRefused
-from statemachines.common.errors import LeaseLost
 
 R = TypeVar("R")
-
-UNAVAILABLE = (OutcomeUnknown, RequestRefused, LeaseLost, TimeoutError, httpx.TransportError)
-"""The errors that faults cause. A process that raises one is restarted, as by a supervisor."""
 
 RESTART_DELAY_S = 1.0
 
@@ -78,12 +74,14 @@ class World:
 
         async def serve(transfer: Transfer) -> None:
             own: App = transfer(app)() if is_factory else transfer(app)
-            if own is app and not inspect.isfunction(app):
+            if any(own is each for each in run.applications):
                 raise TypeError(
-                    "all instances would share this one application, with its locks and caches."
+                    "the instances would share this one application, with its locks and caches."
                     " Pass the function that creates it, as in world.serve(create_app), or a"
                     " module-level variable"
                 )
+            if not inspect.isfunction(own):
+                run.applications.append(own)
             await Server(run, run.timeline, run.current, own).run()
 
         names = self._start(name, instances, lambda: serve(self._make_transfer(modules)))
@@ -176,13 +174,6 @@ class World:
     async def _wait_until_up(self, servers: Sequence[str]) -> None:
         while not all(map(self._run.balancer.is_up, servers)):
             await self._run.timers.sleep(_POLL_INTERVAL_S)
-
-
-def is_unavailable(error: BaseException) -> bool:
-    """Return whether a fault can explain an error, or all errors of a group."""
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(is_unavailable, error.exceptions))
-    return isinstance(error, UNAVAILABLE) and not isinstance(error, NodeFailed | RequestInvalid)
 
 
 def _check_callable(function: object) -> None:

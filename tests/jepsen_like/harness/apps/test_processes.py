@@ -17,7 +17,7 @@ import trio
 import paxos
 import transports
 from jepsen_like.harness import ClusterTestWarning, InsufficientCoverage, app_test
-from jepsen_like.harness.apps import shrinking
+from jepsen_like.harness.apps import shrinking, watchdog
 from jepsen_like.harness.apps.plan import FAULTS, decode_token, draw_plan, encode_token
 from jepsen_like.harness.cluster_warnings import defer_warnings
 from paxos.net.poller import Poller
@@ -353,3 +353,66 @@ def test_trio_processes_reach_each_other_through_the_library_transports():
                 assert [each.receive_nowait() for each in await poller.wait(9)] == [[b"hello"]]
 
     run(scenario, backend="trio")
+
+
+@slow
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_exception_in_a_background_task_fails_the_test_unless_it_is_handled(is_awaited):
+    async def scenario(world):
+        async def fail(error):
+            raise error
+
+        tasks = [asyncio.create_task(fail(each)) for each in (TimeoutError(), KeyError("lost"))]
+        await write()
+        if is_awaited:
+            with pytest.raises(KeyError):
+                await tasks[1]
+
+    if is_awaited:
+        run(scenario, machines={})
+    else:
+        assert "KeyError: 'lost'" in report_of(scenario, machines={})
+
+
+@slow
+@each_backend
+def test_call_that_blocks_forever_is_interrupted_with_its_line(backend, monkeypatch):
+    async def scenario(world):
+        lock = threading.Lock()
+        with lock, lock:
+            pass
+
+    monkeypatch.setattr(watchdog, "BLOCKED_S_MAX", 1)
+    report = report_of(scenario, backend=backend)
+    assert "threading.Lock" in report and "with lock, lock:" in report
+
+
+class Crashing(paxos.EdgeConfig):
+    def apply(self, command, at):
+        return 1 // 0
+
+
+@slow
+def test_crash_of_a_command_fails_the_test_although_the_caller_catches_it():
+    async def scenario(world):
+        async with paxos.open_client() as client:
+            with pytest.raises(paxos.CommandCrashed):
+                await client.submit("crashing", b"")
+
+    report = report_of(scenario, machines={"crashing": Crashing})
+    assert "has crashed" in report and "ZeroDivisionError" in report
+
+
+@slow
+@each_backend
+def test_edge_and_standalone_node_are_refused_before_they_touch_a_directory(backend, tmp_path):
+    async def opens_an_edge(world):
+        async with paxos.open_edge(["memory://up"], tmp_path / "edge", scope=["site/"], site="a"):
+            pass
+
+    async def serves(world):
+        await paxos.serve(paxos.memory_cluster(1), 1, print)
+
+    for scenario in (opens_an_edge, serves):
+        assert "real data directory" in report_of(scenario, backend=backend)
+    assert list(tmp_path.iterdir()) == []

@@ -115,6 +115,7 @@ def test_bug_in_a_route_fails_the_test_although_the_caller_ignores_it(path, fact
     ("make_app", "fact"),
     [
         (lambda: FastAPI(), "world.serve(create_app)"),
+        (lambda: lambda shared=FastAPI(): shared, "world.serve(create_app)"),  # noqa: B008
         (lambda: lambda environ, start_response: [], "WSGI"),
         (lambda: "app:app", "needs an ASGI application"),
     ],
