@@ -62,6 +62,9 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
         patch = cleanup.enter_context(pytest.MonkeyPatch.context())
         for name in [name for name in os.environ if name.startswith("PAXOS_")]:
             patch.delenv(name)
+        # If these two were absent, loading a ``.env`` file could point them at a real cluster.
+        patch.setenv("PAXOS_PEERS", node.url)
+        patch.setenv("PAXOS_CONFIG", "")
         patch.setenv("PAXOS_DATA", str(node.data))
         patch.setenv("PAXOS_URL", node.url)
         patch.setenv("PAXOS_DEV", "1")

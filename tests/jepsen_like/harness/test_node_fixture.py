@@ -58,6 +58,14 @@ def test_blocking_and_child_process(paxos_node):
         subprocess.run([sys.executable, "-c", program], check=True)
         assert node.client.counter("visits").add() == 2
 
+def test_dotenv_file_cannot_redirect_the_client(paxos_node):
+    import io, dotenv, paxos
+    node = paxos_node.start()
+    dotenv.load_dotenv(stream=io.StringIO("PAXOS_PEERS=memory://real\\nPAXOS_CONFIG=real.toml"))
+    assert "real" not in os.environ["PAXOS_PEERS"] + os.environ["PAXOS_CONFIG"]
+    with paxos.blocking.open_client() as client:
+        assert client.counter("visits").add() == node.client.counter("visits").add() - 1
+
 def test_after():
     import threading
     assert_untouched()
@@ -87,5 +95,5 @@ def test_each_test_that_asks_gets_an_empty_node_and_the_others_notice_nothing(tm
         text=True,
         check=False,
     )
-    assert "6 passed" in result.stdout, result.stdout + result.stderr
+    assert "7 passed" in result.stdout, result.stdout + result.stderr
     assert os.listdir(tmp_path) == ["test_user.py"]
