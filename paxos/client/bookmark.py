@@ -78,8 +78,10 @@ class Bookmark:
         identity = client._identity
         if machine == EDGE_MACHINE and identity.is_edge:
             return False  # every read gets the edge's copy, which a barrier does not refresh
-        return not self._is_met(client) or any(  # the request may have written through another
-            other._identity.tag == identity.tag and other.seen_through > client.seen_through
+        # The request may have written through another client. Slots of different tags cannot be
+        # compared, and a client that has not connected yet has no tag.
+        return not self._is_met(client) or any(
+            other.seen_through > (client.seen_through if other._identity.tag == identity.tag else 0)
             for other in tuple(clients)
         )
 

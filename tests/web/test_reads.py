@@ -208,10 +208,14 @@ def test_typed_and_config_reads_obey_the_bookmark(barriers):
             assert len(barriers) == count
 
 
-def test_read_includes_a_write_of_the_same_request_through_another_client(paxos_node, barriers):
+@pytest.mark.parametrize("has_connected", [False, True])
+def test_read_includes_a_write_of_the_same_request_through_another_client(
+    paxos_node, barriers, has_connected
+):
     node = paxos_node.start({"m": Counter})
     with paxos.blocking.open_client() as reader:
-        reader.read("m", b"", **BOUNDED)
+        if has_connected:
+            reader.read("m", b"", **BOUNDED)
         with request() as bookmark:
             slot = node.client.submit("m", b"").slot
             reader.read("m", b"", **BOUNDED)

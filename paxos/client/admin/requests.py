@@ -95,6 +95,7 @@ async def send_to_leader(
     with trio.move_on_after(timeout):
         while True:
             url = search.next_url()
+            search.on_attempt(url)
             try:
                 with trio.move_on_after(ATTEMPT_TIMEOUT_S) as attempt:
                     done = await _try_node(url, transport_for, request, cluster, search)
@@ -164,6 +165,9 @@ class _LeaderSearch:
 
     def add_urls(self, urls: Iterable[str]) -> None:
         self._urls = deduplicate_urls((*self._urls, *filter(None, urls)))
+
+    def on_attempt(self, url: str) -> None:
+        self._errors.setdefault(url, "no answer")  # in case the timeout ends this attempt
 
     def on_redirect(self, url: str, leader_url: str | None) -> None:
         self._errors[url] = "not the leader"
