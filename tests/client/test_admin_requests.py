@@ -164,11 +164,12 @@ async def test_rejected_admin_request_raises_an_error_with_the_reason() -> None:
 
 
 @virtual_time
-async def test_sent_request_that_times_out_has_unknown_outcome() -> None:
+@pytest.mark.parametrize("within_s", [3, 25])  # inside the first attempt, and after it
+async def test_sent_request_that_times_out_has_unknown_outcome(within_s: float) -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: [])
         with pytest.raises(paxos.OutcomeUnknown, match=URLS[1]):
-            await transfer(URLS[1], within_s=25)
+            await transfer(URLS[1], within_s=within_s)
 
 
 @virtual_time
