@@ -12,8 +12,8 @@ def create_app() -> Flask:
     config = paxos.blocking.open_client().config
     app = Flask(__name__)
     app.wsgi_app = paxos.web.WSGIBookmarks(app.wsgi_app)  # max_age includes the user's own writes
-    app.register_error_handler(paxos.PaxosError, paxos.web.error_response)
-    app.register_error_handler(paxos.RequestInvalid, paxos.web.error_response)
+    for kind in (paxos.PaxosError, paxos.RequestInvalid, TimeoutError):
+        app.register_error_handler(kind, paxos.web.error_response)
 
     @app.get("/settings/<path:key>")
     def read(key: str) -> dict[str, Any]:

@@ -43,5 +43,6 @@ async def write(key: str, value: Annotated[Any, Body()]) -> None:
 
 @app.exception_handler(paxos.PaxosError)
 @app.exception_handler(paxos.RequestInvalid)
+@app.exception_handler(TimeoutError)
 async def explain(request: Request, error: Exception) -> JSONResponse:
     return JSONResponse(*paxos.web.error_response(error))

@@ -134,8 +134,12 @@ class Bookmark:
         tag, slot = None, 0
         for client in tuple(self.clients):
             own_tag = client._identity.tag
-            if tag not in (None, own_tag) or not self._is_met(client):
+            if tag not in (None, own_tag):
                 return Claim()
+            if self.claim is not None and not self._is_met(client):
+                if self.claim.tag != own_tag:
+                    return Claim()
+                slot = max(slot, self.claim.slot)  # another replica may have reached it
             tag, slot = own_tag, max(slot, client.seen_through)
         return Claim(tag, slot)
 

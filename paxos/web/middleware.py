@@ -12,7 +12,7 @@ from paxos.web.tokens import HEADER, is_public, make_headers, parse
 R = TypeVar("R")
 
 _Message = MutableMapping[str, Any]
-_CACHEABLE_METHODS = ("GET", "HEAD")
+_READ_METHODS = ("GET", "HEAD")
 
 
 class Bookmarks:
@@ -31,6 +31,7 @@ class Bookmarks:
     """
 
     def __init__(self, app: Callable[[Any, Any, Any], Awaitable[None]]) -> None:
+        _refuse_django_handler(app)
         if _takes_only(app, 2, instead_of=3):
             raise TypeError(f"{app!r} is a WSGI application: use paxos.web.WSGIBookmarks")
         self._app = app
@@ -51,11 +52,12 @@ class Bookmarks:
         def send_with_bookmark(message: _Message) -> Any:
             if message["type"] == "http.response.start" and bookmark.clients:
                 headers = [*message.get("headers", ())]
-                for name, value in headers if scope["method"] in _CACHEABLE_METHODS else ():
+                is_read = scope["method"] in _READ_METHODS
+                for name, value in headers if is_read else ():
                     if name.lower() == b"cache-control" and is_public(value):
                         break
                 else:
-                    headers += make_headers(bookmark.next_claim(), cookies)
+                    headers += make_headers(bookmark.next_claim(), cookies, is_read=is_read)
                 message = {**message, "headers": headers}
             return send(message)
 
@@ -77,6 +79,7 @@ class WSGIBookmarks:
     """
 
     def __init__(self, app: Callable[[Any, Any], Iterable[bytes]]) -> None:
+        _refuse_django_handler(app)
         if _takes_only(app, 3, instead_of=2):
             raise TypeError(f"{app!r} is an ASGI application: use paxos.web.Bookmarks")
         self._app = app
@@ -87,11 +90,11 @@ class WSGIBookmarks:
             _encode(environ.get("HTTP_COOKIE", "")), _encode(environ.get("HTTP_PAXOS_BOOKMARK", ""))
         )
         bookmark = Bookmark(claim)
-        is_cacheable = environ["REQUEST_METHOD"] in _CACHEABLE_METHODS
+        is_read = environ["REQUEST_METHOD"] in _READ_METHODS
 
         def start_with_bookmark(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
-            if bookmark.clients and not (is_cacheable and _has_public_header(headers)):
-                added = make_headers(bookmark.next_claim(), cookies)
+            if bookmark.clients and not (is_read and _has_public_header(headers)):
+                added = make_headers(bookmark.next_claim(), cookies, is_read=is_read)
                 headers = [*headers, *((name.decode(), value.decode()) for name, value in added)]
             return start_response(status, headers, *rest)
 
@@ -135,6 +138,14 @@ def _has_public_header(headers: list[tuple[str, str]]) -> bool:
     return any(
         name.lower() == "cache-control" and is_public(_encode(text)) for name, text in headers
     )
+
+
+def _refuse_django_handler(app: Callable[..., object]) -> None:
+    if _takes_only(app, 1, instead_of=2):
+        raise TypeError(
+            f"{app!r} takes a request, so this middleware cannot be in Django's MIDDLEWARE: wrap"
+            " the application in wsgi.py or asgi.py instead"
+        )
 
 
 def _takes_only(app: Callable[..., object], count: int, *, instead_of: int) -> bool:

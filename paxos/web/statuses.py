@@ -26,7 +26,7 @@ _DETAILS = {
     403: "The request is not allowed.",
     413: "The request is too large.",
     500: "The request has failed because of an internal error.",
-    503: "The service is unavailable. The request had no effect, so it is safe to retry.",
+    503: "The service is unavailable. Try again later.",
     504: "The request may have taken effect. Check that before you retry without the same key.",
 }
 

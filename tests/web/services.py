@@ -113,7 +113,7 @@ def django_errors(get_response):
 
     class PaxosErrors(MiddlewareMixin):
         def process_exception(self, request, error):
-            if isinstance(error, paxos.PaxosError | paxos.RequestInvalid):
+            if isinstance(error, paxos.PaxosError | paxos.RequestInvalid | TimeoutError):
                 body, status = paxos.web.error_response(error)
                 return JsonResponse(body, status=status)
 

@@ -1,6 +1,7 @@
 """The headers that both middlewares read and write."""
 
 import asyncio
+import collections
 import re
 from wsgiref.util import FileWrapper, setup_testing_defaults
 from wsgiref.validate import validator
@@ -9,9 +10,9 @@ import httpx
 import pytest
 
 import paxos
-from paxos.client.bookmark import current_bookmark
+from paxos.client.bookmark import Claim, current_bookmark
 from paxos.web import Bookmarks, WSGIBookmarks
-from paxos.web.tokens import DELETIONS_MAX
+from paxos.web.tokens import DELETIONS_MAX, LANES, make_headers, parse
 from tests.web.counter import Counter
 
 
@@ -54,19 +55,30 @@ def call(request, client):
 
 
 def cookie_changes(headers):
-    """Return the names of the cookies that are set, and of those that are deleted."""
+    """Return the values of the cookies that are set, and the names of those that are deleted."""
     lines = headers.get_list("set-cookie")
-    return tuple(
-        [line.partition("=")[0] for line in lines if ("Max-Age=0" in line) == is_deleted]
-        for is_deleted in (False, True)
-    )
+    pairs = [line.partition(";")[0].split("=") for line in lines]
+    return [value for _, value in pairs if value], [name for name, value in pairs if not value]
+
+
+def update_jar(jar, headers):
+    for name, value in (
+        each.partition(";")[0].split("=") for each in headers.get_list("set-cookie")
+    ):
+        jar[name] = value
+        if not value:
+            del jar[name]
+
+
+def cookie_header(jar):
+    return {"cookie": "; ".join(map("=".join, jar.items()))}
 
 
 def test_response_replaces_older_cookies_and_leaves_the_current_and_foreign_names(call, barriers):
     old = call()["paxos-bookmark"]
-    assert cookie_changes(call({"cookie": f"session=x; {old}=1"})) == ([], [])
-    headers = call({"cookie": f"session=x; {old}=1"}, "POST")
-    assert cookie_changes(headers) == ([headers["paxos-bookmark"]], [old])
+    assert cookie_changes(call({"cookie": f"session=x; paxos-5r0={old}"})) == ([], [])
+    headers = call({"cookie": f"session=x; paxos-5r0={old}"}, "POST")
+    assert cookie_changes(headers) == ([headers["paxos-bookmark"]], ["paxos-5r0"])
     assert not barriers
 
 
@@ -75,7 +87,8 @@ def test_response_replaces_older_cookies_and_leaves_the_current_and_foreign_name
 def test_highest_of_several_bookmarks_counts(call, barriers, header, order):
     current = call()["paxos-bookmark"]
     tokens = [current, f"{current}000"][::order]
-    value = "; ".join(f"{each}=1" for each in tokens) if header == "cookie" else ", ".join(tokens)
+    cookies = (f"paxos-1r{lane}={each}" for lane, each in enumerate(tokens))
+    value = "; ".join(cookies) if header == "cookie" else ", ".join(tokens)
     assert call({header: value})["paxos-bookmark"] == current
     assert len(barriers) == 1
 
@@ -103,12 +116,53 @@ def test_bad_bookmark_costs_one_barrier_and_is_not_sent_back(call, client, barri
 
 
 def test_response_to_a_flood_of_cookies_stays_small(call):
-    headers = call({"cookie": "; ".join(f"paxos-0badc0de-{number}=1" for number in range(500))})
+    headers = call({"cookie": "; ".join(f"paxos-{number}r0=x" for number in range(500))})
     assert [len(each) for each in cookie_changes(headers)] == [1, DELETIONS_MAX]
 
 
+def test_malformed_cookie_costs_one_barrier_and_is_deleted(call, barriers):
+    headers = call({"cookie": "paxos-3w1=paxos-0badc0de-1e3"})
+    assert cookie_changes(headers) == ([headers["paxos-bookmark"]], ["paxos-3w1"])
+    assert len(barriers) == 1
+
+
+@pytest.mark.parametrize("count", [2, 12, 3 * LANES])
+def test_burst_whose_responses_arrive_in_reverse_keeps_few_cookies_and_the_last_write(
+    call, barriers, count
+):
+    jar, responses = {}, [call(method="POST") for _ in range(count)]
+    for headers in reversed(responses):
+        update_jar(jar, headers)
+    assert len(jar) <= LANES
+    has_last_write = responses[-1]["paxos-bookmark"] in jar.values()
+    update_jar(jar, call(cookie_header(jar)))
+    assert (has_last_write, len(barriers), len(jar)) == (count <= 12, int(count > 12), 1)
+
+
+def test_late_read_never_overwrites_a_write(call):
+    late_reads = [(call(), call(method="POST"))[0] for _ in range(LANES)]
+    write, jar = call(method="POST"), {}
+    for headers in (write, *late_reads):
+        update_jar(jar, headers)
+    assert write["paxos-bookmark"] in jar.values()
+
+
+def test_many_requests_that_are_always_in_flight_keep_the_jar_small():
+    jar, in_flight, sizes = {}, collections.deque(), []
+    for slot in range(3000):
+        in_flight.append(parse(cookie_header(jar)["cookie"].encode(), b"")[1])
+        if len(in_flight) == 400:
+            claim = Claim(b"0badc0de", slot) if slot % 7 else Claim()
+            fields = make_headers(claim, in_flight.popleft(), is_read=slot % 2 == 0)
+            update_jar(jar, httpx.Headers(fields))
+            sizes.append(len(jar))
+    assert max(sizes) <= 2 * DELETIONS_MAX
+
+
 def test_route_without_the_cluster_leaves_the_bookmark_alone(call):
-    assert list(call({"cookie": "paxos-0badc0de-1=1"}, uses_cluster=False)) == ["cache-control"]
+    assert list(call({"cookie": "paxos-0r1=paxos-0badc0de-1"}, uses_cluster=False)) == [
+        "cache-control"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -159,7 +213,7 @@ def test_websocket_obeys_the_bookmark_of_its_handshake(client, barriers):
         await send({"type": "websocket.accept"})
 
     sent = asyncio.Queue()
-    scope = {"type": "websocket", "headers": [(b"cookie", b"paxos-0badc0de-1=1")]}
+    scope = {"type": "websocket", "headers": [(b"cookie", b"paxos-0r1=paxos-0badc0de-1")]}
     asyncio.run(Bookmarks(app)(scope, None, sent.put))
     assert len(barriers) == 1 and sent.get_nowait() == {"type": "websocket.accept"}
 
@@ -173,3 +227,9 @@ def test_middleware_of_the_other_protocol_is_refused_with_the_right_name():
         Bookmarks(Flask(__name__).wsgi_app)
     with pytest.raises(TypeError, match=r"web\.Bookmarks"):
         WSGIBookmarks(FastAPI())
+
+
+@pytest.mark.parametrize("middleware", [Bookmarks, WSGIBookmarks])
+def test_middleware_in_the_list_of_django_is_refused_with_the_right_place(middleware):
+    with pytest.raises(TypeError, match="wsgi"):
+        middleware(lambda request: None)

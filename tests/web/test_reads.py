@@ -176,6 +176,9 @@ def test_default_and_local_reads_take_no_barrier_and_keep_an_unmet_claim(flavor,
             await client.read("m", b"")
             await client.read("m", b"", level="local")
         assert not barriers and bookmark.clients and bookmark.next_claim().tag is None
+        with request(Claim(next(iter(bookmark.clients))._identity.tag, 10**6)) as bookmark:
+            await client.read("m", b"", level="local")
+        assert not barriers and bookmark.next_claim().slot == 10**6
 
     FLAVORS[flavor](scenario, local)
 

@@ -75,4 +75,4 @@ def test_each_framework_turns_an_unreachable_cluster_into_json_without_its_url(f
         server = services.serve_asgi(app, portal) if is_asgi else services.serve_wsgi(app)
         response = httpx.get(f"{stack.enter_context(server)}/values/a")
     assert response.status_code == 503
-    assert "safe to retry" in response.json()["detail"] and "127.0.0.1" not in response.text
+    assert "Try again" in response.json()["detail"] and "127.0.0.1" not in response.text
