@@ -6,6 +6,7 @@ Every pytest run imports this module, so it loads the library only once a test s
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
@@ -68,4 +69,11 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
         patch.setenv("PAXOS_DATA", str(node.data))
         patch.setenv("PAXOS_URL", node.url)
         patch.setenv("PAXOS_DEV", "1")
+        cleanup.callback(_close_abandoned, node.url)
         yield node
+
+
+def _close_abandoned(url: str) -> None:
+    """Close the nodes and clients of ``url`` that are still open, as a factory leaves them."""
+    if (module := sys.modules.get("paxos.client.bridge.thread")) is not None:
+        module.stop_clients_of(url)

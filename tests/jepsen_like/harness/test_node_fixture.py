@@ -66,6 +66,17 @@ def test_dotenv_file_cannot_redirect_the_client(paxos_node):
     with paxos.blocking.open_client() as client:
         assert client.counter("visits").add() == node.client.counter("visits").add() - 1
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_seeded_node_of_a_factory_is_left_open(paxos_node, shared):
+    import paxos
+    with paxos_node.start() as node:
+        node.client.counter("visits").add()
+    LEFT_OPEN.append(paxos.blocking.open_node(builtins=True, shared=shared))
+    LEFT_OPEN.append(client := paxos.blocking.open_client())
+    assert client.counter("visits").add() == 2
+
+LEFT_OPEN = []
+
 def test_after():
     import threading
     assert_untouched()
@@ -95,5 +106,5 @@ def test_each_test_that_asks_gets_an_empty_node_and_the_others_notice_nothing(tm
         text=True,
         check=False,
     )
-    assert "7 passed" in result.stdout, result.stdout + result.stderr
+    assert "9 passed" in result.stdout, result.stdout + result.stderr
     assert os.listdir(tmp_path) == ["test_user.py"]
