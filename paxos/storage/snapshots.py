@@ -416,7 +416,14 @@ class SnapshotFiles:
             )
             replaced_bytes = self._disk.size(path) if exists else 0
             self._disk.rename(temp_path, path)
-            self._disk.sync_directory(self._directory)
+            try:
+                self._disk.sync_directory(self._directory)
+            except OSError:
+                # The name may never become durable, but the next start would find the file, and
+                # compact the log up to it.
+                if not exists:
+                    self.remove_temp_file(path)
+                raise
             self._disk_bytes -= replaced_bytes
             others = [each for each in self._valid_snapshots if each.name != name]
             index = sum(each.name.through <= name.through for each in others)

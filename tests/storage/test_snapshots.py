@@ -237,6 +237,19 @@ def test_any_failed_sync_while_saving_is_fatal_and_loses_nothing() -> None:
     assert failed == 3  # in between, at its end, and of its name
 
 
+def test_restart_does_not_rely_on_a_snapshot_whose_name_failed_to_sync() -> None:
+    disk = disk_with_log()
+    storage = opened(disk)
+    save(storage, 1)
+    disk.fail_sync(2)  # the first is the file's, and the second the directory's
+    with pytest.raises(StorageFailed):
+        save(storage, 2)
+    disk.kill()
+    trusted = opened(disk).snapshots  # the node may compact its log up to these
+    disk.power_cut()
+    assert opened(disk).snapshots == trusted != ()
+
+
 def test_short_writes_of_a_snapshot_are_completed() -> None:
     disk = disk_with_log()
     storage = opened(disk)
