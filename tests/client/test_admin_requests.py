@@ -173,6 +173,14 @@ async def test_sent_request_that_times_out_has_unknown_outcome(within_s: float) 
 
 
 @virtual_time
+async def test_short_timeout_is_not_spent_on_a_first_node_that_hangs() -> None:
+    with Poller() as bell:
+        async with scripted() as nodes, transport_for(URLS[1]).listen(URLS[1], bell, bell.wake):
+            await nodes.node(2, lambda _: [AdminAnswer(1, Status.DONE, 7, "done")])
+            assert (await transfer(URLS[1], URLS[2], within_s=3)).slot == 7
+
+
+@virtual_time
 async def test_unsent_request_raises_no_replica_reachable() -> None:
     with pytest.raises(paxos.NoReplicaReachable, match=URLS[1]):
         await transfer(URLS[1], within_s=3)

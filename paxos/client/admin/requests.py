@@ -16,7 +16,11 @@ from typing import NamedTuple
 
 import trio
 
-from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
+from paxos.client.admin.node_connection import (
+    NodeConnection,
+    NodeConnectionFailed,
+    connect_to_node,
+)
 from paxos.core.config import FEATURE_TEMPORARY_SNAPSHOT
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -48,6 +52,12 @@ ATTEMPT_TIMEOUT_S = 10.0
 
 Without it, a suspended or partitioned node would block the request. The timeout must exceed the
 time that a leader can take to refuse a change.
+"""
+
+CONNECT_TIMEOUT_MIN_S = 2.0
+"""A node gets its share of the request's timeout to accept a connection, but at least this much.
+
+Otherwise a dead host at the first URL would use up every timeout below ``ATTEMPT_TIMEOUT_S``.
 """
 
 RETRY_DELAY_S = 0.1
@@ -92,17 +102,23 @@ async def send_to_leader(
         OutcomeUnknown: The request was sent, but no response arrived in time. Retry it.
     """
     search = _LeaderSearch(endpoints)
+    share_s = timeout / max(1, len(endpoints))
+    connect_timeout_s = min(max(share_s, CONNECT_TIMEOUT_MIN_S), ATTEMPT_TIMEOUT_S)
     with trio.move_on_after(timeout):
         while True:
             url = search.next_url()
             search.on_attempt(url)
             try:
-                with trio.move_on_after(ATTEMPT_TIMEOUT_S) as attempt:
-                    done = await _try_node(url, transport_for, request, cluster, search)
+                started_at = trio.current_time()
+                with trio.move_on_at(started_at + connect_timeout_s) as attempt:
+                    expected = cluster or search.cluster
+                    async with connect_to_node(url, transport_for, cluster=expected) as connection:
+                        attempt.deadline = started_at + ATTEMPT_TIMEOUT_S
+                        done = await _try_node(url, connection, request, search)
                     if done is not None:
                         return done
                 if attempt.cancelled_caught:
-                    search.on_failure(url, f"no answer within {ATTEMPT_TIMEOUT_S:g} s")
+                    search.on_failure(url, f"no answer within {attempt.deadline - started_at:g} s")
             except NodeConnectionFailed as error:
                 search.on_failure(url, error.reason)
             if search.hint is None:
@@ -114,29 +130,26 @@ async def send_to_leader(
 
 async def _try_node(
     url: str,
-    transport_for: TransportFor,
+    connection: NodeConnection,
     request: Reconfigure | TransferLeader,
-    cluster: str,
     search: _LeaderSearch,
 ) -> AdminDone | None:
     """Send the request to one node. Return None if that node is not the leader."""
-    context = connect_to_node(url, transport_for, cluster=cluster or search.cluster)
-    async with context as connection:
-        # In another namespace, a member's short name can lead to another cluster.
-        search.cluster = connection.welcome.cluster
-        member_urls = connection.members.values()
-        search.add_urls((*qualify_urls(url, member_urls).values(), *member_urls))
-        connection.send(request)
-        search.was_sent = True
-        while True:
-            response = await connection.receive()
-            if isinstance(response, AdminAnswer):
-                if response.status == Status.DONE:
-                    return AdminDone(response.slot, response.text)
-                raise AdminRefused(response.text)
-            if isinstance(response, Redirect):
-                search.on_redirect(url, connection.members.get(response.leader))
-                return None
+    # In another namespace, a member's short name can lead to another cluster.
+    search.cluster = connection.welcome.cluster
+    member_urls = connection.members.values()
+    search.add_urls((*qualify_urls(url, member_urls).values(), *member_urls))
+    connection.send(request)
+    search.was_sent = True
+    while True:
+        response = await connection.receive()
+        if isinstance(response, AdminAnswer):
+            if response.status == Status.DONE:
+                return AdminDone(response.slot, response.text)
+            raise AdminRefused(response.text)
+        if isinstance(response, Redirect):
+            search.on_redirect(url, connection.members.get(response.leader))
+            return None
 
 
 class _LeaderSearch:
