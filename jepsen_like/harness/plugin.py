@@ -8,6 +8,7 @@ tests alone, and uses only APIs that are available from pytest 7 on.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Generator
 from contextlib import nullcontext
@@ -106,12 +107,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     from jepsen_like.harness.options import Budget, Options
 
     config = item.config
+    # The node ID is relative to the root directory, but the replay command runs where pytest did.
+    path = os.path.relpath(item.path, config.invocation_params.dir)
     test.options = Options(
         seed=config.getoption("paxos_seed"),
         replay=config.getoption("paxos_replay") or "",
         report=config.getoption("paxos_report"),
         budget=config.getoption("paxos_budget") or Budget(),
-        test=item.nodeid,
+        test=f"{path}::{item.nodeid.partition('::')[2]}",
     )
 
 

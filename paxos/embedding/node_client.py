@@ -16,6 +16,7 @@ from paxos.core.ids import NodeId
 from paxos.embedding.direct import with_direct_transport
 from paxos.embedding.failure import report_failure
 from paxos.formation.placement import Placement
+from paxos.support import simulation
 
 if TYPE_CHECKING:
     from paxos.embedding.shared import SharedNode
@@ -40,7 +41,8 @@ async def attach_client(
     async with service.open_client(
         target, near=read_replica_url, transport_for=transport_for, rng=options.rng
     ) as client:
-        if read_replica_url is not None:
+        # A simulation sees requests only as frames, and must show a stale read in its report.
+        if read_replica_url is not None and simulation.current() is None:
             client._set_local_reader(node.read_nowait)
         node.client = client
         node.lifecycle.on_failure = partial(report_failure, node, must_exit=options.exit_on_failure)

@@ -245,11 +245,16 @@ class AppTest:
             remarks.append(
                 f"The replay differs from the recorded run, whose digest was {digest}. That is"
                 " expected if the code or a library has changed. The faults then strike other"
-                " requests, so confirm a fix by running the test without --paxos-replay."
+                " requests, so confirm a fix by running the test without --paxos-replay. With"
+                " unchanged code, sort any set of strings that it iterates over, because Python"
+                " orders such a set differently in each process."
             )
         if run.error is not None:
             raise self._make_error(run, remarks)
-        parts = [f"{self._name} passes in this run.", report.format_timeline(run), *remarks]
+        code = inspect.unwrap(self._function).__code__
+        for text in remarks:  # pytest hides the output of a test that passes
+            cluster_warnings.warn(text, code.co_filename, code.co_firstlineno)
+        parts = [f"{self._name} passes in this run.", report.format_timeline(run)]
         sys.stdout.write("\n\n".join(parts) + "\n")
 
     def _make_error(self, run: AppRun, remarks: list[str]) -> ApplicationFailed:

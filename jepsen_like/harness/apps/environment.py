@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import inspect
 import logging
 import os
 import random
@@ -17,6 +18,8 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, redirect_stdout
 from functools import partial, wraps
@@ -27,9 +30,11 @@ from unittest import mock
 import time_machine
 import trio
 
+from jepsen_like.harness.apps import bound_clocks, frames
 from jepsen_like.harness.apps.timeline import Timeline
 from jepsen_like.world.asyncio_loop import SOCKET_ALTERNATIVE
 from jepsen_like.world.simulation import EPOCH_S
+from paxos.logging import setup as log_setup
 from paxos.support import simulation as seams
 from paxos.support.event_loops import sleep
 
@@ -51,8 +56,6 @@ _REFUSED: dict[tuple[Any, str], tuple[str, str]] = {
     **{(trio.from_thread, name): _NESTED_LOOP for name in ("run", "run_sync")},
 }
 
-_CLOCKS = ("monotonic", "perf_counter")
-
 
 class _Run(Protocol):
     """What the replacements need from the run."""
@@ -64,6 +67,9 @@ class _Run(Protocol):
     @property
     def entropy(self) -> random.Random:
         """The randomness of the running process's own code."""
+
+    def is_own_file(self, path: str) -> bool:
+        """Return whether a source file is the user's."""
 
 
 _runs: list[_Run] = []
@@ -81,8 +87,20 @@ def _replace(stack: ExitStack, owner: Any, name: str, simulated: Callable[..., A
     stack.enter_context(mock.patch.object(owner, name, dispatch))
 
 
-def _refuse(reason: tuple[str, str], *_: object, **__: object) -> None:
-    seams.refuse(*reason)
+def _refuse(
+    reason: tuple[str, str], real: Callable[..., Any], /, *arguments: Any, **options: Any
+) -> Any:
+    """Refuse a call, unless a library makes it while it is imported, which happens only once."""
+    for frame in frames.list_running_frames():
+        if _runs[-1].is_own_file(frame.f_code.co_filename):
+            break
+        if frame.f_code.co_name == "<module>":
+            return real(*arguments, **options)
+    return seams.refuse(*reason)
+
+
+def _read_ns() -> int:
+    return round(_runs[-1].now * 1e9)
 
 
 async def _call_inline(function: Callable[..., Any], *arguments: Any, **_: object) -> Any:
@@ -91,11 +109,14 @@ async def _call_inline(function: Callable[..., Any], *arguments: Any, **_: objec
 
 
 @contextmanager
-def simulated_environment(run: _Run, *, shows_output: bool) -> Iterator[Callable[[], None]]:
+def simulated_environment(
+    run: _Run, clock_references: list[bound_clocks.Reference], *, shows_output: bool
+) -> Iterator[Callable[[], None]]:
     """Replace the standard library's clocks, randomness and output. Call this inside ``trio.run``.
 
     Args:
         run: The run.
+        clock_references: Where libraries have kept real clocks.
         shows_output: Whether ``print`` also reaches the terminal, as a debugger needs.
 
     Yields:
@@ -105,12 +126,12 @@ def simulated_environment(run: _Run, *, shows_output: bool) -> Iterator[Callable
         _runs.append(run)
         stack.callback(_runs.pop)
         for (owner, name), reason in _REFUSED.items():
-            _replace(stack, owner, name, partial(_refuse, reason))
+            _replace(stack, owner, name, partial(_refuse, reason, getattr(owner, name)))
         _replace_randomness(stack, run.seed)
         _replace_libraries(stack)
-        for name in _CLOCKS:
-            _replace(stack, time, name, lambda: _runs[-1].now)
-            _replace(stack, time, f"{name}_ns", lambda: round(_runs[-1].now * 1e9))
+        for name in bound_clocks.CLOCK_NAMES:
+            _replace(stack, time, name, _read_ns if name.endswith("_ns") else lambda: _runs[-1].now)
+        bound_clocks.rebind(stack, clock_references)
         _capture_output(stack, run.timeline.add_output, shows_output)
         traveler = stack.enter_context(time_machine.travel(EPOCH_S, tick=False))
         yield lambda: traveler.move_to(EPOCH_S + run.now)
@@ -125,6 +146,7 @@ def _replace_randomness(stack: ExitStack, seed: int) -> None:
         real_seed(generator, _runs[-1].entropy.getrandbits(128) if a is None else a, version)
 
     _replace(stack, random.Random, "seed", seed_generator)
+    _replace(stack, uuid, "getnode", lambda: 1)  # it would run a program to find a MAC address
     _replace(stack, os, "urandom", lambda count: _runs[-1].entropy.randbytes(count))
     _replace(stack, random.SystemRandom, "random", lambda _: _runs[-1].entropy.random())
     _replace(stack, random.SystemRandom, "randbytes", lambda _, n: _runs[-1].entropy.randbytes(n))
@@ -141,7 +163,8 @@ def _replace_libraries(stack: ExitStack) -> None:
 
         _replace(stack, anyio.to_thread, "run_sync", _call_inline)
         for name in ("run", "run_sync"):
-            _replace(stack, anyio.from_thread, name, partial(_refuse, _NESTED_LOOP))
+            real = getattr(anyio.from_thread, name)
+            _replace(stack, anyio.from_thread, name, partial(_refuse, _NESTED_LOOP, real))
     if importlib.util.find_spec("prometheus_client"):
         import prometheus_client
 
@@ -177,6 +200,9 @@ class _TimelineOutput(TextIOBase):
     def write(self, text: str, /) -> int:
         if self._terminal is not None:
             self._terminal.write(text)
+        stack = traceback.walk_stack(inspect.currentframe())
+        if any(frame.f_globals.get("__name__") == log_setup.__name__ for frame, _ in stack):
+            return len(text)  # a node's log, which follows the application's structlog settings
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in filter(None, lines):
             self._record(f"prints: {line}")

@@ -24,6 +24,7 @@ class Coverage:
         self.tally = Tally()
         self.request_count = 0
         self._statuses: Counter[int] = Counter()
+        self._statuses_under_faults: Counter[int] = Counter()
         self._has_servers = self._has_nodes = False
 
     def add(self, run: AppRun) -> None:
@@ -31,6 +32,7 @@ class Coverage:
         self.tally.add(run.tally)
         self.request_count = max(self.request_count, run.nemesis.request_count)
         self._statuses += run.balancer.statuses
+        self._statuses_under_faults += run.balancer.statuses_under_faults
         self._has_servers |= bool(run.balancer.services)
         self._has_nodes |= bool(run.nodes.hosts)
 
@@ -41,9 +43,12 @@ class Coverage:
             gaps.append("no command completed")
         elif self._has_nodes and tally.refusals == tally.commands:
             gaps.append(f"the state machines rejected all {tally.commands} commands")
-        if self._has_servers and not any(status < 400 for status in self._statuses):
-            statuses = ", ".join(map(str, sorted(self._statuses)))
-            gaps.append(f"no HTTP request succeeded; the statuses were: {statuses or 'none'}")
+        statuses = self._statuses_under_faults or self._statuses
+        # A conflict is what a workload may be meant to get. A typo in a path gets another status.
+        if self._has_servers and not any(each < 400 or each == 409 for each in statuses):
+            place = " under faults" if self._statuses_under_faults else ""
+            listed = ", ".join(map(str, sorted(statuses))) or "none"
+            gaps.append(f"no HTTP request succeeded{place}; the statuses were: {listed}")
         if has_faults and not self.request_count:
             gaps.append(
                 "no request was sent inside `async with world.faults():`. Put the workload into"

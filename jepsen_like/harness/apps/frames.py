@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
@@ -16,6 +17,8 @@ from jepsen_like.world.process import Process
 IsOwn = Callable[[str], bool]
 """Whether a source file is the user's."""
 
+_RUNTIME_PACKAGES = ("anyio", "jepsen_like", "paxos", "statemachines", "trio")
+
 _Frames = Iterable[tuple[FrameType, int]]
 
 
@@ -27,19 +30,36 @@ def format_own(frames: _Frames, is_own: IsOwn) -> str:
 
 def format_caller(process: Process, is_own: IsOwn) -> str:
     """Format the user's part of the running stack, or else that of the nearest creator task."""
-    for frames in _iter_stacks(process):
-        if text := format_own(frames, is_own):
-            return text
+    places = (format_own(frames, is_own) for frames in _iter_stacks(process))
+    return "\n".join(filter(None, (next(filter(None, places), ""), _name_library(is_own))))
+
+
+def _name_library(is_own: IsOwn) -> str:
+    """Say which library has made the running call, unless the user's code has."""
+    for frame in list_running_frames():
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if is_own(frame.f_code.co_filename):
+            break
+        if package not in sys.stdlib_module_names and package not in _RUNTIME_PACKAGES:
+            return (
+                f"The call comes from {package}, in {frame.f_code.co_filename}:{frame.f_lineno}. If"
+                " the test does not need that library, as with telemetry, skip its setup."
+            )
     return ""
 
 
-def _iter_stacks(process: Process) -> Iterator[_Frames]:
-    frames = []
-    for frame, line in traceback.walk_stack(inspect.currentframe()):
-        if frame.f_code is trio.lowlevel.current_task().coro.cr_code:
+def list_running_frames() -> list[FrameType]:
+    """Return the frames of the running trio task, the innermost first."""
+    frames, outermost = [], trio.lowlevel.current_task().coro.cr_frame
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        frames.append(frame)
+        if frame is outermost:
             break  # the frames beyond are those that have started the run
-        frames.append((frame, line))
-    yield reversed(frames)
+    return frames
+
+
+def _iter_stacks(process: Process) -> Iterator[_Frames]:
+    yield ((frame, frame.f_lineno) for frame in reversed(list_running_frames()))
     if process.loop is not None and process.is_in_asyncio:
         task = asyncio.current_task()
         while task is not None and (task := process.loop.creators.get(task)) is not None:

@@ -18,6 +18,7 @@ from urllib.parse import unquote
 
 import httpx
 
+from jepsen_like.harness.apps.nemesis import Nemesis
 from jepsen_like.harness.apps.timeline import Event, Timeline
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Channel, Listener
@@ -35,6 +36,8 @@ App = Callable[
 ]
 
 GATEWAY_TIMEOUT_S = 60.0
+
+_PREVIEW_BYTES = 60
 
 _RESPONSE_ERRORS = (PaxosError, TimeoutError, httpx.HTTPError)
 """What faults can cause. A route that raises one answers 500, and any other fails the test."""
@@ -157,19 +160,19 @@ class LoadBalancer(httpx.AsyncBaseTransport):
     Args:
         simulation: The run.
         timeline: Records the requests.
-        on_request: Called with the sender and the receiver of each request.
+        nemesis: Is told of each request.
 
     Attributes:
         services: The instances of each service. An instance's own name is a service too.
         statuses: How often each status was returned.
+        statuses_under_faults: The same, inside ``World.faults``.
     """
 
-    def __init__(
-        self, simulation: Simulation, timeline: Timeline, on_request: Callable[[str, str], None]
-    ) -> None:
+    def __init__(self, simulation: Simulation, timeline: Timeline, nemesis: Nemesis) -> None:
         self.services: dict[str, Sequence[str]] = {}
         self.statuses: Counter[int] = Counter()
-        self._simulation, self._timeline, self._on_request = simulation, timeline, on_request
+        self.statuses_under_faults: Counter[int] = Counter()
+        self._simulation, self._timeline, self._nemesis = simulation, timeline, nemesis
         self._rng = stream(simulation.seed, "load balancer")
 
     @contextmanager
@@ -193,13 +196,14 @@ class LoadBalancer(httpx.AsyncBaseTransport):
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request, and return once the response has begun."""
         process, network = self._simulation.current, self._simulation.network
-        if (instances := self.services.get(request.url.host)) is None:
+        host = request.extensions.get("instance", request.url.host)
+        if (instances := self.services.get(host)) is None:
             raise process.refuse(
                 f"the real host {request.url.host}",
                 f"run a fake with world.serve(fake, name={request.url.host!r})",
             )
         scope = _make_scope(request, process.name, await request.aread())
-        instance, channel = request.url.host, None
+        instance, channel = host, None
         for each in self._rng.sample(instances, len(instances)):  # it skips those that refuse
             if (channel := network.open(process.endpoint, _address(each))) is not None:
                 instance = each
@@ -211,7 +215,7 @@ class LoadBalancer(httpx.AsyncBaseTransport):
             return self._fail(event, 503, "no instance is reachable")
         connection = _Connection(self._simulation, channel)
         connection.send(scope)
-        self._on_request(process.name, instance)
+        self._nemesis.on_request(process.name, instance)
         timeout_s = request.extensions.get("timeout", {}).get("read") or math.inf
         try:
             start = await connection.receive(min(timeout_s, GATEWAY_TIMEOUT_S))
@@ -225,8 +229,7 @@ class LoadBalancer(httpx.AsyncBaseTransport):
                 return self._fail(event, 504, "the instance did not respond")
             self._timeline.complete(event, "the client timed out")
             raise httpx.ReadTimeout("timed out", request=request) from None
-        self.statuses[start["status"]] += 1
-        self._timeline.complete(event, str(start["status"]))
+        self._complete(event, start["status"], "")
         body = _Body(connection, request, timeout_s)
         headers = [(name, value) for name, value in start.get("headers", ())]
         if not any(name.lower() == b"content-length" for name, _ in headers):
@@ -237,12 +240,37 @@ class LoadBalancer(httpx.AsyncBaseTransport):
             return self._fail(event, 502, "the connection to the instance was lost")
         finally:
             channel.close()
+        preview = content[:_PREVIEW_BYTES].decode(errors="replace")
+        self._timeline.complete(
+            event, f"{start['status']} {preview}{'...' * (len(content) > _PREVIEW_BYTES)}"
+        )
         return httpx.Response(start["status"], headers=headers, stream=httpx.ByteStream(content))
 
-    def _fail(self, event: Event, status: int, reason: str) -> httpx.Response:
+    def _complete(self, event: Event, status: int, note: str) -> None:
         self.statuses[status] += 1
-        self._timeline.complete(event, f"{status}, {reason}")
+        self.statuses_under_faults[status] += self._nemesis.is_active
+        self._timeline.complete(event, f"{status}{note}")
+
+    def _fail(self, event: Event, status: int, reason: str) -> httpx.Response:
+        self._complete(event, status, f", {reason}")
         return httpx.Response(status, json={"detail": reason})
+
+
+class ServiceClient(httpx.AsyncClient):
+    """One user of a service, who has the same cookies at a chosen instance as at its balancer."""
+
+    def __init__(self, balancer: LoadBalancer, name: str) -> None:
+        super().__init__(
+            transport=balancer, base_url=f"http://{name}", timeout=None, trust_env=False
+        )
+        self._instance_names = balancer.services[name]
+
+    def build_request(self, method: str, url: httpx.URL | str, **options: Any) -> httpx.Request:
+        """See ``httpx.AsyncClient``."""
+        if (host := httpx.URL(url).host) in self._instance_names:
+            url = httpx.URL(url).copy_with(host=self.base_url.host)
+            options["extensions"] = {**(options.get("extensions") or {}), "instance": host}
+        return super().build_request(method, url, **options)
 
 
 class _Body(httpx.AsyncByteStream):

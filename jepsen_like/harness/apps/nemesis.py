@@ -148,7 +148,8 @@ class Nemesis:
         if injected.outage is not None:
             self._simulation.network.end(injected.outage)
         outcome = "restarts" if injected.victims else "is reachable again"
-        self._timeline.add("fault", f"{injected.target} {outcome}", is_fault=True)
+        reason = "" if self.is_active else ", because the block of faults has ended"
+        self._timeline.add("fault", f"{injected.target} {outcome}{reason}", is_fault=True)
         for process in injected.victims:
             self._simulation.restart(process.name)
 

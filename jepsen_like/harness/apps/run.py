@@ -12,7 +12,7 @@ from typing import Any, Literal
 import trio
 
 import paxos
-from jepsen_like.harness.apps import frames
+from jepsen_like.harness.apps import bound_clocks, frames
 from jepsen_like.harness.apps.environment import simulated_environment
 from jepsen_like.harness.apps.errors import is_unavailable
 from jepsen_like.harness.apps.http import LoadBalancer
@@ -43,6 +43,9 @@ class Setup:
     storage: Callable[[], StorageFixture]
     timeout_s: float
     isolation: ModuleIsolation
+    clock_references: list[bound_clocks.Reference] = field(
+        default_factory=bound_clocks.find_references
+    )
 
 
 class DidNotEnd(Exception):
@@ -91,7 +94,7 @@ class AppRun(Simulation):
             lambda options: self._traffic.learn_machines(options.machines or {}),
         )
         self.nemesis = Nemesis(self, plan.faults, self.timeline, self.nodes.hosts)
-        self.balancer = LoadBalancer(self, self.timeline, self.nemesis.on_request)
+        self.balancer = LoadBalancer(self, self.timeline, self.nemesis)
         self._dedicated_nodes: list[str] = []
         self._advance_wall_clock: Callable[[], None] = lambda: None
 
@@ -105,7 +108,9 @@ class AppRun(Simulation):
             self.finish()
 
         async def main() -> None:
-            environment = simulated_environment(self, shows_output=shows_output)
+            environment = simulated_environment(
+                self, self.setup.clock_references, shows_output=shows_output
+            )
             self._advance_wall_clock = stack.enter_context(environment)
             if self.setup.machines is not None:
                 self._dedicated_nodes = [f"node-{each + 1}" for each in range(NODE_COUNT)]
@@ -168,6 +173,10 @@ class AppRun(Simulation):
         """The randomness of the running process's own code, apart from that of its nodes."""
         data: _ProcessData | None = self.current.data
         return self.current.rng if data is None else data.entropy
+
+    def is_own_file(self, path: str) -> bool:
+        """Return whether a source file is the user's."""
+        return self.setup.isolation.is_own_file(path)
 
     def read_modules(self) -> Modules:
         """Return the running process's copies of the user's modules."""

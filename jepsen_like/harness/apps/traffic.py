@@ -11,7 +11,7 @@ import msgpack
 from jepsen_like.harness.apps.timeline import Event, Timeline
 from paxos import codec
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.core.messages import KEEPALIVE, Read, ReadAnswer, Results, Status, Submit
+from paxos.core.messages import KEEPALIVE, FreshRead, Read, ReadAnswer, Results, Status, Submit
 from paxos.core.state_machine import CRASH_PREFIX, request_name
 from paxos.testing.display import BytesFormatter, make_formatter
 from statemachines.edge_config import format as config
@@ -125,15 +125,21 @@ class Traffic:
             elif isinstance(message, Read):
                 key = (channel.own_host, message.number, message.query)
                 self._reads[channel, message.number] = key
-                self._add(key, channel, message.machine, message.query)
+                max_age_us = message.max_age if isinstance(message, FreshRead) else 0
+                bound = f" with max_age={max_age_us / 1e6:g}" if max_age_us else ""
+                self._add(key, channel, message.machine, message.query, bound)
 
-    def _add(self, key: Hashable, channel: Channel, machine: str, data: bytes) -> None:
+    def _add(
+        self, key: Hashable, channel: Channel, machine: str, data: bytes, note: str = ""
+    ) -> None:
         formatter = self._formatters.get(machine)
         if self._timeline is not None and formatter is not None and key not in self._requests:
             data, key_text = _split_key(data)
             if request_name(data).startswith(b"\0"):
                 return  # the library's own, such as a worker's poll
-            event = self._timeline.add_request(channel.own_host, formatter.request(data) + key_text)
+            event = self._timeline.add_request(
+                channel.own_host, formatter.request(data) + key_text + note
+            )
             self._requests[key] = event, formatter, data
 
     def on_receive(self, channel: Channel, frames: list[bytes]) -> None:

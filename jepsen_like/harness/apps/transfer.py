@@ -12,7 +12,7 @@ import enum
 import importlib
 import inspect
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from functools import partial
 from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar, cast
@@ -119,10 +119,11 @@ class Transfer:
         return rebuilt
 
     def _is_hazard(self, value: object) -> bool:
-        """Return whether a value is a lock, an application or a mutable object of the user."""
+        """Return whether a value is a lock, a cache, an application or a service object."""
         kind = type(value)
         is_application = callable(value) and inspect.iscoroutinefunction(kind.__call__)
-        if isinstance(value, _LOCKS) or is_application:
+        is_cache = isinstance(value, MutableMapping) and not isinstance(value, dict)
+        if isinstance(value, _LOCKS) or is_application or is_cache:
             return True
         if kind.__module__ not in self._source or isinstance(value, enum.Enum | tuple | type):
             return False

@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from jepsen_like.harness.apps.errors import is_unavailable
-from jepsen_like.harness.apps.http import App, Server
+from jepsen_like.harness.apps.http import App, Server, ServiceClient
 from jepsen_like.harness.apps.modules import Modules
 from jepsen_like.harness.apps.run import AppRun
 from jepsen_like.harness.apps.transfer import Transfer
@@ -88,12 +88,7 @@ class World:
         services |= {name: names} | {each: [each] for each in names}
         self._servers += names
         await self._wait_until_up(names)
-        return httpx.AsyncClient(
-            transport=run.balancer,
-            base_url=f"http://{name}",
-            timeout=None,  # noqa: S113 - the load balancer has one
-            trust_env=False,
-        )
+        return ServiceClient(run.balancer, name)
 
     def start(
         self, function: Callable[..., Awaitable[R]], *arguments: Any, instances: int = 1

@@ -170,7 +170,8 @@ def test_nothing_is_loaded():
     loaded = {"hypothesis", "paxos", "trio", "jinja2", "matplotlib", "msgpack"} & set(sys.modules)
     assert loaded == set()
     ours = [name for name in sys.modules if name.startswith("jepsen_like")]
-    assert ours == ["jepsen_like", "jepsen_like.harness", "jepsen_like.harness.plugin"]
+    plugin = ["jepsen_like.harness.node_fixture", "jepsen_like.harness.plugin"]
+    assert ours == ["jepsen_like", "jepsen_like.harness", *plugin]
 """
     passed = run_pytest(text, "-v")
     assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr

@@ -283,8 +283,9 @@ def test_replay_of_changed_code_says_that_it_differs(capsys):
 
     report = report_of(make_scenario(1), machines={})
     assert r"prints: \x1b[2Jdone" in report
-    run(make_scenario(2), machines={}, replay=re.search("--paxos-replay (.+)", report)[1])
-    assert "passes in this run" in (output := capsys.readouterr().out) and "differs" in output
+    with pytest.warns(ClusterTestWarning, match="replay differs"), defer_warnings():
+        run(make_scenario(2), machines={}, replay=re.search("--paxos-replay (.+)", report)[1])
+    assert "passes in this run" in capsys.readouterr().out
 
 
 @slow
@@ -416,3 +417,56 @@ def test_edge_and_standalone_node_are_refused_before_they_touch_a_directory(back
     for scenario in (opens_an_edge, serves):
         assert "real data directory" in report_of(scenario, backend=backend)
     assert list(tmp_path.iterdir()) == []
+
+
+LIBRARY = """
+import socket, threading, time
+from time import perf_counter
+
+with socket.socket() as probe:
+    probe.bind(("127.0.0.1", 0))
+
+class Cache:
+    def __init__(self, timer=time.monotonic):
+        self.timer = timer
+
+def start_flusher():
+    threading.Thread(target=print).start()
+"""
+
+
+@pytest.fixture
+def library(tmp_path, monkeypatch):
+    """Install a library that is not imported yet."""
+    (directory := tmp_path / "site-packages").mkdir()
+    (directory / "some_library.py").write_text(LIBRARY)
+    monkeypatch.syspath_prepend(directory)
+    yield
+    del sys.modules["some_library"]
+
+
+@slow
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_library_may_probe_on_import_and_keeps_no_real_clock(library, is_imported):
+    async def scenario(world):
+        import some_library
+
+        await write()
+        assert some_library.Cache().timer() == some_library.perf_counter() == time.monotonic()
+
+    if is_imported:
+        __import__("some_library")
+    run(scenario, machines={})
+    before = time.monotonic()
+    assert before <= sys.modules["some_library"].Cache().timer() <= time.monotonic()
+
+
+@slow
+def test_thread_of_a_library_is_refused_with_the_name_of_that_library(library):
+    async def scenario(world):
+        import some_library
+
+        asyncio.get_running_loop().call_soon(some_library.start_flusher)
+        await asyncio.sleep(1)
+
+    assert "The call comes from some_library" in report_of(scenario)

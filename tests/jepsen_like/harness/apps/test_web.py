@@ -140,3 +140,34 @@ def test_embedded_nodes_beside_machines_are_refused():
         await world.serve(app)
 
     assert "omit machines=" in report_of(scenario, machines={})
+
+
+@pytest.mark.parametrize("has_cookies", [True, False])
+def test_user_keeps_bookmarks_at_chosen_instances_and_a_stale_read_is_shown(has_cookies):
+    async def scenario(world):
+        web = await world.serve(app)
+        await web.get("http://web-3/balance")
+        async with world.faults():
+            for _ in range(3):
+                written = await web.post("http://web-1/deposit?cents=1")
+                if not has_cookies:
+                    web.cookies.clear()
+                read = await web.get("http://web-3/balance?max_age=30")
+                assert not (written.is_success and read.is_success) or read.json() >= written.json()
+
+    if has_cookies:
+        run(scenario, faults=["partition"], examples=10)
+    else:
+        report = report_of(scenario, faults=["partition"], examples=10)
+        assert "Balance() with max_age=30 ->" in report
+
+
+def test_wrong_path_under_faults_is_no_pass_although_the_setup_succeeds():
+    async def scenario(world):
+        web = await world.serve(app, instances=1)
+        await web.post("/deposit?cents=1")
+        async with world.faults():
+            await web.get("/typo")
+
+    with pytest.raises(InsufficientCoverage, match=r"under faults.* 404"):
+        run(scenario)

@@ -37,6 +37,7 @@ async def lifespan(app):
 
 
 app = FastAPI(lifespan=lifespan)
+app.add_middleware(paxos.web.Bookmarks)
 
 
 def get_bank(request: Request):
@@ -71,8 +72,8 @@ async def withdraw(cents: int, bank: Bank):
 
 
 @app.get("/balance")
-async def balance(bank: Bank):
-    return await bank.read(Balance())
+async def balance(bank: Bank, max_age: float | None = None):
+    return await bank.read(Balance(), max_age=max_age)
 
 
 @app.get("/random")
