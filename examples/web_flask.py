@@ -11,7 +11,8 @@ def create_app() -> Flask:
     # All threads share one client. Forked workers reconnect automatically.
     config = paxos.blocking.open_client().config
     app = Flask(__name__)
-    app.wsgi_app = paxos.web.WSGIBookmarks(app.wsgi_app)  # max_age includes the user's own writes
+    # Reads with max_age then include the user's own writes.
+    app.wsgi_app = paxos.web.WSGIBookmarks(app.wsgi_app)  # type: ignore[method-assign]
     for kind in (paxos.PaxosError, paxos.RequestInvalid, TimeoutError):
         app.register_error_handler(kind, paxos.web.error_response)
 

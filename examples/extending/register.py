@@ -26,8 +26,8 @@ class Replica:
 
     def perform(self, effects: list[roles.Send | roles.Persist]) -> None:
         for each in effects:
-            is_send = isinstance(each, roles.Send)
-            self.tasks.create_task(self.send(each) if is_send else self.persist(each))
+            action = self.send(each) if isinstance(each, roles.Send) else self.persist(each)
+            self.tasks.create_task(action)
 
     async def persist(self, effect: roles.Persist) -> None:
         async with self.fsync_lock:

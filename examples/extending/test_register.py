@@ -10,7 +10,7 @@ from jepsen_like.history import Entry
 
 @app_test
 async def test_register_is_linearizable(world: World) -> None:
-    disks = {node: [] for node in IDS}  # the test's variables survive a kill
+    disks: dict[int, list] = {node: [] for node in IDS}  # the test's variables survive a kill
     history: list[Entry] = []
 
     def create_replica():
@@ -22,9 +22,12 @@ async def test_register_is_linearizable(world: World) -> None:
         f, value = random.choice([("read", None), ("write", number)])
         history.append(Entry(number, "invoke", f, "x", value, len(history)))
         response = await web.post("/register", params={"value": value} if f == "write" else {})
-        outcome = {200: "ok", 421: "fail"}.get(response.status_code, "info")  # info: unknown
-        value = response.json() if outcome == "ok" else value
-        history.append(Entry(number, outcome, f, "x", value, len(history)))
+        if response.status_code == 200:
+            history.append(Entry(number, "ok", f, "x", response.json(), len(history)))
+        else:  # "info" is an unknown outcome
+            is_refused = response.status_code == 421
+            entry = Entry(number, "fail" if is_refused else "info", f, "x", value, len(history))
+            history.append(entry)
 
     web = await world.serve(create_replica, name="replica")
     async with world.faults():

@@ -227,7 +227,7 @@ async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
 
     One task checks for all, so that thousands of lock waiters do not each wake up every second.
     """
-    read_clock = simulation.select_clock(read_elapsed_s)
+    read_clock = simulation.select_clock(_read_elapsed)
     clock_lag_s = read_clock() - trio.current_time()
     while leases:
         await trio.sleep(SUSPEND_CHECK_INTERVAL_S)
