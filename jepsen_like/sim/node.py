@@ -213,9 +213,7 @@ class SimNode(SimHost):
         if self._code_host is not None:
             self._replica.set_host(self._code_host)
         self.on_start(self._replica)
-        self._thrifty_router = ThriftyRouter(
-            self._replica.agreement, self._plan.timing, self._replica.confirmation
-        )
+        self._thrifty_router = ThriftyRouter(self._replica.agreement, self._plan.timing)
         self.is_halted = False
         self.up = True
         self._wake_at = float("inf")

@@ -112,12 +112,7 @@ class StepOrder:
             self._respond(effects)
         sends_after_fsync = self._write()
         if sends_after_fsync:
-            router = self._thrifty_router
-            for send in (
-                router.defer_votes(sends_after_fsync)
-                if router is not None and router.defers_votes
-                else sends_after_fsync
-            ):
+            for send in sends_after_fsync:
                 self._buffer_message(send)
             if self._loopback:
                 self._update_clock()  # the write may have been slow

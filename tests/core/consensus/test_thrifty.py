@@ -34,9 +34,7 @@ class Cluster(SteppedCluster):
 
     def start(self, node):
         replica = super().start(node)
-        self._nodes[node]._thrifty_router = ThriftyRouter(
-            replica.agreement, TIMING, replica.confirmation
-        )
+        self._nodes[node]._thrifty_router = ThriftyRouter(replica.agreement, TIMING)
         return replica
 
     @property
@@ -192,7 +190,7 @@ def test_write_survives_leader_failure_although_one_follower_never_received_it()
 def test_accept_for_a_decided_slot_is_not_deferred():
     cluster = Cluster()
     replica = cluster.replicas[cluster.leader]
-    thrifty = ThriftyRouter(replica.agreement, TIMING, replica.confirmation)
+    thrifty = ThriftyRouter(replica.agreement, TIMING)
     accept = Accept(replica.proposer.ballot, 1, replica.acceptor.entry_at(1).value, 0)
     send = Send(cluster.far, accept)
     assert list(thrifty.route(send, cluster.now.monotonic)) == [send]

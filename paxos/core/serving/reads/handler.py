@@ -132,7 +132,6 @@ class ReadHandler:
                 self.barrier.add((client, read))
             else:
                 self._clients.await_slot(read.at_least, client, read)
-                self.announce_readers()
         self._redirect(clients_to_redirect, now, out)
 
     def _find_better_node(self) -> NodeId:
@@ -339,14 +338,6 @@ class ReadHandler:
         return f": the disk is full on {names}; free some space there" if names else ""
 
     # --- follower reads ---
-
-    def announce_readers(self) -> None:
-        """Request a barrier if the leader may defer Accepts while this node helps to confirm.
-
-        The request releases them, and tells the leader that clients wait here; see ``thrifty``.
-        """
-        if self._me in self._agreement.vote_subscribers and not self._elector.distant_peers:
-            self.staleness.refresh()
 
     def request_barrier(self, now: Instant, out: list[Effect]) -> None:
         """Request a read barrier from the leader, which may be this node.
