@@ -155,7 +155,7 @@ dist: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, a
 	.ci/release
 
 .PHONY: release
-release: $(VENV)/.wheels  ## Run every test with fixed seeds, and verify dist/ (hours; it resumes): make release JOBS=tests/core
+release: $(VENV)/.wheels  ## Run CI, the proof and every test, and verify dist/ (hours; it resumes): make release JOBS=tests/core
 	WORKERS=$(WORKERS) .ci/release-jobs $(JOBS)
 
 .PHONY: clean

@@ -57,7 +57,7 @@ OTHER_SUBJECTS = {
     "tests/jepsen_like/explore": ("paxos/core/consensus", "paxos/core/serving/reads"),
     "tests/jepsen_like/live": ("paxos/runtime", "paxos/support/clocks.py"),
     "tests/jepsen_like/node_sim": ("paxos/runtime", "paxos/storage", "jepsen_like/world"),
-    "tests/jepsen_like/sim": ("paxos/core", "paxos/storage"),
+    "tests/jepsen_like/sim": ("paxos/core", "paxos/storage", "jepsen_like/sim"),
     "tests/mutation": ("tests/mutants",),
     "tests/operations": (*DURABILITY, "paxos/cli/data"),
     "tests/paper": ("paxos/core/consensus", "paxos/roles.py"),
@@ -93,16 +93,31 @@ def is_subject(path, test_file, parameters=()):
         test_file: The test's file, likewise.
         parameters: Files that are parameters of the test, such as a page of the manual.
     """
-    changed, folder = PurePosixPath(path), PurePosixPath(test_file).parent
+    folder = test_file.rpartition("/")[0]
     if path == test_file or path in parameters:
         return True
-    if folder.is_relative_to(changed.parent) and len(changed.parts) > 2:
-        return not changed.name.startswith("test_")  # a support module, here or in a parent
+    return is_support_module(path, folder) or is_within(path, subjects_of(folder))
+
+
+def is_support_module(path, folder):
+    """Return whether a file is no test, and is in that folder or in a parent below ``tests``."""
+    parent, _, name = path.rpartition("/")
+    return "/" in parent and is_within(folder, (parent,)) and not name.startswith("test_")
+
+
+@cache
+def subjects_of(folder):
+    """Return the files and folders that the tests in a folder are about."""
     subjects = [source_folder(folder)]
     for named, others in OTHER_SUBJECTS.items():
-        if folder.is_relative_to(named):
+        if is_within(folder, (named,)):
             subjects += others
-    return any(changed.is_relative_to(subject) for subject in subjects if subject)
+    return tuple(subject for subject in subjects if subject)
+
+
+def is_within(path, places):
+    """Return whether a path is one of a tuple of files and folders, or is below one."""
+    return path.startswith(places) and any(f"{path}/".startswith(f"{each}/") for each in places)
 
 
 def share_of_commit(root=ROOT):

@@ -1,4 +1,4 @@
-"""``make release`` resumes, and counts a job only for the source on which it has passed."""
+"""``make release`` resumes, and counts a job until its subject or the version changes."""
 
 import re
 import subprocess
@@ -6,21 +6,25 @@ import sys
 
 import pytest
 
+from tests import release_subjects
 from tests.selection import ROOT
 
 # Stands in for the interpreter and for .ci/release. A job fails if its last argument is in a file.
 PROGRAM = """#!/usr/bin/env bash
+[ "${2:-}" != tests.release_subjects ] || exec "$REAL_PYTHON" -BS "$@"
 for each; do
     case $each in
         --passed=*) echo test_passes >>"${each#*=}" ;;
-        all | proof | --tier=alone | *.py) echo "ran $each" ;;
+        ci | all | proof | --tier=alone | *.py) echo "ran $each" ;;
     esac
 done
 eval "${MEANWHILE:-}"
 ! grep -qe "${!#}" failing
 """
 FILES = ["tests/core/client/test_retry.py", "tests/core/test_a.py", "tests/core/test_b.py"]
-EVERYTHING = ["all", "proof", "--tier=alone", *FILES[1:], FILES[0]]
+ON_ANY_CHANGE = ["ci", "proof", "all"]
+EVERYTHING = [*ON_ANY_CHANGE, "--tier=alone", *FILES[1:], FILES[0]]
+COPIED = [".ci/release-jobs", "tests/release_subjects.py", "tests/selection.py"]
 
 
 class Checkout:
@@ -41,18 +45,27 @@ class Checkout:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         return done.returncode, re.findall("^ran (.*)", done.stdout, re.MULTILINE)
 
+    def record(self):
+        return [
+            line.split() for line in (self.path / ".ci/release-record").read_text().splitlines()
+        ]
+
     def lists_of_passed_tests(self):
         return [path.name for path in self.path.glob(".ci/**/*.tests")]
 
 
 @pytest.fixture
-def checkout(tmp_path):
+def checkout(tmp_path, monkeypatch):
+    monkeypatch.setenv("REAL_PYTHON", sys.executable)
     made = Checkout(tmp_path / "first")
     subprocess.run(["git", "init", "-q", made.path], check=True)
     made.commit(
         dict.fromkeys([*FILES, "tests/core/support/driver.py", "paxos/node.py", "failing"], "")
         | dict.fromkeys([".venv/bin/python", ".ci/release"], PROGRAM)
-        | {".ci/release-jobs": (ROOT / ".ci/release-jobs").read_text(), ".gitignore": "build"}
+        | {name: (ROOT / name).read_text() for name in COPIED}
+        | {FILES[1]: "@pytest.mark.alone", "paxos/core/a.py": "", "paxos/core/client/a.py": ""}
+        | {"pyproject.toml": 'version = "1.0.0"', ".gitignore": "build", "tests/__init__.py": ""}
+        | {".ci/run": "#!/bin/sh\nexec .ci/release ci"}
         | {".ci/proof": "#!/bin/sh\nexec .ci/release proof"}
     )
     return made
@@ -69,17 +82,19 @@ def test_job_may_be_named_with_a_trailing_slash(checkout):
 
 def test_jobs_resume_after_a_failure(checkout):
     checkout.commit({"failing": FILES[0]})
-    assert checkout.release("dist") == (1, EVERYTHING[:1])
+    assert checkout.release("ci") == (1, EVERYTHING[:1])
     assert checkout.release() == (1, EVERYTHING[1:])
     checkout.commit({"failing": ""})
     assert [checkout.release(), checkout.release()] == [(0, FILES[:1]), (0, [])]
 
 
-def test_gate_fails_until_the_proof_has_passed(checkout):
-    checkout.commit({"failing": "proof"})
-    assert checkout.release() == (1, EVERYTHING)
+@pytest.mark.parametrize("job", ["ci", "proof"])
+def test_gate_fails_until_ci_and_the_proof_have_passed_on_the_current_source(checkout, job):
+    checkout.release()
+    checkout.commit({"paxos/node.py": "changed", "failing": job})
+    assert checkout.release() == (1, ON_ANY_CHANGE)
     checkout.commit({"failing": ""})
-    assert checkout.release() == (0, ["proof"])
+    assert checkout.release() == (0, [job])
 
 
 def test_jobs_resume_in_another_clone(checkout, tmp_path):
@@ -87,7 +102,7 @@ def test_jobs_resume_in_another_clone(checkout, tmp_path):
     checkout.commit()
     other = Checkout(tmp_path / "second")
     subprocess.run(["git", "clone", "-q", checkout.path, other.path], check=True)
-    assert other.release() == (0, ["proof", "--tier=alone", FILES[0]])
+    assert other.release() == (0, ["ci", "proof", "--tier=alone", FILES[0]])
 
 
 def test_unfinished_job_keeps_its_passed_tests_in_git_until_it_passes(checkout, tmp_path):
@@ -109,13 +124,50 @@ def test_passed_tests_are_forgotten_on_other_source(checkout):
     assert checkout.lists_of_passed_tests() == []
 
 
-def test_jobs_start_again_on_other_source(checkout):
+@pytest.mark.parametrize(
+    ("changed", "rerun"),
+    [
+        ("README.md", []),
+        ("spec/log.ivy", ON_ANY_CHANGE),
+        ("paxos/core/a.py", EVERYTHING[:-1]),
+        (FILES[0], FILES[:1]),
+        ("tests/core/conftest.py", EVERYTHING[3:]),
+        ("tests/web/test_new.py", ["tests/web/test_new.py"]),
+    ],
+)
+def test_late_change_reruns_the_jobs_whose_subject_it_is(checkout, changed, rerun):
+    checkout.release()
+    checkout.commit({changed: "changed"})
+    assert checkout.release() == (0, rerun)
+
+
+def test_record_names_the_source_that_each_job_saw(checkout):
     checkout.release()
     checkout.commit({"paxos/node.py": "changed"})
+    checkout.release()
+    seen = {job: (source, commit) for _, job, _, source, commit in checkout.record()}
+    assert seen["ci"] == seen["proof"] == seen["dist"]
+    assert seen["alone"] == seen["tests/core"] == seen["tests/core/client"]
+    assert set(seen["ci"]).isdisjoint(seen["tests/core"])
+
+
+def test_record_of_another_version_does_not_count(checkout):
+    checkout.release()
+    checkout.commit({"pyproject.toml": 'version = "1.1.0"'})
     assert checkout.release() == (0, EVERYTHING)
-    record = (checkout.path / ".ci/release-record").read_text().splitlines()
-    jobs = ["dist", "proof", "alone", "tests/core", "tests/core/client"]
-    assert [line.split()[1] for line in record] == jobs
+    assert {line[0] for line in checkout.record()} == {"1.1.0"}
+
+
+def test_change_of_the_core_reruns_the_simulators_and_the_mutants():
+    simulators = ("sim", "explore", "deploy_sim", "edge_sim", "node_sim", "harness/apps", "traces")
+    changed = "paxos/core/replica.py"
+    for job in ("formation", "mutation", *(f"jepsen_like/{name}" for name in simulators)):
+        assert release_subjects.subject_of_folder(f"tests/{job}", [changed]) == {changed}, job
+
+
+def test_additional_subjects_exist():
+    for folder, subjects in release_subjects.MORE_SUBJECTS.items():
+        assert [path for path in (folder, *subjects) if not (ROOT / path).exists()] == []
 
 
 def test_no_job_runs_on_uncommitted_changes(checkout):
