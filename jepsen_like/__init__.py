@@ -1,1 +1,4 @@
-"""Fault-injection testing, on virtual time (``sim``) and on real processes (``live``, ``life``)."""
+"""Fault-injection testing, on virtual time and on real processes.
+
+The docstring of ``jepsen_like.sim`` says which simulator serves which purpose.
+"""

@@ -21,16 +21,22 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemaining
 from jepsen_like import report
 from jepsen_like.cli.exits import ExitCode, format_verdict
 from jepsen_like.cli.typed import ParamType
-from jepsen_like.sim import replay
-from jepsen_like.sim.failure_text import format_step
 from jepsen_like.sim.invariants import INVARIANT_NAMES
-from jepsen_like.sim.plan import PROFILES
-from jepsen_like.sim.replay import Case
-from jepsen_like.sim.report_data import case_report, sweep_report
-from jepsen_like.sim.setup import ReplicaFactory
-from jepsen_like.sim.shrink import DEFAULT_RUNS_MAX, ShrinkResult, generate_case, run_case, shrink
+from jepsen_like.sim.nodes.setup import ReplicaFactory
+from jepsen_like.sim.runs import replay
+from jepsen_like.sim.runs.failure_text import format_step
+from jepsen_like.sim.runs.plan import PROFILES
+from jepsen_like.sim.runs.replay import Case
+from jepsen_like.sim.runs.report_data import case_report, sweep_report
+from jepsen_like.sim.runs.shrink import (
+    DEFAULT_RUNS_MAX,
+    ShrinkResult,
+    generate_case,
+    run_case,
+    shrink,
+)
+from jepsen_like.sim.runs.sweep import DEFAULT_REPLICA_FACTORY, Summary, load_factory, sweep
 from jepsen_like.sim.simulation import Outcome
-from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, Summary, load_factory, sweep
 from jepsen_like.time_limit import time_limit
 from jepsen_like.verdict import Verdict
 

@@ -15,7 +15,7 @@ from jepsen_like.harness.instrumented_versions import instrument
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.report.facts import Slots
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.nodes.node import SimNode
 from jepsen_like.sim.world import World
 from paxos.core.ids import Voter
 from paxos.core.replica import Replica

@@ -21,11 +21,11 @@ from jepsen_like.harness.scenario import (
     Shape,
 )
 from jepsen_like.report.facts import Band
-from jepsen_like.sim import network
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import links, links_between
-from jepsen_like.sim.schedule import FaultInterval, FaultRecord
+from jepsen_like.sim.net import network
+from jepsen_like.sim.net.partitions import links, links_between
+from jepsen_like.sim.nodes.node import SimNode
+from jepsen_like.sim.runs.schedule import FaultInterval, FaultRecord
 
 Link = tuple[int, int]
 """A directed link: (sender, receiver)."""

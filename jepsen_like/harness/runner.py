@@ -44,9 +44,9 @@ from jepsen_like.harness.simulator_plan import build_plan
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.harness.value_reuse import ValuePool
 from jepsen_like.history import NEMESIS, Entry
-from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.clients.client_driver import ClientDriver
 from jepsen_like.sim.invariants import INVARIANT_NAMES, Violation
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.nodes.node import SimNode
 from jepsen_like.sim.world import TraceSink, World
 from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.errors import MachineIncompatible

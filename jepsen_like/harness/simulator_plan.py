@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from jepsen_like.harness.scenario import Scenario
-from jepsen_like.sim.plan import Plan, generate_plan, without_slow_work
+from jepsen_like.sim.runs.plan import Plan, generate_plan, without_slow_work
 from paxos.core.limits import Limits, Timing
 
 _TIMING = Timing(

@@ -16,7 +16,7 @@ from jepsen_like.live.network import CutMode, LinkConditions
 from jepsen_like.live.partitions import supported_shapes
 from jepsen_like.live.process_faults import Kill, KillAll, KillGateway, Pause, RestartStorm
 from jepsen_like.live.wipe_fault import Wipe
-from jepsen_like.sim.partitions import ONE_WAY_SHAPES
+from jepsen_like.sim.net.partitions import ONE_WAY_SHAPES
 from jepsen_like.workload.base import Workload
 
 FaultFactory = Callable[[random.Random, int], Fault]

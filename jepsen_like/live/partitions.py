@@ -6,8 +6,8 @@ import random
 from collections.abc import Mapping, Sequence
 
 from jepsen_like.live.network import Endpoint, Link
-from jepsen_like.sim import partitions
-from jepsen_like.sim.partitions import ONE_WAY_SHAPES
+from jepsen_like.sim.net import partitions
+from jepsen_like.sim.net.partitions import ONE_WAY_SHAPES
 
 SHAPES = (*partitions.SHAPES, *ONE_WAY_SHAPES)
 """The partition shapes, as named in reports."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
-from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.invariants import InvariantMonitor, require
-from jepsen_like.sim.network import Network
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.net.frame_corruption import FrameCorruptor
+from jepsen_like.sim.net.network import Network
+from jepsen_like.sim.nodes.node import SimNode
+from jepsen_like.sim.nodes.setup import NodeSetup, ReplicaFactory
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.setup import NodeSetup, ReplicaFactory
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.config import Configuration, Configurations

@@ -16,38 +16,38 @@ from functools import partial
 
 from jepsen_like.checkers.acl import AclChecker
 from jepsen_like.checkers.fencing import FencingChecker
-from jepsen_like.sim.acl_client import AclClient
-from jepsen_like.sim.admin_steps import confirm_only_in_deployments, schedule_upgrade
-from jepsen_like.sim.administrator import Administrator
-from jepsen_like.sim.client import SimClient
-from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.admin.admin_steps import confirm_only_in_deployments, schedule_upgrade
+from jepsen_like.sim.admin.administrator import Administrator
+from jepsen_like.sim.admin.rollout import Rollout
+from jepsen_like.sim.clients.acl_client import AclClient
+from jepsen_like.sim.clients.client import SimClient
+from jepsen_like.sim.clients.client_driver import ClientDriver
+from jepsen_like.sim.clients.kv_client import KvClient
+from jepsen_like.sim.clients.load_client import LoadClient
+from jepsen_like.sim.clients.load_machine import make_load_machines
+from jepsen_like.sim.clients.lock_client import LockClient
+from jepsen_like.sim.clients.orders_client import OrdersClient
+from jepsen_like.sim.clients.pacer import WorkloadClient, default_timeout_s
+from jepsen_like.sim.clients.progress_client import BulkClient, ProgressClient
+from jepsen_like.sim.clients.reader import PinnedReadClient, ReadOnlyClient
+from jepsen_like.sim.clients.recorder import Recorder
+from jepsen_like.sim.clients.scheduler_client import SchedulerClient
+from jepsen_like.sim.clients.stock_client import StockClient
+from jepsen_like.sim.clients.task_client import TaskClient, TaskTracker
 from jepsen_like.sim.cluster import Cluster, MachinesFactory
-from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.clocks import randomize_wall_clocks
+from jepsen_like.sim.faults.fault_budget import FaultBudget
 from jepsen_like.sim.faults.lasting import LastingFaultInjector
+from jepsen_like.sim.faults.nemesis import Nemesis
 from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.invariants.exclusion import MutualExclusionChecker
 from jepsen_like.sim.invariants.kv import KvChecker, with_kv_store
-from jepsen_like.sim.kv_client import KvClient
-from jepsen_like.sim.load_client import LoadClient
-from jepsen_like.sim.load_machine import make_load_machines
-from jepsen_like.sim.lock_client import LockClient
-from jepsen_like.sim.nemesis import Nemesis
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.orders_client import OrdersClient
-from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
-from jepsen_like.sim.plan import LOAD_START_S, Plan, generate_plan
-from jepsen_like.sim.progress_client import BulkClient, ProgressClient
-from jepsen_like.sim.reader import PinnedReadClient, ReadOnlyClient
-from jepsen_like.sim.recorder import Recorder
+from jepsen_like.sim.nodes.node import SimNode
+from jepsen_like.sim.nodes.setup import ReplicaFactory
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.rollout import Rollout
-from jepsen_like.sim.schedule import FaultRecord, Schedule, generate_schedule
-from jepsen_like.sim.scheduler_client import SchedulerClient
-from jepsen_like.sim.setup import ReplicaFactory
-from jepsen_like.sim.stock_client import StockClient
-from jepsen_like.sim.task_client import TaskClient, TaskTracker
+from jepsen_like.sim.runs.plan import LOAD_START_S, Plan, generate_plan
+from jepsen_like.sim.runs.schedule import FaultRecord, Schedule, generate_schedule
 from jepsen_like.sim.world import TraceSink, World
 from jepsen_like.traces.validator import TraceValidator
 from jepsen_like.workload.registers import make_machines

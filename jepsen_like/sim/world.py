@@ -14,7 +14,7 @@ from heapq import heappop, heappush
 from typing import Any
 
 from jepsen_like.sim.invariants.violation import Violation
-from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.runs.plan import Plan
 
 TraceSink = Callable[[str], None]
 

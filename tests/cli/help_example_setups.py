@@ -15,7 +15,7 @@ from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster import load
 from tests.cli.help_example_sandbox import Sandbox
 from tests.edge.shop import Sell
-from tests.jepsen_like.sim.incident_events import PAUSED_LEADER, write_logs
+from tests.jepsen_like.sim.runs.incident_events import PAUSED_LEADER, write_logs
 from tests.waiting import wait_until
 
 Step = Callable[[Sandbox], object] | str

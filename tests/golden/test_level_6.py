@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.checkers.kv_commands import encode
 from jepsen_like.checkers.kv_model import KvModel
-from jepsen_like.sim.kv_requests import RequestGenerator
+from jepsen_like.sim.clients.kv_requests import RequestGenerator
 from statemachines.edge_config.kv import types as kv
 from tests.golden import release
 

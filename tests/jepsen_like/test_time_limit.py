@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from jepsen_like import time_limit
-from jepsen_like.sim.sweep import run_seeds
+from jepsen_like.sim.runs.sweep import run_seeds
 from paxos.core.replica import Replica
 
 

@@ -1,1 +1,1 @@
-"""Fault injection for the simulator, with one function per fault type."""
+"""Fault injection for the simulator: ``nemesis`` calls one function for each fault type."""

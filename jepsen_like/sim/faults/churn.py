@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from jepsen_like.sim.admin_steps import ADMIN_TASKS
+from jepsen_like.sim.admin.admin_steps import ADMIN_TASKS
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 
 

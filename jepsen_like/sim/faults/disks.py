@@ -5,8 +5,8 @@ from __future__ import annotations
 from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.invariants import require
-from jepsen_like.sim.log_disk import LogDisk
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.nodes.log_disk import LogDisk
+from jepsen_like.sim.nodes.node import SimNode
 from paxos.core.messages import NO_LOG_END
 
 POWER_LOSS_PROBABILITY = 0.5

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import links_between
+from jepsen_like.sim.net.partitions import links_between
+from jepsen_like.sim.nodes.node import SimNode
 from paxos.core.consensus.records import IssuedRecord, Record
 
 PACKET_LOSS_RATE = 0.9

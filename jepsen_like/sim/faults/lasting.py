@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.network import Link
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import links_between
-from jepsen_like.sim.plan import LastingFault
+from jepsen_like.sim.net.network import Link
+from jepsen_like.sim.net.partitions import links_between
+from jepsen_like.sim.net.shaper import Shaper
+from jepsen_like.sim.nodes.node import SimNode
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.shaper import Shaper
+from jepsen_like.sim.runs.plan import LastingFault
 from jepsen_like.sim.world import World
 
 

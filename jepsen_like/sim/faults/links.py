@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
-from jepsen_like.sim.network import Link, LinkCut
-from jepsen_like.sim.partitions import SHAPES, all_links, links
-from jepsen_like.sim.plan import LINK_CUT_MODES
+from jepsen_like.sim.net.network import Link, LinkCut
+from jepsen_like.sim.net.partitions import SHAPES, all_links, links
+from jepsen_like.sim.runs.plan import LINK_CUT_MODES
 
 
 def partition(fault: ActiveFault) -> HealCallback | None:

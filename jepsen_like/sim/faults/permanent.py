@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 
 from jepsen_like.sim.faults.targets import FaultContext
-from jepsen_like.sim.network import Link, LinkCut
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import links_between
-from jepsen_like.sim.schedule import FaultRecord
+from jepsen_like.sim.net.network import Link, LinkCut
+from jepsen_like.sim.net.partitions import links_between
+from jepsen_like.sim.nodes.node import SimNode
+from jepsen_like.sim.runs.schedule import FaultRecord
 
 PERMANENT_FAULTS = (
     "as it is",

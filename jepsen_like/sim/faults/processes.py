@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.nodes.node import SimNode
 
 
 def kill(fault: ActiveFault) -> HealCallback | None:

@@ -14,11 +14,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from jepsen_like.sim.admin_steps import reassign_voters
+from jepsen_like.sim.admin.admin_steps import reassign_voters
 from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import links_between
+from jepsen_like.sim.net.partitions import links_between
+from jepsen_like.sim.nodes.node import SimNode
 from paxos.core.config import Configuration
 from paxos.core.consensus.records import AcceptedRecord, Record
 from paxos.core.messages import Computed, Heartbeat, HeartbeatAnswer, Settled

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
-from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import all_links
+from jepsen_like.sim.net.partitions import all_links
+from jepsen_like.sim.nodes.node import SimNode
 
 RECORDED_CRASH_KIND = "recorded end"
 RECORDED_PAUSE_KIND = "recorded pause"

@@ -8,13 +8,13 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
-from jepsen_like.sim.administrator import Administrator
-from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.fault_budget import FaultBudget
-from jepsen_like.sim.network import Network
-from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.admin.administrator import Administrator
+from jepsen_like.sim.clients.client_driver import ClientDriver
+from jepsen_like.sim.faults.fault_budget import FaultBudget
+from jepsen_like.sim.net.network import Network
+from jepsen_like.sim.nodes.node import SimNode
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.schedule import FaultRecord
+from jepsen_like.sim.runs.schedule import FaultRecord
 from jepsen_like.sim.world import World
 
 HealCallback = Callable[[], None]

@@ -6,8 +6,8 @@ creates it. It is compared with the nodes' clocks and with simulation time, whic
 
 from __future__ import annotations
 
-from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.violation import require
+from jepsen_like.sim.nodes.clock import EPOCH_US, Clock
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.replicated_clock import CORRECTION_THRESHOLD_US, FIRST_STEP_MAX_US, Moment

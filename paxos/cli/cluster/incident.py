@@ -1,6 +1,6 @@
 """``paxos incident``: reproduction of a real cluster's incident in the simulator.
 
-``jepsen_like.sim.incident`` interprets the events and searches for a run with the same elections.
+``jepsen_like.sim.runs.incident`` reads the events and searches for a run with the same elections.
 """
 
 from __future__ import annotations
@@ -70,8 +70,8 @@ def incident_command(
     those files, prints the faults and leaders that they show, and searches for the smallest
     simulated run with the same sequence of leaders. Exits with status 1 if it finds none.
     """
-    from jepsen_like.sim import incident
-    from jepsen_like.sim import replay as cases
+    from jepsen_like.sim.runs import incident
+    from jepsen_like.sim.runs import replay as cases
 
     try:
         timeline = incident.reconstruct([read_events(each) for each in directories], last_s)

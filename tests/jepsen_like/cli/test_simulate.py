@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.sim.plan import generate_plan
+from jepsen_like.sim.runs.plan import generate_plan
 
 ROOT = Path(__file__).parents[3]
 MUTANT = "tests.jepsen_like.sim.variants:AcceptsBelowPromise"

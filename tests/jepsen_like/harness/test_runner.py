@@ -43,7 +43,7 @@ from jepsen_like.harness.scenario import (
 )
 from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.history import Entry
-from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.clients.client_driver import ClientDriver
 from paxos.core.messages import Status
 from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import CommandFailed, Stamp

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.invariants import InvariantMonitor, Violation
+from jepsen_like.sim.nodes.clock import Clock
 from jepsen_like.workload.registers import REGISTERS_MACHINE, make_machines, operation
 from paxos.core.config import Change, Configuration, Configurations, Member
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from jepsen_like.sim.plan import generate_profile_plan
+from jepsen_like.sim.runs.plan import generate_profile_plan
 from jepsen_like.sim.simulation import Outcome, simulate
 
 

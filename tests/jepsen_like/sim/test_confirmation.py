@@ -10,10 +10,10 @@ import pytest
 
 from jepsen_like.harness.scenario import Scenario
 from jepsen_like.harness.simulator_plan import build_plan
-from jepsen_like.sim import replay
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.plan import PROFILES, generate_profile_plan
-from jepsen_like.sim.schedule import Schedule
+from jepsen_like.sim.runs import replay
+from jepsen_like.sim.runs.plan import PROFILES, generate_profile_plan
+from jepsen_like.sim.runs.schedule import Schedule
 from jepsen_like.sim.simulation import Simulation
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines

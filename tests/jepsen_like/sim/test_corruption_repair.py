@@ -8,10 +8,10 @@ from itertools import count, islice
 
 import pytest
 
-from jepsen_like.sim.plan import CORRUPTION_FAULTS, generate_plan
-from jepsen_like.sim.replay import Case
-from jepsen_like.sim.schedule import generate_schedule
-from jepsen_like.sim.shrink import run_case
+from jepsen_like.sim.runs.plan import CORRUPTION_FAULTS, generate_plan
+from jepsen_like.sim.runs.replay import Case
+from jepsen_like.sim.runs.schedule import generate_schedule
+from jepsen_like.sim.runs.shrink import run_case
 from jepsen_like.sim.simulation import Outcome
 from paxos.core.replica import Replica
 from tests.jepsen_like.sim.seeds import require_no_violation, run_until_reached

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen_like.sim.plan import generate_plan
-from jepsen_like.sim.replay import Case
-from jepsen_like.sim.schedule import generate_schedule
-from jepsen_like.sim.shrink import run_case
+from jepsen_like.sim.runs.plan import generate_plan
+from jepsen_like.sim.runs.replay import Case
+from jepsen_like.sim.runs.schedule import generate_schedule
+from jepsen_like.sim.runs.shrink import run_case
 from paxos.core.config import FEATURE
 from paxos.core.replica import Replica
 from tests.jepsen_like.sim.seeds import run_until_reached

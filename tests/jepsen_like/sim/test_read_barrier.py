@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.plan import READ_BARRIER_FAULTS, generate_plan
+from jepsen_like.sim.runs.plan import READ_BARRIER_FAULTS, generate_plan
 from jepsen_like.sim.simulation import simulate
 from tests.jepsen_like.sim.seeds import run_until_reached
 

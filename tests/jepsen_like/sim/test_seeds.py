@@ -19,8 +19,8 @@ from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import STANDALONE_PROFILES, simulate_command
 from jepsen_like.sim.coverage import REQUIRED_POINTS
-from jepsen_like.sim.plan import FAULT_EFFECT_NAMES, PROFILES
-from jepsen_like.sim.sweep import LONG_SWEEP_SEEDS
+from jepsen_like.sim.runs.plan import FAULT_EFFECT_NAMES, PROFILES
+from jepsen_like.sim.runs.sweep import LONG_SWEEP_SEEDS
 
 
 class Seeds(NamedTuple):

@@ -14,7 +14,7 @@ import pytest
 
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.coverage import REQUIRED_POINTS
-from jepsen_like.sim.plan import (
+from jepsen_like.sim.runs.plan import (
     BACKGROUND_FAULTS,
     FAULT_EFFECT_NAMES,
     INTERVAL_FAULTS,
@@ -22,9 +22,9 @@ from jepsen_like.sim.plan import (
     generate_plan,
     generate_profile_plan,
 )
-from jepsen_like.sim.schedule import Schedule, generate_schedule
+from jepsen_like.sim.runs.schedule import Schedule, generate_schedule
+from jepsen_like.sim.runs.sweep import DEFAULT_REPLICA_FACTORY, LONG_SWEEP_SEEDS, Summary, sweep
 from jepsen_like.sim.simulation import Simulation, simulate
-from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, LONG_SWEEP_SEEDS, Summary, sweep
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos.core.config import FEATURE

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from jepsen_like.sim.clients.scheduler_client import generate_command
 from jepsen_like.sim.invariants import AppliedCommand
 from jepsen_like.sim.invariants.scheduler import SchedulerChecker
-from jepsen_like.sim.scheduler_client import generate_command
 from jepsen_like.workload.registers import SCHEDULER_LIMITS, numbered
 from paxos.core.state_machine import CommandFailed, pass_time
 from statemachines.task_log import requests, responses

@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.sim.invariants.leadership import LEADERS_AFTER_HEAL_MAX
 from jepsen_like.sim.invariants.quorums import require_intersection
-from jepsen_like.sim.plan import generate_plan
+from jepsen_like.sim.runs.plan import generate_plan
 from jepsen_like.sim.world import EVENTS_PER_INSTANT_MAX, World
 from paxos.codec import wrap_submission
 from paxos.core.config import Configuration, Configurations

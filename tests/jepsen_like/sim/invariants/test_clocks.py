@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.clocks import ClockChecker
 from jepsen_like.sim.invariants.violation import Violation
+from jepsen_like.sim.nodes.clock import EPOCH_US, Clock
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums

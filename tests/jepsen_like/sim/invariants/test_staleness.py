@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.clock import Clock
+from jepsen_like.sim.nodes.clock import Clock
 from jepsen_like.workload.registers import REGISTERS_MACHINE
 from paxos.core.effects import Reply
 from paxos.core.events import ReadsRequested, Received

@@ -18,7 +18,7 @@ from jepsen_like.checkers.kv_commands import LeaseCommand, LeaseGrant, NativeCom
 from jepsen_like.checkers.kv_leases import SECOND_US
 from jepsen_like.checkers.kv_model import Rejected
 from jepsen_like.checkers.kv_oracle import KvOracle, check_read
-from jepsen_like.sim.kv_requests import KEYS, RANGE_ENDS, RequestGenerator
+from jepsen_like.sim.clients.kv_requests import KEYS, RANGE_ENDS, RequestGenerator
 from paxos.client.sync.wrappers import run_sync
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp

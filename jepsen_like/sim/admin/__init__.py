@@ -1,0 +1,1 @@
+"""Simulated operators, who change the membership and deploy new code during a run."""

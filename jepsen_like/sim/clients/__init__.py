@@ -1,0 +1,1 @@
+"""Simulated clients, one module for each workload. Read ``pacer`` and ``client_driver`` first."""

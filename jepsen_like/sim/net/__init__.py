@@ -1,0 +1,1 @@
+"""The simulated network: links between nodes, client connections, bandwidth and partitions."""
