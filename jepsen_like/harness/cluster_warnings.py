@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
+from jepsen_like.harness.crashes import Crash, StateMachineCrashWarning
+
 if TYPE_CHECKING:
     from jepsen_like.harness.run import Tally
 
@@ -55,6 +57,17 @@ def show_warning(warning: Warning, file: str, line: int) -> None:
         warnings.warn_explicit(warning, type(warning), file, line)
     except type(warning):
         warnings.showwarning(warning, type(warning), file, line)
+
+
+def warn_about_crashes(name: str, crashes: Iterable[Crash]) -> None:
+    """Show a warning for each crash."""
+    for crash in crashes:
+        warning = StateMachineCrashWarning(
+            f"{name} CRASHED during the cluster test: {crash.text}\n{crash.traceback}\n"
+            "To reject a request, raise paxos.CommandFailed. To fail the test on any other"
+            " exception, pass fail_on_exception=True to cluster_test."
+        )
+        show_warning(warning, crash.file, crash.line)
 
 
 def describe_untested_commands(name: str, commands: Iterable[str], tally: Tally) -> list[str]:

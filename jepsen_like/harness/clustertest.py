@@ -19,7 +19,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import cluster_warnings, crashes, failure_text, properties, step_check
+from jepsen_like.harness import cluster_warnings, failure_text, properties, step_check
 from jepsen_like.harness import cross_process as other_processes
 from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
@@ -311,7 +311,7 @@ class ClusterTest:
         return [n for n in names if self._strategies[Ask] is None or self.tally.rejections[n]]
 
     def _warn(self, expected_commands: Sequence[str]) -> None:
-        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
+        cluster_warnings.warn_about_crashes(self.name, self.tally.crashes.values())
         for text in (
             *cluster_warnings.describe_untested_commands(self.name, expected_commands, self.tally),
             *cluster_warnings.describe_disturbed_queries(self.name, self.tally),

@@ -1,12 +1,9 @@
-"""Unexpected exceptions in the user's state machine: their tracebacks, and the warning."""
+"""Unexpected exceptions in the user's state machine: their tracebacks and warning class."""
 
 from __future__ import annotations
 
 import traceback
-from collections.abc import Iterable
 from typing import NamedTuple
-
-from jepsen_like.harness.cluster_warnings import show_warning
 
 _LIBRARY_PREFIXES = ("jepsen_like.harness.", "paxos.", "statemachines.typed")
 
@@ -41,14 +38,3 @@ def describe_crash(text: str, error: BaseException) -> Crash:
     lines = traceback.format_exception(type(error), error, first)
     last = traceback.extract_tb(error.__traceback__)[-1]
     return Crash(text, "".join(lines).rstrip(), last.filename, last.lineno or 0)
-
-
-def warn_about_crashes(name: str, crashes: Iterable[Crash]) -> None:
-    """Show a warning for each crash."""
-    for crash in crashes:
-        warning = StateMachineCrashWarning(
-            f"{name} CRASHED during the cluster test: {crash.text}\n{crash.traceback}\n"
-            "To reject a request, raise paxos.CommandFailed. To fail the test on any other"
-            " exception, pass fail_on_exception=True to cluster_test."
-        )
-        show_warning(warning, crash.file, crash.line)

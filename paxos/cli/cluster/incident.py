@@ -10,12 +10,12 @@ from pathlib import Path
 
 import click
 
-from paxos.cli.data.backup import show_progress
 from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import DurationParam, json_option
 from paxos.cli.output import print_json, print_line
+from paxos.cli.progress import show_progress
 from paxos.logging.flight_recorder import read_events
 
 EXAMPLES = [

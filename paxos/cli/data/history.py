@@ -30,7 +30,7 @@ from paxos.archive.sources import open_archive, open_source, split_location
 from paxos.archive.timeline import Timeline
 from paxos.archive.verification import find_corrupt
 from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
-from paxos.cli.data.backup import show_progress, translate_corruption_errors
+from paxos.cli.data.backup_errors import translate_corruption_errors
 from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
 from paxos.cli.data.export import export_fields, require_new_file
 from paxos.cli.data.history_json import command_to_json
@@ -39,6 +39,7 @@ from paxos.cli.data.state_view import Selection, print_changes, print_state
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target, read_cluster_file
 from paxos.cli.output import format_bytes, print_json, print_line, print_table, warn
+from paxos.cli.progress import show_progress
 from paxos.cluster.machines import load_machine
 from paxos.core.ids import Slot
 from paxos.development.directory import STAMP_FILE, STATE_FILE

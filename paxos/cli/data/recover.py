@@ -17,13 +17,13 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import translate_admin_errors
-from paxos.cli.data.backup import show_progress
 from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.data.newer_archive import find_newer, read_sequel
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
 from paxos.cli.output import print_json, print_line, warn
+from paxos.cli.progress import show_progress
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines

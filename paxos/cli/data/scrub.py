@@ -12,13 +12,13 @@ from typing import Any
 
 import click
 
-from paxos.cli.data.backup import show_progress
 from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.data.inspection import node_replacement_hint, snapshot_name_fields
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
 from paxos.cli.output import format_bytes, print_json, print_line
+from paxos.cli.progress import show_progress
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory
