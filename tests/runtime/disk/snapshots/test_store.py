@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,6 +30,7 @@ from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.runtime.disk.snapshots import store as snapshots
 from paxos.runtime.disk.snapshots.store import SnapshotFetcher, SnapshotSaver, open_stored_snapshot
 from paxos.runtime.options import NodeOptions
+from paxos.storage import segments
 from paxos.storage.base import Identity, StorageFailed
 from paxos.storage.memory import MemorySnapshot, MemoryStorage
 from tests.waiting import until
@@ -229,19 +231,22 @@ async def test_concurrent_snapshot_save_raises_an_invariant_error() -> None:
             saver.save(snapshot([b"x"]))
 
 
-async def test_shutdown_during_a_snapshot_leaves_no_partial_snapshot() -> None:
-    storage = loaded(MemoryStorage(IDENTITY))
-    begun = trio.Event()
-
+async def test_shutdown_during_a_snapshot_leaves_no_partial_snapshot(tmp_path: Path) -> None:
     def parts() -> Iterator[SnapshotPart]:
         while True:
             begun.set()
             yield SnapshotPart("m", bytes(100_000))
 
-    async with saving(storage) as (saver, heard):
-        saver.save(Snapshot(snapshot([]).head, parts))
-        await begun.wait()
-    assert storage.snapshots == ()
+    begun = trio.Event()
+    segments.create(tmp_path, IDENTITY)
+    with closing(segments.open_segments(tmp_path, segment_bytes=2**20)) as storage:
+        storage.load()
+        async with saving(storage) as (saver, heard):
+            saver.save(Snapshot(snapshot([]).head, parts))
+            await begun.wait()
+            assert len(list(tmp_path.rglob("snapshot-*"))) == 1
+        assert list(tmp_path.rglob("snapshot-*")) == []
+        assert storage.snapshots == ()
     assert heard.pending == 0
 
 
