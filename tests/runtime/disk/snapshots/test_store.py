@@ -237,6 +237,9 @@ async def test_shutdown_during_a_snapshot_leaves_no_partial_snapshot(tmp_path: P
             begun.set()
             yield SnapshotPart("m", bytes(100_000))
 
+    def snapshot_files() -> list[Path]:
+        return list(tmp_path.rglob("snapshot-*"))
+
     begun = trio.Event()
     segments.create(tmp_path, IDENTITY)
     with closing(segments.open_segments(tmp_path, segment_bytes=2**20)) as storage:
@@ -244,8 +247,8 @@ async def test_shutdown_during_a_snapshot_leaves_no_partial_snapshot(tmp_path: P
         async with saving(storage) as (saver, heard):
             saver.save(Snapshot(snapshot([]).head, parts))
             await begun.wait()
-            assert len(list(tmp_path.rglob("snapshot-*"))) == 1
-        assert list(tmp_path.rglob("snapshot-*")) == []
+            assert len(snapshot_files()) == 1
+        assert snapshot_files() == []
         assert storage.snapshots == ()
     assert heard.pending == 0
 
