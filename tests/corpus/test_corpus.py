@@ -1,4 +1,7 @@
-"""A user's program that any release got right stays right; see "The corpus" in CONTRIBUTING.md."""
+"""A user's program that any release got right stays right.
+
+See "The corpus" in docs/internals/compatibility-tests.md.
+"""
 
 from __future__ import annotations
 

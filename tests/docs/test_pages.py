@@ -1,6 +1,6 @@
 """Every command and program in the manual runs, and prints the documented output.
 
-"Documentation" in CONTRIBUTING.md describes the conventions.
+docs/internals/documentation.md describes the conventions.
 """
 
 from __future__ import annotations
