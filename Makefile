@@ -126,7 +126,7 @@ platforms: $(VENV)/.dev  ## Run the deployment files under real Docker, systemd 
 	PYTHON=$(abspath $(PY)) tests/deploy/platforms/run.sh $(ONLY)
 
 .PHONY: bench
-bench: $(VENV)/.bench $(VENV)/.dev  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/internals/performance.md (one to two hours).
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS, PySyncObj, SQLite and PostgreSQL, and under overload; update docs/internals/performance.md (one to two hours).
 	@# PATH finds nats-server. Each benchmark runs even if an earlier one reports a failure.
 	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
 		status=$$?; PATH="$(abspath $(BENCHED))/bin:$$PATH" \
@@ -136,8 +136,7 @@ bench: $(VENV)/.bench $(VENV)/.dev  ## Benchmark against etcd, ZooKeeper, NATS, 
 		$(BENCHED)/bin/python -m benchmarks.tpcc --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.web --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.large_state --page || status=$$?; \
-		$(BENCHED)/bin/python -m benchmarks.restarts --page \
-			--release "$$($(PY) -m tests.golden.release latest)" || status=$$?; \
+		$(BENCHED)/bin/python -m benchmarks.restarts --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.distance --page || status=$$?; \
 		$(BENCHED)/bin/python -m benchmarks.overload --page && exit $$status
 

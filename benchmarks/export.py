@@ -1,7 +1,7 @@
 """The export of a large Conduit blog from three running nodes, compared with only loading it.
 
-``python -m benchmarks.export [--articles N ...]``. The method is in
-``docs/internals/performance.md``.
+``python -m benchmarks.export [--articles N ...]``. The blog has no indexes here, because they would
+add the same to both.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """etcd's Go client against the gateway and against etcd: ``python -m benchmarks.gateway``.
 
-The two systems run in turns, each time with new servers. The output is the Markdown table of
-``docs/internals/performance.md``, which also describes the method.
+The two systems run in turns, each time with new servers. Both get the closed loop of
+``benchmarks.peers``, without TLS. CPU per call is the user and system time of the servers,
+including their background work. Ours is the gateway's time plus that of the three replicas.
 """
 
 from __future__ import annotations

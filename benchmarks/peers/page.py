@@ -7,6 +7,7 @@ records again without measuring.
 from __future__ import annotations
 
 import json
+import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -59,6 +60,17 @@ END = "<!-- measured by benchmarks.{} up to here -->"
 
 COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
 """A colorblind-safe palette."""
+
+_BOOKMARKS_METHOD = (
+    "In every system, a connection stands for a user, who keeps cookies and sends each request to"
+    " the next process. A user who has updated a row reads it back, and must see that update."
+    " In the rows *with bookmarks*, our service has the [middleware](../develop/web.md), and reads"
+    " with `max_age=1`. Such a read may miss another user's write of the last second. The other"
+    " columns repeat their figures."
+)
+_DISTANCE_METHOD = (
+    "One more run delays the packets between the replicas, but not those of the users:"
+)
 
 
 class PageInvalid(Exception):
@@ -120,13 +132,18 @@ def web_section(record: Record) -> str:
                 distant.setdefault(system, {})[row.removesuffix(f", {WEB_DISTANCE}")] = values
             else:
                 near.setdefault(system, {})[row] = values
+    has_bookmarks = BOOKMARKS in near
     for row, values in near.pop(BOOKMARKS, {}).items():
         for system, figures in near.items():  # the others have no such mode, and repeat their row
             figures[f"with bookmarks: {row}"] = values if system == OURS else figures.get(row, [])
     text = measured_on(record)
     if near:
         text = _postgresql_section({**record, "samples": near}, "90 % reads", WEB_PEERS)
-    return f"{text}\n\n{_cases_table(distant, f'{WEB_DISTANCE}, one run')}" if distant else text
+    if has_bookmarks:
+        text += f"\n\n{wrapped(_BOOKMARKS_METHOD)}"
+    if distant:
+        text += f"\n\n{wrapped(_DISTANCE_METHOD)}\n\n{_cases_table(distant, WEB_DISTANCE)}"
+    return text
 
 
 def _postgresql_section(record: Record, corner: str, peers: Sequence[str]) -> str:
@@ -200,15 +217,21 @@ def headlines(records: Mapping[str, Record]) -> str:
     cells = [_headline_cells(each, record["samples"]) for each, record in shown]
     versions = dict.fromkeys(record["versions"].get(OURS, "unknown") for _, record in shown)
     cores = dict.fromkeys(str(record["machine"]["cores"]) for _, record in shown)
-    return (
-        f"{table(['', OURS, 'best other system', f'{OURS} is'], cells)}\n\n"
-        f"Measured with {OURS} {' and '.join(versions)}.\n"
-        f"All processes of a run share one machine with {' or '.join(cores)} cores."
+    conditions = (
+        f"Measured with {OURS} {' and '.join(versions)}."
+        f" All processes of a run share one machine with {' or '.join(cores)} cores."
     )
+    if main := records.get("peers"):
+        peers = (f"{name} {main['versions'][name]}" for name in PEERS if name in main["versions"])
+        conditions += f" Key-value rounds last {main['window_s']:g} s, against {', '.join(peers)}."
+    return f"{table(['', OURS, 'best other system', f'{OURS} is'], cells)}\n\n{wrapped(conditions)}"
 
 
 def _headline_cells(headline: Headline, samples: Samples) -> list[str]:
-    ours, best = figure(samples, headline.ours, headline.row), headline.best_peer(samples)
+    ours = figure(samples, headline.ours, headline.row)
+    if not headline.peers:
+        return [headline.label, number(ours), "not compared", ""]
+    best = headline.best_peer(samples)
     if not ours or best is None:
         return [headline.label, number(ours), number(None), ""]
     theirs, name = best
@@ -218,13 +241,12 @@ def _headline_cells(headline: Headline, samples: Samples) -> list[str]:
 
 
 def measured_on(record: Record) -> str:
-    """Return a paragraph with the run's machine, versions and failures."""
+    """Return a paragraph with the run's machine and versions."""
     machine = (
         "{cores} cores ({processor}), {memory_gib} GiB of memory, {file_system},"
         " Linux {kernel} and Python {python}"
     ).format_map(record["machine"])
     versions = (f"{name} {version}" for name, version in record["versions"].items())
-    failures = (f"**{name}: {'; '.join(texts)}.**" for name, texts in record["failures"].items())
     window = f" of {record['window_s']:g} s" if record["window_s"] else ""
     rounds = "One round" if record["rounds"] == 1 else f"Medians of {record['rounds']} rounds"
     sentences = [
@@ -232,7 +254,7 @@ def measured_on(record: Record) -> str:
         f"Other processes used {record['other_cores']:g} cores.",
         f"Versions: {', '.join(versions)}.",
     ]
-    return wrapped(" ".join([*sentences, *failures]))
+    return wrapped(" ".join(sentences))
 
 
 def wrapped(paragraph: str) -> str:
@@ -382,9 +404,11 @@ def write(benchmark: str, record: Record, root: Path = ROOT) -> None:
 
 
 def finish(benchmark: str, record: Record, *, updates_pages: bool) -> None:
-    """End a benchmark program, with exit status 1 if a system has failed."""
+    """End a benchmark program, with the failures and exit status 1 if a system has failed."""
     if updates_pages:
         write(benchmark, record)
+    for name, texts in record["failures"].items():
+        print(f"failed: {name}: {'; '.join(texts)}", file=sys.stderr)
     if record["failures"]:
         raise SystemExit(1)
 

@@ -1,6 +1,6 @@
 """Restarts, a join and a migration of a large Conduit blog on three nodes.
 
-``python -m benchmarks.restarts [--articles N ...] [--release WHEEL] [--page]``. The method is in
+``python -m benchmarks.restarts [--articles N ...] [--page]``. The method is in
 ``docs/internals/performance.md``.
 """
 
@@ -11,10 +11,8 @@ import random
 import tempfile
 import threading
 import time
-import zipfile
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache
 from importlib import metadata
 from itertools import count, pairwise
 from pathlib import Path
@@ -31,20 +29,16 @@ from examples.conduit.conduit import SetFavorite
 from paxos import typed
 
 SIZES = (100_000, 1_000_000)
-RELEASE_MIGRATION_MAX = 100_000
-"""An earlier release keeps all migrated records decoded, which needs too much memory above this."""
-
 FAVORITES_BATCH = 64
 MEASURED_SNAPSHOTS = 2
 WRITE_INTERVAL_S = 0.02
 
 
-@cache
-def make_backup(articles: int, code: Path, directory: Path) -> Path:
+def make_backup(articles: int, directory: Path) -> Path:
     """Fill a blog on one node, which is faster than on three."""
     backup = directory / f"{articles}.backup"
     with children("restarts", None) as owned:
-        blog = Blog(owned, code)
+        blog = Blog(owned)
         blog.create("init", replicas=1)
         blog.deploy("unindexed", (1,))
         with blog.open_client() as client:
@@ -133,11 +127,11 @@ def migrate(blog: Blog, articles: int) -> float:
     return longest_s
 
 
-def measure(code: Path, articles: int, backup: Path) -> Iterator[Results]:
-    """Run one release with one size of blog."""
-    is_current = code == page.ROOT
+def measure(articles: int, directory: Path) -> Iterator[Results]:
+    """Run one size of blog."""
+    backup = make_backup(articles, directory)
     with children("restarts", None) as owned:
-        blog = Blog(owned, code)
+        blog = Blog(owned)
         blog.create("restore", str(backup))
         blog.deploy("unindexed")
         blog.paxos("upgrade", f"--config={blog.config}")
@@ -145,38 +139,22 @@ def measure(code: Path, articles: int, backup: Path) -> Iterator[Results]:
         blog.deploy("indexed")
         seconds, memory_mib = restart_from_fresh_snapshot(blog)
         yield {"restart from a fresh snapshot, s": seconds, "memory after it, MiB": memory_mib}
-        if is_current:
-            yield restart_before_snapshot(blog, articles)
-        if is_current or articles <= RELEASE_MIGRATION_MAX:
-            yield {"longest wait during a migration, s": migrate(blog, articles)}
-        if is_current:
-            blog.take_snapshots()
-            yield {"join, s": blog.join()}
+        yield restart_before_snapshot(blog, articles)
+        yield {"longest wait during a migration, s": migrate(blog, articles)}
+        blog.take_snapshots()
+        yield {"join, s": blog.join()}
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--articles", type=int, nargs="+", default=SIZES)
-    parser.add_argument("--release", type=Path, metavar="WHEEL", help="compare with this release")
     parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
     options = parser.parse_args(arguments)
+    cases = {f"{articles:,}": articles for articles in options.articles}
     with tempfile.TemporaryDirectory() as name:
-        directory, code = Path(name), {metadata.version(OURS): page.ROOT}
-        if options.release:
-            with zipfile.ZipFile(options.release) as wheel:
-                wheel.extractall(directory / "release")
-            code[options.release.name.split("-")[1]] = directory / "release"
-        oldest = list(code.values())[-1]  # every later release restores its backup
-        cases = {f"{v}, {n:,}": (code[v], n) for n in options.articles for v in code}
-        record = run_rounds(
-            list(cases),
-            lambda case: measure(*cases[case], make_backup(cases[case][1], oldest, directory)),
-            1,
-            0,
-            None,
-        )
-    record["versions"] = {OURS: " and ".join(code)}
+        record = run_rounds(list(cases), lambda case: measure(cases[case], Path(name)), 1, 0, None)
+    record["versions"] = {OURS: metadata.version(OURS)}
     print(page.conduit_section(record))
     page.finish("restarts", record, updates_pages=options.page)
 

@@ -1,8 +1,7 @@
-"""Three replicas of the blog, which run this tree or an earlier release."""
+"""Three replicas of the blog, as ``paxos serve`` processes."""
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -27,19 +26,18 @@ NODES = (1, 2, 3)
 
 
 class Blog:
-    """A cluster whose processes import the library from ``code``."""
+    """A cluster whose processes import the library from this tree."""
 
-    def __init__(self, owned: Children, code: Path) -> None:
+    def __init__(self, owned: Children) -> None:
         self._owned = owned
-        path = os.pathsep.join(map(str, (code, ROOT)))
         # -P keeps the working directory off the module path.
-        self._paxos = ["env", f"PYTHONPATH={path}", sys.executable, "-P", "-m", "paxos.cli"]
+        self._paxos = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-m", "paxos.cli"]
         self._ports = free_ports(len(NODES) + 1)
         self._processes: dict[int, subprocess.Popen[str]] = {}
         self.config = owned.directory / "cluster" / "cluster.toml"
 
     def paxos(self, *argv: str) -> None:
-        """Run a command of that code."""
+        """Run a ``paxos`` command."""
         done = subprocess.run([*self._paxos, *argv], capture_output=True, text=True, check=False)
         if done.returncode:
             raise ClusterFailed(f"paxos {argv[0]}: {done.stderr}")

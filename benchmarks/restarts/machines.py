@@ -1,4 +1,4 @@
-"""The versions of the blog that the nodes run. An earlier release imports this module too."""
+"""The versions of the blog that the nodes run."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from examples.conduit.conduit import Article, Conduit
 from paxos import typed
 
 MIGRATED = " (migrated)"
-# Not in the migration: one that passes a module to a function is not rehearsed in the background.
-HAS_CONVERT_EACH = hasattr(typed, "convert_each")
 
 
 @dataclass
@@ -66,10 +64,7 @@ def upgrade(article: Article) -> Article:
 
 
 def migrate(db: Conduit, at: paxos.Stamp) -> None:
-    if HAS_CONVERT_EACH:
-        db.articles = typed.convert_each(db.articles, upgrade)
-    else:
-        db.articles = {slug: upgrade(article) for slug, article in db.articles.items()}
+    db.articles = typed.convert_each(db.articles, upgrade)
 
 
 REQUESTS = (Seed, Tag, Audit, conduit.SetFavorite)

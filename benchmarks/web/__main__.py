@@ -137,6 +137,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         parser.error("--rounds and --seconds must be positive")
     if options.only and options.page:
         parser.error("--page needs both parts, so omit --only")
+    if options.release and options.page:
+        parser.error("the page shows only this release, so omit --release or --page")
     if options.directory is not None and not options.directory.is_dir():
         parser.error(f"--directory must exist, but {options.directory} is not a directory")
     if (wheel := options.release) and not (wheel.match("multipaxos-*.whl") and wheel.is_file()):

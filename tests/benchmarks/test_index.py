@@ -7,12 +7,16 @@ from benchmarks.peers.page import PAGE_NAME, ROOT
 
 DIRECTORY = ROOT / "benchmarks"
 INDEX = (DIRECTORY / "README.md").read_text(encoding="utf-8")
-PROGRAMS = dict(re.findall(r"^\| `(\w+)` \|.*\| (yes|no) \|$", INDEX, re.MULTILINE))
+PUBLISHED, OTHERS = (
+    set(re.findall(r"^\| `(\w+)` \|", part, re.MULTILINE))
+    for part in INDEX.split("## Other programs")
+)
+PROGRAMS = PUBLISHED | OTHERS
 
 
 def test_every_top_level_module_is_a_program_in_the_index() -> None:
     modules = {each.name: each.ispkg for each in iter_modules([str(DIRECTORY)])}
-    assert modules.keys() - {"support", "workers"} == PROGRAMS.keys()
+    assert modules.keys() - {"support", "workers"} == PROGRAMS
     for name in PROGRAMS:
         path = DIRECTORY / (f"{name}/__main__.py" if modules[name] else f"{name}.py")
         assert 'if __name__ == "__main__":' in path.read_text(encoding="utf-8"), name
@@ -20,7 +24,7 @@ def test_every_top_level_module_is_a_program_in_the_index() -> None:
 
 def test_index_says_which_programs_make_bench_runs() -> None:
     run = re.findall(r"-m benchmarks\.(\w+)", (ROOT / "Makefile").read_text(encoding="utf-8"))
-    assert {name for name, answer in PROGRAMS.items() if answer == "yes"} == set(run)
+    assert set(run) == PUBLISHED
 
 
 def test_linked_sections_exist() -> None:

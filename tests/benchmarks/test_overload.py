@@ -90,7 +90,9 @@ def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monk
     assert "| a migration of 3 s | 3.10 to 3.20 | 0 to 1 | 0 |  | 1.00 |" in text
     assert "64 kbit/s | 2.00 | not measured |" in text
     assert "2 Mbit/s | 0.80 | 0.00 | 4.00 | 30.00 | 0 | 15 | 0 | 3 |" in text
-    assert "(TLS): the leader was lost" in text.replace("\n", " ")
+    (failure,) = page.read_records(tmp_path)["overload"]["failures"]["multipaxos"]
+    assert failure.endswith("(TLS): the leader was lost")
+    assert failure not in text.replace("\n", " ")
 
 
 @pytest.mark.slow

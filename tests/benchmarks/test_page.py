@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -55,6 +56,39 @@ def test_readme_matches_the_saved_benchmark_results() -> None:
     assert "not measured" not in text
 
 
+def test_every_section_of_results_is_generated_and_names_one_release() -> None:
+    text = (page.ROOT / page.PAGE_NAME).read_text(encoding="utf-8")
+    _, _method, *sections = text.split("\n## ")
+    assert len(sections) == len(page.SECTIONS)
+    for section in sections:
+        assert "<!-- measured by" in section
+        assert len(re.findall(r"multipaxos\s\d+\.\d+\.\d+", section)) == 1, section
+
+
+def test_no_saved_run_has_a_failure_that_the_page_would_hide() -> None:
+    failed = {name for name, record in page.read_records().items() if record["failures"]}
+    assert failed <= {"overload"}  # its failures are elections and lost locks, which it tabulates
+
+
+def test_failed_run_prints_its_reasons_and_exits_with_status_1(capsys) -> None:
+    with pytest.raises(SystemExit, match=r"^1$"):
+        page.finish("peers", run_record({}, NATS=["not installed"]), updates_pages=False)
+    assert "NATS: not installed" in capsys.readouterr().err
+
+
+def test_headlines_show_wins_losses_and_the_frozen_leader_below_the_killed_one() -> None:
+    samples = {name: {WRITES: [4.0], PAUSE: [1.0]} for name in ("etcd", "ZooKeeper")}
+    samples["NATS"] = {WRITES: [6.0], PAUSE: [0.5]}
+    samples["multipaxos"] = {WRITES: [3.0], PAUSE: [0.1]}
+    frozen = {"TCP": {"failover: SIGSTOP of the leader: longest wait of a small write, s": [2.5]}}
+    text = page.headlines({"peers": run_record(samples), "overload": run_record(frozen)})
+    assert "| 3 | 6 (NATS) | 2.0 times worse |" in text
+    assert (
+        "killed, s | 0.1 | 0.5 (NATS) | 5.0 times better |\n"
+        "| failover after the leader freezes, s | 2.5 | not compared |"
+    ) in text
+
+
 def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_baseline() -> None:
     figures = {"multipaxos": 6.0, "etcd": 2.0, "ZooKeeper": 4.0, "NATS": 3.0, "floor": 9.0}
     samples = {name: {WRITES: [value], CPU: [value]} for name, value in figures.items()}
@@ -86,7 +120,6 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     assert page.section(page.read_records()["peers"]) in text
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
     assert "1 in flight | 600 | 800 (PySyncObj) | 1.3 times worse |" in readme
-    assert "64 in flight | 600 | 400 (PySyncObj) | 1.5 times better |" in readme
     assert page.read_records(tmp_path) == {"embedded": record}
 
 
@@ -103,8 +136,6 @@ def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_
     text = (tmp_path / page.PAGE_NAME).read_text(encoding="utf-8")
     assert f"| {write} | 50 | 110 | 100 | 100 | 0.50 |" in text
     assert f"| {read} | 60 | 80 | 1 | 1 | 0.75 |" in text
-    readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
-    assert "| 50 | 100 (NATS) | 2.0 times better |" in readme
     assert "<svg" in (tmp_path / page.WIDE_AREA_PLOT_NAME).read_text(encoding="utf-8")
 
 
@@ -124,7 +155,7 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     assert text.endswith("\n\nby hand too\n")
     assert "of last year" not in text
     assert f"| {WRITES} | 10,000 | 5,000 | not measured | not measured |" in text
-    assert "**NATS: not installed: nats-server.**" in text.replace("\n", " ")
+    assert "nats-server" not in text
     assert wrap(text) == text
     summary = page.missed(record["samples"])
     assert summary == f"0 of {len(TARGETS)} were met, 0 missed, {len(TARGETS)} not measured."

@@ -11,15 +11,15 @@ from benchmarks.tpcc import postgres
 from benchmarks.web.__main__ import PACKAGES, main, start_service
 
 
-def test_page_and_readme_compare_with_both_peers():
+def test_page_compares_with_both_peers_and_readme_with_the_better_one():
     rates = zip((OURS, *WEB_PEERS), (300.0, 200.0, 600.0), strict=True)
-    samples = {name: {web_rate(48): [rate]} for name, rate in rates}
+    samples = {name: {web_rate(3): [rate]} for name, rate in rates}
     record = page.read_records()["embedded"] | {"samples": samples}
     text = page.SECTIONS["web"](record)
-    assert f"| {web_rate(48)} | 300 | 200 | 600 | 1.50 | 0.50 |" in text
+    assert f"| {web_rate(3)} | 300 | 200 | 600 | 1.50 | 0.50 |" in text
     assert text in page.replaced((page.ROOT / page.PAGE_NAME).read_text("utf-8"), "web", text)
     readme = page.headlines({"web": record})
-    assert "| 300 | 200 (PostgreSQL, SQLAlchemy) | 1.5 times better |" in readme
+    assert "bookmarks" not in text
     assert "| 300 | 600 (PostgreSQL, asyncpg) | 2.0 times worse |" in readme
 
 
@@ -33,7 +33,14 @@ def test_bookmarks_have_labeled_rows_and_distant_replicas_have_their_own_table()
     text = page.SECTIONS["web"](page.read_records()["embedded"] | {"samples": samples})
     assert f"| {near} | 300 | 600 | 600 | 0.50 | 0.50 |" in text
     assert f"| with bookmarks: {near} | 900 | 600 | 600 | 1.50 | 1.50 |" in text
+    assert "max_age=1" in text
     assert text.endswith(f"| {OURS} | {BOOKMARKS} |\n| --- | --- | --- |\n| {near} | 50 | 250 |")
+
+
+def test_earlier_release_cannot_be_published(capsys):
+    with pytest.raises(SystemExit):
+        main(["--page", "--release=multipaxos-1.0.0-py3-none-any.whl"])
+    assert "only this release" in capsys.readouterr().err
 
 
 @pytest.mark.slow
