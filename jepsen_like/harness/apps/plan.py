@@ -10,6 +10,7 @@ import base64
 import json
 import zlib
 from collections.abc import Sequence
+from random import Random
 from typing import Any, NamedTuple
 
 from jepsen_like.sim.rng import stream
@@ -18,10 +19,13 @@ FAULTS = ("delay", "disconnect", "partition", "kill", "power cut")
 
 TOKEN_PREFIX = "a1-"  # noqa: S105 - not a secret
 
-DURATIONS_S = (0.3, 1, 3, 6, 12, 12, 20)
+LONG_S = 12
+"""Just above a client's default timeout."""
+
+_DURATIONS_S = (0.3, 1, 3, 6, LONG_S, 20)
 """They straddle the election timeout, a client's timeout and a worker's lease."""
 
-_FAULTS_PER_RUN = (2, 3, 3, 4, 5)
+_FAULTS_PER_RUN = (1, 1, 2, 2, 3, 4)  # more would often stop the cluster, and mask each other
 _WEIGHTS = {"delay": 4, "partition": 2}  # these have more variants that matter
 _TOKEN_BYTES_MAX = 64 * 1024
 _DIRECTIONS = ("from", "to", "to and from")
@@ -59,27 +63,25 @@ def draw_plan(seed: int, kinds: Sequence[str], request_count: int) -> Plan:
     """Return a plan for a test that makes about ``request_count`` requests without faults."""
     if not kinds or not request_count:
         return Plan(seed)
-    rng, faults = stream(seed, "faults"), []
+    rng = stream(seed, "faults")
     weights = [_WEIGHTS.get(kind, 1) for kind in kinds]
-    for _ in range(rng.choice(_FAULTS_PER_RUN)):
-        (kind,) = rng.choices(kinds, weights)
-        targets: list[str | int] = ["sender", "sender", "receiver", rng.randrange(720)]
-        if kind == "power cut":
-            targets += ["nodes", "nodes"]
-        elif kind == "partition":  # a follower that is cut off serves stale reads
-            targets = ["receiver", *[rng.randrange(720)] * 3]
-        after_s = round(rng.random() * rng.choice((0, 0, 0.05, 1)), 3)
-        faults.append(
-            Fault(
-                rng.randrange(request_count),
-                after_s,
-                kind,
-                rng.choice(targets),
-                rng.choice(_DIRECTIONS),
-                rng.choice(DURATIONS_S),
-            )
-        )
+    chosen = rng.choices(kinds, weights, k=rng.choice(_FAULTS_PER_RUN))
+    faults = (_draw_fault(rng, kind, request_count) for kind in chosen)
     return Plan(seed, tuple(sorted(faults, key=lambda fault: fault[:2])))
+
+
+def _draw_fault(rng: Random, kind: str, request_count: int) -> Fault:
+    request, any_process = rng.randrange(request_count), rng.randrange(720)
+    direction = rng.choice(_DIRECTIONS)
+    # Most bugs need one of two faults, so half of their kind are exactly these.
+    if kind == "delay" and rng.random() < 0.5:  # a request outlasts its timeout and its lease
+        return Fault(request, 0, kind, "sender", "to and from", LONG_S)
+    if kind == "partition" and rng.random() < 0.5:  # a node misses the following writes
+        return Fault(rng.randint(0, request), 0, kind, any_process, direction, LONG_S)
+    targets: list[str | int] = ["sender", "sender", "receiver", any_process]
+    targets += ["nodes", "nodes"] if kind == "power cut" else []
+    after_s = round(rng.random() * rng.choice((0, 0, 0.05, 1)), 3)
+    return Fault(request, after_s, kind, rng.choice(targets), direction, rng.choice(_DURATIONS_S))
 
 
 def encode_token(plan: Plan, digest: str) -> str:

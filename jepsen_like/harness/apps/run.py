@@ -204,9 +204,9 @@ class AppRun(Simulation):
         """Let the connection's requests trigger faults, and observe those of a client."""
 
         def on_send(sent: list[Any]) -> None:
-            self.nemesis.on_request(channel.own_host, channel.other_host)
-            if is_client:
-                self._traffic.on_send(channel, sent)
+            # Faults are scarce, so none is spent on a client's handshakes and repeats.
+            if not is_client or self._traffic.on_send(channel, sent):
+                self.nemesis.on_request(channel.own_host, channel.other_host)
 
         channel.on_send = on_send
         if is_client:

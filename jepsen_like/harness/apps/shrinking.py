@@ -6,7 +6,7 @@ import itertools
 import time
 from collections.abc import Callable, Iterator
 
-from jepsen_like.harness.apps.plan import DURATIONS_S, Plan
+from jepsen_like.harness.apps.plan import LONG_S, Plan
 from jepsen_like.harness.apps.report import identify_failure
 from jepsen_like.harness.apps.run import AppRun
 from jepsen_like.sim.rng import stream
@@ -45,8 +45,8 @@ def _iter_smaller_plans(run: AppRun) -> Iterator[Plan]:
                 fault._replace(
                     request=rng.randint(0, fault.request),
                     after_s=rng.choice((0, fault.after_s)),
-                    target=rng.choice(("sender", fault.target)),
-                    seconds=rng.choice((fault.seconds, DURATIONS_S[-2])),
+                    target=rng.choice(("sender", fault.target, rng.randrange(720))),
+                    seconds=rng.choice((fault.seconds, LONG_S)),
                 )
                 for fault in rng.sample(faults, size)
             )

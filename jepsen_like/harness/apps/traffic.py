@@ -106,6 +106,7 @@ class Traffic:
         self._formatters: dict[str, BytesFormatter] = {"config": _ConfigFormatter()}
         # A request that a client sends again has one event.
         self._requests: dict[Hashable, tuple[Event, BytesFormatter, bytes]] = {}
+        self._sent: set[Hashable] = set()
         self._reads: dict[tuple[Channel, int], Hashable] = {}
         self._final_events: set[int] = set()
 
@@ -116,22 +117,25 @@ class Traffic:
                 factory = machine if callable(machine) else lambda machine=machine: machine
                 self._formatters[name] = make_formatter(factory)
 
-    def on_send(self, channel: Channel, frames: list[bytes]) -> None:
-        """Observe frames from a client."""
-        for message in _decode(codec.decode_client, frames) if self._timeline is not None else ():
+    def on_send(self, channel: Channel, frames: list[bytes]) -> bool:
+        """Observe frames from a client. Return whether they have a request that is no repeat."""
+        count = len(self._sent)
+        for message in _decode(codec.decode_client, frames):
             if isinstance(message, Submit):
                 for number, command in enumerate(message.commands, message.first):
                     self._add((message.session, number), channel, message.machine, command)
-            elif isinstance(message, Read):
+            elif isinstance(message, Read) and message.number != KEEPALIVE.number:
                 key = (channel.own_host, message.number, message.query)
                 self._reads[channel, message.number] = key
                 max_age_us = message.max_age if isinstance(message, FreshRead) else 0
                 bound = f" with max_age={max_age_us / 1e6:g}" if max_age_us else ""
                 self._add(key, channel, message.machine, message.query, bound)
+        return len(self._sent) > count
 
     def _add(
         self, key: Hashable, channel: Channel, machine: str, data: bytes, note: str = ""
     ) -> None:
+        self._sent.add(key)
         formatter = self._formatters.get(machine)
         if self._timeline is not None and formatter is not None and key not in self._requests:
             data, key_text = _split_key(data)
@@ -156,6 +160,7 @@ class Traffic:
                 self._complete(key, message.status, message.data, f" from {channel.other_host}")
                 if message.status == Status.DONE:  # another client may use the same number
                     self._requests.pop(key, None)
+                    self._sent.discard(key)
 
     def _complete(self, key: Hashable, status: int, data: bytes, origin: str = "") -> None:
         if self._timeline is not None and key in self._requests:
