@@ -27,7 +27,7 @@ def run_pytest(*arguments, **variables):
 
 
 def read_report(output):
-    return re.search(r"^find_\w+ fails: .*Replay it:\n  pytest ([^\n]+)", output, re.S | re.M)
+    return re.search(r"^find_\w+ fails: .*?Replay it:\n  pytest ([^\n]+)", output, re.S | re.M)
 
 
 @pytest.mark.slow
