@@ -1,7 +1,7 @@
 """The six edits, under the real reloaders of uvicorn, Flask and Django."""
 
 import sys
-from itertools import count
+import time
 
 import pytest
 
@@ -21,12 +21,15 @@ def start(name, directory, **options):
 def save(server, source, condition):
     """Save the shop until the condition holds: a reloader misses a save before its first scan."""
     server.shop.write_text(source)
-    polls = count(1)
+    saved_at = time.monotonic()
 
     def check():
+        nonlocal saved_at
         result = condition()
-        if not result and next(polls) % 200 == 0:
+        # By time, not by polls: without a worker, the reloader's socket makes each poll time out.
+        if not result and time.monotonic() > saved_at + 10:
             server.shop.touch()
+            saved_at = time.monotonic()
         return result
 
     return wait_until(check, server.log.read_text)
