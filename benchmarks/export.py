@@ -13,7 +13,6 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing
 
-from benchmarks.peers.page import ROOT
 from benchmarks.restarts.__main__ import SIZES, make_backup
 from benchmarks.restarts.blog import NODES, TIMEOUT_S, Blog
 from benchmarks.support.children import ClusterFailed, children
@@ -34,8 +33,8 @@ def inspect(blog: Blog, *options: str) -> tuple[float, float]:
 def measure(articles: int) -> str:
     """Return a line with the figures for one size."""
     with children("export", None) as owned:
-        blog, file = Blog(owned, ROOT), owned.directory / "blog.db"
-        blog.create("restore", str(make_backup(articles, ROOT, owned.directory)))
+        blog, file = Blog(owned), owned.directory / "blog.db"
+        blog.create("restore", str(make_backup(articles, owned.directory)))
         blog.deploy("unindexed")
         with blog.open_client() as client:
             client.config.put("written", 1)  # so that the export needs a new snapshot
