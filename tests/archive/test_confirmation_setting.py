@@ -14,6 +14,7 @@ from paxos.core.config import FEATURE, FEATURE_CONFIRMATION
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_paxos
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -36,12 +37,14 @@ def test_rebuilt_cluster_keeps_the_setting(tmp_path, source, feature, setting):
     old.path.write_text(cluster.dump(replace(old, feature=feature)))
     archive = str(tmp_path / source) if source == "archive" else None
     with ExitStack() as stack:
-        node, *_ = [
+        nodes = [
             stack.enter_context(paxos.blocking.open_node(old.path, each, archive=archive))
             for each in (1, 2, 3)
         ]
-        node.client.config.put("key", "value")
+        nodes[0].client.config.put("key", "value")
         run("upgrade", "--config", old.path)
+        # A write needs only a quorum, and the recovery reads a single directory.
+        wait_until(lambda: len({each.applied_through for each in nodes}) == 1)
         if source == "backup":
             run("backup", tmp_path / source, "--config", old.path)
     url = f"tcp://127.0.0.1:{port + 3}"
