@@ -164,8 +164,8 @@ class AppTest:
         __tracebackhide__ = True
         if simulation.current() is not None:
             raise RuntimeError(
-                f"{self._name} was called by a simulated process, which imports your modules anew:"
-                ' call it under `if __name__ == "__main__":`, or let pytest call it'
+                f"{self._name} was called by a simulated process, which imports your modules"
+                ' again: call it under `if __name__ == "__main__":`, or let pytest call it'
             )
         self._setup, self._arguments = self._make_setup(), arguments
         if self.options.replay:

@@ -160,7 +160,7 @@ class LoadBalancer(httpx.AsyncBaseTransport):
     Args:
         simulation: The run.
         timeline: Records the requests.
-        nemesis: Is told of each request.
+        nemesis: Is notified of each request.
 
     Attributes:
         services: The instances of each service. An instance's own name is a service too.

@@ -1,7 +1,7 @@
 """A copy of the user's modules for each simulated process.
 
 Real processes share no lock or cache, so simulated ones must not either. Each imports the user's
-modules anew, and ``sys.modules`` holds the copies of whichever process is running. Python's and
+modules again, and ``sys.modules`` holds the copies of whichever process is running. Python's and
 installed libraries are imported once, because most cannot be imported twice.
 """
 

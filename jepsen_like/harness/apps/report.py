@@ -82,7 +82,7 @@ def _advise(run: AppRun, error: BaseException, is_in_import: bool) -> str:
         text = f'The test runs on {run.setup.backend}. For {other} code, pass backend="{other}".'
     elif is_in_import:
         text = (
-            "Every process imports your modules anew. If one can be imported only once, name it in"
+            "Every process imports your modules again. If one can be imported only once, name it in"
             " shared_modules=."
         )
     elif is_unavailable(error) and run.nemesis.injected:
