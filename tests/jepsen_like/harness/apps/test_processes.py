@@ -336,16 +336,19 @@ def test_function_must_be_async_and_take_the_world():
 @slow
 def test_trio_processes_reach_each_other_through_the_library_transports():
     async def scenario(world):
+        listening = trio.Event()
+
         async def echo():
             url = "tcp://0.0.0.0:7001"
             with Poller() as poller:
                 async with transports.transport_for(url).listen(url, poller, lambda _: None):
+                    listening.set()
                     while True:
                         for channel in await poller.wait(math.inf):
                             channel.send_nowait(channel.receive_nowait())
 
         world.start(echo)
-        await trio.sleep(1)
+        await listening.wait()
         url = "tcp://echo-1:7001"
         with Poller() as poller:
             async with trio.open_nursery() as nursery:
