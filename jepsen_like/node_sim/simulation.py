@@ -7,7 +7,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -22,6 +22,9 @@ from jepsen_like.outcome import Outcome, Violation
 from jepsen_like.world.cluster import node_url
 from jepsen_like.world.process import Process
 from paxos.client.client import Client
+from paxos.core.client.events import Done
+from paxos.core.ids import Slot
+from paxos.runtime.node import Node
 
 PROGRESS_TIMEOUT_S: Final = 20.0
 """How long each step after the faults may take. A silent connection is dropped after 5 s."""
@@ -33,7 +36,7 @@ CLIENTS: Final = ("client-1", "client-2")
 
 REQUIRED_EVENTS: Final = (
     *("append ok", "append info", "append fail", "read ok", "session read", "max_age read"),
-    *("large write", "vote checked", "half-open", "sync: inline", "sync: thread"),
+    *("direct read", "large write", "vote checked", "half-open", "sync: inline", "sync: thread"),
     *("kill", "power cut", "clean stop", "crash inside a disk write", "crash during recovery"),
     *("unsynced data lost", "torn write discarded", "stopped by StorageFailed", "disk_full"),
     *("snapshot_saved", "snapshot_fetched", "log compacted", "started from a snapshot"),
@@ -132,7 +135,16 @@ class _Scenario:
 
     async def _run_embedded_client(self, host: Host, process: Process, client: Client) -> None:
         if host.id == self._voters[self._context.seed // 7 % len(self._voters)]:
+            # The library turns direct reads off in a simulation, for the reports of ``app_test``.
+            client._set_local_reader(partial(self._read_directly, cast("Node", host.node)))
             await self._workload.run(process, client, 2 * PAUSE_S_MAX)
+
+    def _read_directly(
+        self, node: Node, machine: str, query: bytes, max_age: float, at_least: Slot
+    ) -> Done | None:
+        done = node.read_nowait(machine, query, max_age, at_least)
+        self._context.hits["direct read"] += done is not None
+        return done
 
     async def _run_operator(self, _: Process) -> None:
         async with paxos.open_client(self._urls, timeout=0.2) as client:
