@@ -22,6 +22,7 @@ from paxos.logging.escape import escape_multiline
 _WRONG_BACKEND = re.compile(
     "no running event loop|Task got bad yield|unrecognized yield message|from async context"
 )
+_COLOR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 def unwrap(error: BaseException) -> BaseException:
@@ -65,6 +66,8 @@ def describe_error(run: AppRun) -> str:
             f"a state machine has crashed: {error}\nTo reject a request, raise paxos.CommandFailed."
         )
     text = "".join(traceback.format_exception_only(error)).rstrip()
+    if isinstance(error, AssertionError):
+        text = _COLOR.sub("", text)  # in a terminal, pytest colors its comparison of the values
     stack = list(traceback.walk_tb(error.__traceback__))
     is_own = run.setup.isolation.is_own_file
     place = frames.format_own(stack, is_own)

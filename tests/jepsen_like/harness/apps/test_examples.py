@@ -71,3 +71,18 @@ def test_shop_of_the_last_release_still_works_and_is_told_why_it_cannot_be_simul
     assert "1 passed" in run_pytest(tmp_path, "test_receipt.py")
     output = run_pytest(tmp_path, "test_faults.py")
     assert "uses a blocking client" in output and "paxos.blocking.open_client()" in output
+
+
+COMPARES_LISTS = """
+from jepsen_like.harness import app_test
+
+@app_test
+async def test_lists(world):
+    assert [2] == [1]
+"""
+
+
+def test_report_in_a_color_terminal_shows_a_plain_comparison(tmp_path):
+    (tmp_path / "test_lists.py").write_text(COMPARES_LISTS)
+    output = run_pytest(tmp_path, "--color=yes", "-v")
+    assert "At index 0 diff: 2 != 1" in output and r"\x1b" not in output
