@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import json
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from jepsen_like.cli import mutants
+from tests.mutation.patches import ROOT
 
 COMMENT = """\
 id = "X1"
@@ -18,17 +20,6 @@ tests = ["tests/core/consensus/test_quorum.py"]
 file = "paxos/core/consensus/quorum.py"
 old = "class Quorums:"
 new = "class Quorums:  # nothing"
-"""
-
-DIFF = """\
-diff --git a/paxos/core/consensus/quorum.py b/paxos/core/consensus/quorum.py
---- a/paxos/core/consensus/quorum.py
-+++ b/paxos/core/consensus/quorum.py
-@@ -38,3 +38,3 @@
-             )
--        if self.phase1 + self.phase2 <= n:
-+        if self.phase1 + self.phase2 < n:
-             raise ConfigurationInvalid(
 """
 
 
@@ -60,7 +51,11 @@ def test_surviving_mutant_exits_with_1(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_unified_diff_mutant_is_detected_by_the_default_tests(tmp_path: Path) -> None:
-    (tmp_path / "theirs.patch").write_text(DIFF)
+    file = "paxos/core/consensus/quorum.py"
+    old = (ROOT / file).read_text().splitlines(keepends=True)
+    new = [line.replace("self.phase2 <= n:", "self.phase2 < n:") for line in old]
+    diff = difflib.unified_diff(old, new, f"a/{file}", f"b/{file}")
+    (tmp_path / "theirs.patch").write_text("".join(diff))
     done = run("--from", str(tmp_path), "--json")
     mutant = json.loads(done.stdout.splitlines()[0])
     assert (mutant["id"], mutant["state"], done.return_value) == ("theirs", "found", 0)
