@@ -14,6 +14,7 @@ from paxos import typed
 from paxos.client import reachability
 from paxos.client.client import Client
 from paxos.edge import follower, sender, stalls, upstream_view
+from paxos.edge.reporting import Reporter
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import find_routes
 from paxos.edge.upstream_view import FILE_NAME, UpstreamView
@@ -96,6 +97,45 @@ async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_resta
     async with old.up(data="staging"):  # the old host is reused, and the new one is down
         await view.refresh()
     assert view.cluster_id == own_id
+
+
+@pytest.mark.slow
+@trio_test
+async def test_site_that_uploads_nothing_during_a_move_sends_to_the_new_host(tmp_path, monkeypatch):
+    old, new = Cloud(tmp_path), Cloud(tmp_path)
+    options = {"machines": {"shop": without_refunds}, "builtins": True}
+    is_resting, rest = trio.Event(), Client.rest
+
+    def record_rest(client):
+        rest(client)
+        if client.cluster and not client._connector.is_connected:
+            is_resting.set()
+
+    async def report_nothing(*_):
+        await trio.sleep_forever()
+
+    async def run_old_host(task_status):
+        with trio.CancelScope() as scope:
+            async with old.up():
+                task_status.started(scope)
+                await trio.sleep_forever()
+
+    monkeypatch.setattr(follower, "IDLE_CLOSE_INTERVAL_S", 0.05)
+    monkeypatch.setattr(Client, "rest", record_rest)
+    monkeypatch.setattr(Reporter, "run", report_nothing)  # a report would reopen the connection
+    async with trio.open_nursery() as nursery:
+        old_host = await nursery.start(run_old_host)
+        async with old.edge() as edge:
+            assert await sell(edge, "a") == 1
+            is_resting = trio.Event()
+            await is_resting.wait()
+            peers = [old.url, new.url]
+            async with paxos.open_node(data=tmp_path / "new", url=new.url, peers=peers, **options):
+                await operate("member promote 2", old.url)
+                await operate("transfer-leader --to 2", old.url)
+                await operate("member remove 1", new.url)
+                old_host.cancel()
+                assert await sell(edge, "b") == 2
 
 
 @pytest.mark.slow
