@@ -16,7 +16,7 @@ CORE = ("paxos/core",)
 MORE_SUBJECTS = {
     "tests/formation": CORE,
     "tests/jepsen_like/deploy_sim": CORE,
-    "tests/jepsen_like/edge_sim": CORE,
+    "tests/jepsen_like/edge_sim": (*CORE, "paxos/edge", "statemachines/config_copy"),
     "tests/jepsen_like/explore": CORE,
     "tests/jepsen_like/harness": (*CORE, "jepsen_like/sim", "jepsen_like/world"),
     "tests/jepsen_like/node_sim": CORE,

@@ -165,6 +165,13 @@ def test_change_of_the_core_reruns_the_simulators_and_the_mutants():
         assert release_subjects.subject_of_folder(f"tests/{job}", [changed]) == {changed}, job
 
 
+@pytest.mark.parametrize(
+    "changed", ["paxos/edge/sender.py", "statemachines/config_copy/machine.py"]
+)
+def test_change_of_the_edge_reruns_its_simulator(changed):
+    assert release_subjects.subject_of_folder("tests/jepsen_like/edge_sim", [changed]) == {changed}
+
+
 def test_additional_subjects_exist():
     for folder, subjects in release_subjects.MORE_SUBJECTS.items():
         assert [path for path in (folder, *subjects) if not (ROOT / path).exists()] == []
