@@ -168,7 +168,10 @@ async def diverges_under_load(deployment, client, rng, number):
     assert deployment.edit.kind not in HARMLESS_KINDS
     node = deployment.nodes[number]
     await node.wait_status(lambda s: s.confirmation.standing == "outvoted" and s.differences)
-    assert [n for n, each in deployment.nodes.items() if each.replica.gate.refusal] == [number]
+    # A garbage collection can pause all three nodes for an election timeout. A node that then hears
+    # from the outvoted one first lacks a majority, and refuses too until its next heartbeat.
+    nodes = deployment.nodes.items()
+    await until(lambda: [n for n, each in nodes if each.replica.gate.refusal] == [number])
     assert not deployment.errors
     for difference in node.status()["differences"].values():
         # Requests count from 1, and one of them has filled the catalog.
