@@ -10,7 +10,12 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -24,6 +29,7 @@ import trio
 import transports
 from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
+from paxos.client.client import Client
 from paxos.client.entry_points import async_entry_point
 from paxos.client.identity import EMBEDDED_EDGE_URL
 from paxos.cluster import ClusterFile
@@ -199,10 +205,16 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
     edge = _Edge(settings, cluster, site)
     await trio.to_thread.run_sync(edge.view.load)
     with unwrap_groups():
-        async with edge.open_replica() as node, trio.open_nursery() as nursery:
+        async with (
+            edge.open_replica() as node,
+            # Not ``node.client``: an asyncio or blocking program's thread closes that first, and
+            # the follower still needs a client to report the stop.
+            edge.open_local_client() as local,
+            trio.open_nursery() as nursery,
+        ):
             if site != stored:
                 await trio.to_thread.run_sync(data_directory.write_site_name, settings.data, site)
-            follower = await edge.follow(node, nursery)
+            follower = await edge.follow(local, nursery)
             await node.listen(settings.listen, nursery)
             if settings.relay_listen:
                 local_address = address.parse(node.url, urlsplit(node.url).scheme)
@@ -296,14 +308,8 @@ class _Edge:
                     )
                 )
                 _refuse_corrupt_log(node)
-            node.client = local = await stack.enter_async_context(
-                service.open_client(
-                    [EMBEDDED_EDGE_URL],
-                    watch_silence=_IDLE_TIMEOUT_S,
-                    transport_for=self._transport_for,
-                )
-            )
-            await local.read_barrier()
+            node.client = await stack.enter_async_context(self.open_local_client())
+            await node.client.read_barrier()
             if isinstance(storage, DeferredStartStorage):
                 storage.stop_deferring()
                 await node.wait_status(
@@ -311,7 +317,13 @@ class _Edge:
                 )
             yield node
 
-    async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
+    def open_local_client(self) -> AbstractAsyncContextManager[Client]:
+        """Open a client of the local replica."""
+        return service.open_client(
+            [EMBEDDED_EDGE_URL], watch_silence=_IDLE_TIMEOUT_S, transport_for=self._transport_for
+        )
+
+    async def follow(self, local: Client, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
         has_copy = set(normalize_scope(self._copy_status().position.scope)) == set(settings.scope)
@@ -324,7 +336,7 @@ class _Edge:
             settings.scope,
             site=self._site,
             name=self._cluster.cluster[:12],
-            local=node.client,
+            local=local,
             rate=settings.rate,
             staleness=self._staleness_tracker,
             uplink=self._uplink,

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
+from functools import partial
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 import trio
 from click.testing import CliRunner
+from trio.lowlevel import current_trio_token
 from trio.testing import trio_test
 
-from paxos import service
+from paxos import blocking, service
 from paxos.cli.cluster.status import status
 from paxos.cli.fleet.table import fleet
 from paxos.cli.member.listing import list_
@@ -129,6 +132,49 @@ async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeyp
         header, row, _ = (await run(fleet, client.urls[0])).stdout.splitlines()
         assert "last seen" in header
         assert row.split()[:2] == ["site-7", "offline"]
+
+
+def run_edge_in_threads(body, *arguments, **options):
+    with blocking.open_edge(*arguments, **options) as edge:
+        body(edge.url)
+
+
+def run_edge_in_asyncio(body, *arguments, **options):
+    async def main():
+        async with open_edge(*arguments, **options) as edge:
+            await asyncio.to_thread(body, edge.url)
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("run_edge", [run_edge_in_threads, run_edge_in_asyncio])
+@trio_test
+async def test_edge_in_a_background_thread_reports_its_stop_and_no_outage(
+    tmp_path, monkeypatch, caplog, run_edge
+):
+    monkeypatch.setattr(follower, "STOP_TIMEOUT_S", 30.0)
+    async with Cluster(tmp_path / "cluster").up() as client:
+
+        async def states():
+            return [site.state for site in await client.fleet.sites()]
+
+        async def has_reported():
+            return await states() == ["fine"]
+
+        async def wait_for_report(url):
+            await until(has_reported, "the edge has reported")
+            await client.config.put("site-7/.edge/wake", 1)  # the edge has seen its own report
+            async with service.open_client([url]) as program:
+                await wait_for_value(program, "site-7/.edge/wake", 1)
+            caplog.clear()
+
+        body = partial(trio.from_thread.run, wait_for_report, trio_token=current_trio_token())
+        await trio.to_thread.run_sync(
+            partial(run_edge, body, client.urls, tmp_path / "edge", scope=SCOPE, listen=ANY_PORT)
+        )
+        assert await states() == ["offline"]
+        assert "cluster not reached" not in caplog.text
 
 
 class Clock:
