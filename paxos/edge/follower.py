@@ -278,8 +278,6 @@ class Follower:
                 nursery.start_soon(self._upload, uploader)
                 nursery.start_soon(run_senders, writer, self._local_client, self._log, self._rng)
                 nursery.start_soon(_close_when_idle, writer)
-                if self._view is not None:
-                    nursery.start_soon(_end_when_outdated, writer, self._view, nursery.cancel_scope)
                 nursery.start_soon(
                     self._reporter.run, writer, cluster.cluster, lambda: self._change_event
                 )
@@ -545,17 +543,6 @@ async def _close_when_idle(writer: Client) -> None:
     while True:
         await trio.sleep(IDLE_CLOSE_INTERVAL_S)
         writer.rest()
-
-
-async def _end_when_outdated(writer: Client, view: UpstreamView, scope: trio.CancelScope) -> None:
-    """Make the follower reconnect once it has reached a host that the writer does not know.
-
-    A writer without a connection hears of no membership change. It would dial the former hosts
-    until its request times out, which takes minutes for a send queue's mark.
-    """
-    while not view.is_outdated(writer):
-        await view.wait_for_contact()
-    scope.cancel()
 
 
 async def _watch_changes(source: Client, query: bytes, poll_at: float) -> bytes:

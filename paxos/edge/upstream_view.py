@@ -233,7 +233,21 @@ class UpstreamView:
             self._advertised |= set(self._routes.urls).intersection(connector.urls.learned)
         if connector.connection is not None and connector.is_connected:
             self._confirm(client._identity.current, (connector.connection.endpoint,))
+            self._share_members()
         await self._store()
+
+    def _share_members(self) -> None:
+        """Give the members to the clients without a connection, which hear of no change.
+
+        The client that uploads is often idle. After a move, it would dial the former hosts until
+        its request times out, which takes minutes for a send queue's mark.
+        """
+        for client in self._clients:
+            if client.cluster == self.cluster_id and not client._connector.is_connected:
+                # Only append. If the order changed between two dials, it could skip one for ever.
+                urls = client._connector.urls
+                added = [url for url in self._members if url not in urls.known]
+                client._core.update_endpoints((*urls.learned, *added))
 
     # --- the file ---------------------------------------------------------------------------------
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -13,8 +14,9 @@ import paxos
 from paxos import typed
 from paxos.client import reachability
 from paxos.client.client import Client
-from paxos.edge import follower, sender, stalls, upstream_view
+from paxos.edge import follower, reporting, sender, stalls, upstream_view
 from paxos.edge.reporting import Reporter
+from paxos.edge.site import open_edge
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import find_routes
 from paxos.edge.upstream_view import FILE_NAME, UpstreamView
@@ -23,6 +25,7 @@ from paxos.operations.diagnostics import check_edge
 from paxos.testing.processes import free_base_port
 from statemachines.task_log.requests import watch_query
 from tests.cli.replicas import paxos as run_paxos
+from tests.edge.loopback import ANY_PORT
 from tests.edge.shop import Cloud, Sales, Sell, shop_at, without_refunds
 from tests.waiting import HANG_GUARD_S, until
 from transports import transport_for
@@ -52,6 +55,13 @@ async def operate(line, *urls):
     await until(succeeds, line)
 
 
+async def run_until_cancelled(cloud, task_status):
+    with trio.CancelScope() as scope:
+        async with cloud.up():
+            task_status.started(scope)
+            await trio.sleep_forever()
+
+
 def problems(edge):
     return "; ".join(each.text for each in check_edge(edge.status()["edge"]) if each.is_urgent)
 
@@ -63,14 +73,8 @@ async def test_relay_and_its_site_follow_a_move_to_a_new_host_also_after_a_resta
     relay_url = f"tcp://127.0.0.1:{free_base_port(1)}"
     options = {"machines": {"shop": without_refunds}, "builtins": True}
 
-    async def run_old_host(task_status):
-        with trio.CancelScope() as scope:
-            async with old.up():
-                task_status.started(scope)
-                await trio.sleep_forever()
-
     async with trio.open_nursery() as nursery:
-        old_host = await nursery.start(run_old_host)
+        old_host = await nursery.start(run_until_cancelled, old)
         async with old.edge("relay", pass_on=relay_url), old.edge(via=relay_url) as edge:
             assert await sales(edge) == []
             peers = [old.url, new.url]
@@ -114,17 +118,11 @@ async def test_site_that_uploads_nothing_during_a_move_sends_to_the_new_host(tmp
     async def report_nothing(*_):
         await trio.sleep_forever()
 
-    async def run_old_host(task_status):
-        with trio.CancelScope() as scope:
-            async with old.up():
-                task_status.started(scope)
-                await trio.sleep_forever()
-
     monkeypatch.setattr(follower, "IDLE_CLOSE_INTERVAL_S", 0.05)
     monkeypatch.setattr(Client, "rest", record_rest)
     monkeypatch.setattr(Reporter, "run", report_nothing)  # a report would reopen the connection
     async with trio.open_nursery() as nursery:
-        old_host = await nursery.start(run_old_host)
+        old_host = await nursery.start(run_until_cancelled, old)
         async with old.edge() as edge:
             assert await sell(edge, "a") == 1
             is_resting = trio.Event()
@@ -136,6 +134,78 @@ async def test_site_that_uploads_nothing_during_a_move_sends_to_the_new_host(tmp
                 await operate("member remove 1", new.url)
                 old_host.cancel()
                 assert await sell(edge, "b") == 2
+
+
+def rerouted(routes):
+    """Return a ``transport_for`` whose transports dial other URLs than they are asked to."""
+
+    def open_transport(url, **options):
+        transport = transport_for(url, **options)
+        return SimpleNamespace(
+            schemes=transport.schemes,
+            listen=transport.listen,
+            connect=lambda url, *arguments: transport.connect(routes.get(url, url), *arguments),
+        )
+
+    return open_transport
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_second_silent", [False, True])
+@trio_test
+async def test_site_reports_and_sends_while_its_only_configured_replica_is_cut_off(
+    tmp_path, monkeypatch, is_second_silent
+):
+    # As with the defaults, the follower's connection can move before the first report is due.
+    monkeypatch.setattr(reporting, "DEBOUNCE_S", 2.0)
+    monkeypatch.setattr(reporting, "JITTER_S", 0.0)
+    base = free_base_port(5)
+    # The members' URLs have another order than their IDs.
+    first, third, second, hidden, unused = (f"tcp://127.0.0.1:{base + each}" for each in range(5))
+    members = [first, second, third]
+
+    def open_node(number, **options):
+        return paxos.open_node(
+            data=tmp_path / str(number),
+            url=members[number - 1],
+            peers=members[: max(2, number)],
+            machines={"shop": without_refunds},
+            builtins=True,
+            **options,
+        )
+
+    async def run_node(number):
+        async with open_node(number):
+            await trio.sleep_forever()
+
+    def edge_with(routes):
+        options = {"scope": ["site/"], "listen": ANY_PORT, "transport_for": rerouted(routes)}
+        return open_edge([first], tmp_path / "site", **options)
+
+    async def is_running():
+        return [site.state for site in await client.fleet.sites()] == ["fine"]
+
+    async with trio.open_nursery() as nursery, paxos.open_client([second]) as client:
+        nursery.start_soon(run_node, 2)
+        async with open_node(1):
+            await client.read_barrier(timeout=HANG_GUARD_S)
+            nursery.start_soon(run_node, 3)
+            await operate("member promote 3", first, second)
+            await operate("transfer-leader --to 3", *members)
+            async with edge_with({}):
+                pass
+        assert not await is_running()
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            routes = {first: hidden}
+            if is_second_silent:
+                routes[second] = f"tcp://127.0.0.1:{silent.getsockname()[1]}"
+            async with (
+                open_node(1, listen=hidden, transport_for=rerouted(dict.fromkeys(members, unused))),
+                edge_with(routes) as edge,
+            ):
+                await until(is_running, "the edge has reported")
+                assert await sell(edge, "a") == 1
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
