@@ -26,6 +26,7 @@ from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
 from tests.replay.shop import Reserve, Restock, machine
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True, params=[shop.Shop, shop.TransactionalShop])
@@ -71,7 +72,14 @@ def test_restart_replays_a_transactional_state_once_and_shows_progress(
     tmp_path, monkeypatch, state
 ):
     made = shop.create_cluster(tmp_path, snapshot_entries=20)
-    shop.write(made, commands=[*[Restock("a", 1)] * 22, Restock("b", 1), *shop.HISTORY])
+
+    async def write_past_a_snapshot():
+        async with shop.running(made) as nodes:
+            await shop.submit(nodes, [*[Restock("a", 1)] * 22, Restock("b", 1), *shop.HISTORY])
+            # A stop abandons a snapshot that is still being saved.
+            await until(lambda: nodes[0].status()["snapshot"], "the snapshot is durable")
+
+    trio.run(write_past_a_snapshot)
     calls = []
     apply, restore = Restock.apply, typed.Machine._restore
     monkeypatch.setattr(Restock, "apply", lambda c, s, at: calls.append(c.sku) or apply(c, s, at))
