@@ -202,6 +202,10 @@ class Follower:
                 self._needs_repair, self._backoff_s = True, RETRY_MIN_S
                 self._bypass_relay_until = trio.current_time() + RELAY_BYPASS_S
             except* RECOVERABLE_ERRORS as errors:
+                if self._local_client._closed:
+                    # Not an outage: a background thread closes the client just before it stops
+                    # the edge, and the stop cancels this wait.
+                    await trio.sleep(STOP_TIMEOUT_S)
                 error, advice = _first_error(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._is_scope_segment_aligned:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
@@ -209,14 +213,18 @@ class Follower:
             await trio.sleep(self._backoff_s * (0.5 + self._rng.random()))
             self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
 
-    async def report_stop(self) -> None:
-        """Try briefly to tell the cluster that this edge stops. This works while cancelled."""
+    async def report_stop(self, local: Client) -> None:
+        """Try briefly to tell the cluster that this edge stops. This works while cancelled.
+
+        Args:
+            local: A client of the local replica. The follower's own may already be closed.
+        """
         if not self._uplink.is_up:
             return
         with trio.move_on_after(STOP_TIMEOUT_S, shield=True):
             try:
                 async with self._cluster() as cluster:
-                    await self._reporter.report_stop(cluster)
+                    await self._reporter.report_stop(cluster, local)
             except* RECOVERABLE_ERRORS as errors:
                 self._log.info(
                     "stop not reported", code="stop_not_reported", why=str(_first_error(errors))

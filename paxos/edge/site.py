@@ -207,14 +207,13 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
     with unwrap_groups():
         async with (
             edge.open_replica() as node,
-            # Not ``node.client``: an asyncio or blocking program's thread closes that first, and
-            # the follower still needs a client to report the stop.
-            edge.open_local_client() as local,
+            # An asyncio or blocking program's thread closes ``node.client`` before the edge stops.
+            edge.open_local_client() as stop_client,
             trio.open_nursery() as nursery,
         ):
             if site != stored:
                 await trio.to_thread.run_sync(data_directory.write_site_name, settings.data, site)
-            follower = await edge.follow(local, nursery)
+            follower = await edge.follow(node, nursery)
             await node.listen(settings.listen, nursery)
             if settings.relay_listen:
                 local_address = address.parse(node.url, urlsplit(node.url).scheme)
@@ -226,7 +225,7 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
                 yield node
             finally:
                 nursery.cancel_scope.cancel()
-                await follower.report_stop()
+                await follower.report_stop(stop_client)
 
 
 def _reduce_log(limits: Limits) -> Limits:
@@ -323,7 +322,7 @@ class _Edge:
             [EMBEDDED_EDGE_URL], watch_silence=_IDLE_TIMEOUT_S, transport_for=self._transport_for
         )
 
-    async def follow(self, local: Client, nursery: trio.Nursery) -> Follower:
+    async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
         has_copy = set(normalize_scope(self._copy_status().position.scope)) == set(settings.scope)
@@ -336,7 +335,8 @@ class _Edge:
             settings.scope,
             site=self._site,
             name=self._cluster.cluster[:12],
-            local=local,
+            # Shared, so the follower's session also serves the program once the disk is full.
+            local=node.client,
             rate=settings.rate,
             staleness=self._staleness_tracker,
             uplink=self._uplink,

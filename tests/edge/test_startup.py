@@ -14,13 +14,15 @@ from trio.testing import trio_test
 import paxos
 from paxos import cluster, service
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge import follower
+from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
 from paxos.security.settings import CredentialsInvalid
 from paxos.storage import segment_file
 from paxos.storage.base import StorageError
 from paxos.testing.processes import free_base_port
+from statemachines.edge_config.json_client import ConfigStore
 from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, wait_for_value
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -154,3 +156,44 @@ async def test_edge_on_a_full_disk_serves_every_acknowledged_write_and_resumes(
         found = await wait_for_value(client, "site-7/light", "on")
     values = {each.key: each.value for each in found if ".edge" not in each.key}
     assert values == {"site-7/fps": 25, "site-7/door": "open", "site-7/light": "on"}
+
+
+@pytest.mark.slow
+@trio_test
+async def test_embedded_client_forwards_its_first_command_after_the_disk_fills(
+    tmp_path, monkeypatch
+):
+    data, zero_fill = tmp_path / "edge", segment_file.SegmentFile._zero_fill
+
+    def no_space_at_the_edge(segment):
+        if data in segment._directory.parents:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        zero_fill(segment)
+
+    async def fill_disk(url):
+        async with service.open_client([url]) as writer:
+            while True:
+                await writer.config.put("site-7/large", os.urandom(25_000).hex())
+
+    # The first forwarded request expires older sessions, so no report may cause one before it.
+    monkeypatch.setattr(reporting, "DEBOUNCE_S", 3600.0)
+    machines = dict.fromkeys(("config", "alerts"), "statemachines.edge_config:EdgeConfig")
+    made = cluster.bootstrap_cluster(tmp_path / "cluster", replicas=1, machines=machines)
+    async with (
+        service.open_node(made, 1, url=ANY_PORT) as node,
+        service.open_client([node.url]) as client,
+    ):
+        async with edge_client(node.url, data):
+            pass
+        async with open_edge([node.url], data, scope=SCOPE, listen=ANY_PORT) as edge:
+            alerts = ConfigStore(edge.client, "alerts")
+            await alerts.get("disk")
+            await client.config.put("site-7/fps", 25)  # the follower opens a session for this
+            await wait_for_value(edge.client, "site-7/fps", 25)
+            monkeypatch.setattr(segment_file.SegmentFile, "_zero_fill", no_space_at_the_edge)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(fill_disk, edge.url)
+                await until(lambda: edge.status()["disk_full"], "the edge's disk is full")
+                nursery.cancel_scope.cancel()
+            await alerts.put("disk", "full")
+        assert (await ConfigStore(client, "alerts").get("disk")).value == "full"
