@@ -137,6 +137,7 @@ class Follower:
         rules: Resolve write conflicts.
         on_result: Called with the result of each upload; see ``Uploader``.
         view: The view that ``cluster`` uses, to be kept current. None for a modeled upstream.
+        is_local_closed: Whether another user of ``local`` has closed it.
 
     Attributes:
         synced: Set once the copy has this scope and has caught up with the cluster.
@@ -159,7 +160,9 @@ class Follower:
         rules: Rules,
         on_result: Callable[[UploadResult], object],
         view: UpstreamView | None = None,
+        is_local_closed: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_local_closed = is_local_closed
         self._view = view
         self._cluster = cluster
         self._relay = relay
@@ -202,7 +205,7 @@ class Follower:
                 self._needs_repair, self._backoff_s = True, RETRY_MIN_S
                 self._bypass_relay_until = trio.current_time() + RELAY_BYPASS_S
             except* RECOVERABLE_ERRORS as errors:
-                if self._local_client._closed:
+                if self._is_local_closed():
                     # Not an outage: a background thread closes the client just before it stops
                     # the edge, and the stop cancels this wait.
                     await trio.sleep(STOP_TIMEOUT_S)

@@ -154,7 +154,8 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
             the operation to apply. The longest matching prefix applies.
         on_result: Called with the ``UploadResult`` of each write. It must not block. If it raises,
-            the edge stops. After a crash, the callback may be called again for the last batch.
+            the edge stops. After a crash, or a stop during an upload, the callback may be called
+            again for the last batch.
         transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:
@@ -345,6 +346,7 @@ class _Edge:
             rules=settings.rules,
             on_result=settings.on_result,
             view=self.view,
+            is_local_closed=lambda: node.client._closed,
         )
         nursery.start_soon(follower.run)
         nursery.start_soon(self._stall_detector.run)
