@@ -34,6 +34,7 @@ from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import ClientFactory
 from paxos.edge.upstream_view import UpstreamView
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
+from paxos.fleet.backlog import Backlog
 from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, report_key
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE
@@ -216,18 +217,17 @@ class Follower:
             await trio.sleep(self._backoff_s * (0.5 + self._rng.random()))
             self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
 
-    async def report_stop(self, local: Client) -> None:
-        """Try briefly to tell the cluster that this edge stops. This works while cancelled.
+    async def report_stop(self, backlog: Backlog) -> None:
+        """Try briefly to tell the cluster that this edge stops, and what it has not uploaded.
 
-        Args:
-            local: A client of the local replica. The follower's own may already be closed.
+        This works while cancelled, and after the local replica or its client has stopped.
         """
         if not self._uplink.is_up:
             return
         with trio.move_on_after(STOP_TIMEOUT_S, shield=True):
             try:
                 async with self._cluster() as cluster:
-                    await self._reporter.report_stop(cluster, local)
+                    await self._reporter.report_stop(cluster, backlog)
             except* RECOVERABLE_ERRORS as errors:
                 self._log.info(
                     "stop not reported", code="stop_not_reported", why=str(_first_error(errors))

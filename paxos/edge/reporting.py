@@ -162,10 +162,9 @@ class Reporter:
         causes = {self._last_report.backlog.held if self._last_report else "", self._backlog.held}
         return len(causes) > 1 and not causes.isdisjoint(_HOLDS_FOR_AN_OPERATOR)
 
-    async def report_stop(self, upstream: MachineClient, local: Client) -> None:
+    async def report_stop(self, upstream: MachineClient, backlog: Backlog) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""
         if self._last_report is not None:
-            backlog = await self._read_backlog(local)
             report = replace(
                 self._last_report,
                 received_ago_s=self._last_report.received_ago_s + _now() - self._reported_at,
@@ -231,12 +230,11 @@ class Reporter:
             self._last_report = replace(report, since=self._previous_status[1])
 
     async def _refresh_backlog(self) -> None:
-        self._backlog = await self._read_backlog(self._local_client)
-
-    async def _read_backlog(self, local: Client) -> Backlog:
         query = send_format.encode_request(send_format.Kind.STATUS)
-        queues = send_format.decode_status((await local.read(self._machine, query)).data)
-        return Backlog.total(map(Backlog.of_queue, queues))
+        queues = send_format.decode_status(
+            (await self._local_client.read(self._machine, query)).data
+        )
+        self._backlog = Backlog.total(map(Backlog.of_queue, queues))
 
     async def _read_position(self) -> CopyPosition:
         return decode_status(

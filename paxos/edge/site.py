@@ -10,12 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import (
-    AbstractAsyncContextManager,
-    AsyncExitStack,
-    asynccontextmanager,
-    contextmanager,
-)
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -29,7 +24,6 @@ import trio
 import transports
 from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
-from paxos.client.client import Client
 from paxos.client.entry_points import async_entry_point
 from paxos.client.identity import EMBEDDED_EDGE_URL
 from paxos.cluster import ClusterFile
@@ -50,6 +44,7 @@ from paxos.edge.stalls import StallDetector
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.edge.upstream_view import UpstreamView
+from paxos.fleet.backlog import Backlog
 from paxos.logging import setup as log_setup
 from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
@@ -206,12 +201,7 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
     edge = _Edge(settings, cluster, site)
     await trio.to_thread.run_sync(edge.view.load)
     with unwrap_groups():
-        async with (
-            edge.open_replica() as node,
-            # An asyncio or blocking program's thread closes ``node.client`` before the edge stops.
-            edge.open_local_client() as stop_client,
-            trio.open_nursery() as nursery,
-        ):
+        async with edge.open_replica() as node, trio.open_nursery() as nursery:
             if site != stored:
                 await trio.to_thread.run_sync(data_directory.write_site_name, settings.data, site)
             follower = await edge.follow(node, nursery)
@@ -226,7 +216,7 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
                 yield node
             finally:
                 nursery.cancel_scope.cancel()
-                await follower.report_stop(stop_client)
+                await follower.report_stop(edge.backlog)
 
 
 def _reduce_log(limits: Limits) -> Limits:
@@ -308,20 +298,20 @@ class _Edge:
                     )
                 )
                 _refuse_corrupt_log(node)
-            node.client = await stack.enter_async_context(self.open_local_client())
-            await node.client.read_barrier()
+            node.client = local = await stack.enter_async_context(
+                service.open_client(
+                    [EMBEDDED_EDGE_URL],
+                    watch_silence=_IDLE_TIMEOUT_S,
+                    transport_for=self._transport_for,
+                )
+            )
+            await local.read_barrier()
             if isinstance(storage, DeferredStartStorage):
                 storage.stop_deferring()
                 await node.wait_status(
                     lambda status: status.disk_full or not storage.is_waiting_for_space
                 )
             yield node
-
-    def open_local_client(self) -> AbstractAsyncContextManager[Client]:
-        """Open a client of the local replica."""
-        return service.open_client(
-            [EMBEDDED_EDGE_URL], watch_silence=_IDLE_TIMEOUT_S, transport_for=self._transport_for
-        )
 
     async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
@@ -376,6 +366,11 @@ class _Edge:
                 reported = failure.cause
             with trio.move_on_after(_FIRST_COPY_POLL_S):
                 await follower.synced.wait()
+
+    @property
+    def backlog(self) -> Backlog:
+        """The backlog of the send queues. Unlike a read, this works after the replica stops."""
+        return Backlog.total(map(Backlog.of_queue, self._machine.send_queues.status()))
 
     @property
     def _machine(self) -> ConfigCopy:

@@ -147,12 +147,25 @@ def run_edge_in_asyncio(body, *arguments, **options):
     asyncio.run(main())
 
 
+def run_edge_until_cancelled(body, *arguments, **options):
+    """Stop the edge as ``paxos edge`` does after SIGTERM."""
+
+    async def main():
+        with trio.CancelScope() as scope:
+            async with open_edge(*arguments, **options) as edge:
+                await trio.to_thread.run_sync(body, edge.url)
+                scope.cancel()
+                await trio.sleep_forever()
+
+    trio.run(main)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("run_edge", [run_edge_in_threads, run_edge_in_asyncio])
+@pytest.mark.parametrize(
+    "run_edge", [run_edge_in_threads, run_edge_in_asyncio, run_edge_until_cancelled]
+)
 @trio_test
-async def test_edge_in_a_background_thread_reports_its_stop_and_no_outage(
-    tmp_path, monkeypatch, caplog, run_edge
-):
+async def test_edge_reports_its_stop_and_no_outage(tmp_path, monkeypatch, caplog, run_edge):
     monkeypatch.setattr(follower, "STOP_TIMEOUT_S", 30.0)
     async with Cluster(tmp_path / "cluster").up() as client:
 
