@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 import runpy
-import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from spec.cpu_limit import Killed, run_python
 from spec.rules import SPECIFICATIONS, rules_in, translation_of
 from spec.scenarios import COUNTEREXAMPLES, RUNS
 from spec.translate import translate, translate_for_traces
@@ -31,7 +31,7 @@ THEOREMS = {
     "majorities_never_split",
 }
 
-IVY_TIMEOUT_S = 240
+IVY_CPU_TIME_S = 240
 """The obligations are decidable, so this only ends a solver that has become very slow."""
 
 # The package around this file needs a newer Python.
@@ -43,15 +43,10 @@ _EXPORT = re.compile(r"^export action (\w+)", re.MULTILINE)
 def run_ivy(path: Path, *options: str) -> tuple[str, list[str]]:
     """Return Ivy's output, and the invariants that it finds not to be inductive."""
     program = "from ivy import ivy_check; ivy_check.main()"
-    output = subprocess.run(
-        [sys.executable, "-c", program, *options, path.name],
-        cwd=path.parent,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=IVY_TIMEOUT_S,
-        check=False,
-    ).stdout
+    try:
+        output = run_python(program, [*options, path.name], path.parent, IVY_CPU_TIME_S)
+    except Killed as error:
+        sys.exit(f"NOT PROVED: {path.name}: Ivy {error}")
     return output, list(dict.fromkeys(re.findall(r"(\w+) \.\.\. FAIL", output)))
 
 
