@@ -47,6 +47,12 @@ class Release:
     features: tuple[int, ...]
 
     @property
+    def feature(self) -> int:
+        """The highest feature level that it supports, which an earlier one may have introduced."""
+        so_far = RELEASES[: RELEASES.index(self) + 1]
+        return max(level for each in so_far for level in each.features)
+
+    @property
     def wheel(self) -> Path:
         """The wheel, which is built on first use. Do not read this while tests are collected."""
         return wheels.get_wheel(self.version, self.commit, self.digest)
@@ -93,7 +99,10 @@ V0_10 = Release(
 V1_0 = Release(
     "1.0.0", "a157a421270b2ab7ca9654bbc9efff60943e6ef1", "9e22f16b693307b939fb14f8a99399fc", (12,)
 )
-RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V1_0)
+V1_1 = Release(
+    "1.1.0", "44b1346c41f63f68a1549aabe12348eb4246a09d", "2969d78ec7c51d6f5da6527caeb7b484", ()
+)
+RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V1_0, V1_1)
 LATEST = RELEASES[-1]
 """The release that users upgrade from. Its feature level may still be that of this tree."""
 UPGRADE_SOURCES = (V0_10, LATEST)

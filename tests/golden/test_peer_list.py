@@ -55,7 +55,7 @@ def run(root: Path, time_us: int, scenario: Callable[[Nodes], Awaitable[None]]) 
 def test_typed_commands_keep_their_results_at_the_recorded_feature_level(
     recorded: release.Release, contents: dict[str, Any]
 ) -> None:
-    machine, feature = quirks.machine(), recorded.features[-1]
+    machine, feature = quirks.machine(), recorded.feature
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, feature))
     commands = [command for each in contents["rounds"] for command in each["commands"]]
     for slot, command in enumerate(commands, 1):
@@ -80,7 +80,7 @@ def test_founder_and_replaced_node_recover_their_state_and_continue_like_the_rel
         client = nodes.running["c"].client
         assert {name: node.id for name, node in nodes.running.items()} == {"a": 1, "c": 4}
         assert await peer_list.take_inventory(client) == contents["state"]
-        assert (await client.latest_configuration()).configuration.feature == recorded.features[-1]
+        assert (await client.latest_configuration()).configuration.feature == recorded.feature
 
         next_round = contents["rounds"][-1]
         for command in next_round["commands"]:

@@ -30,7 +30,7 @@ from tests.upgrade.rolling import (
 pytestmark = pytest.mark.slow
 
 
-AT_A_LOWER_LEVEL = [each for each in release.SINCE_0_8 if each.features[-1] < FEATURE]
+AT_A_LOWER_LEVEL = [each for each in release.SINCE_0_8 if each.feature < FEATURE]
 """A release at this tree's level has nothing to refuse; see ``test_rolling_upgrade.py``."""
 
 DOWNGRADE_ERROR = "start the version that wrote it"
@@ -131,7 +131,7 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
         tmp_path,
         unpacked(recorded),
         storage,
-        feature=recorded.features[-1],
+        feature=recorded.feature,
         entries=FEW_ENTRIES if has_compacted else NEVER,
     )
     rolling.new.update(NODES)
@@ -173,7 +173,7 @@ def test_release_refuses_a_cluster_that_was_created_at_a_later_level(
     arguments = ["serve", "--config", str(tmp_path / "new" / "cluster.toml"), "--node", "1"]
     refused = release.run(unpacked(recorded), arguments)
     assert refused.returncode != 0
-    expected = f"supports feature levels up to {recorded.features[-1]}; upgrade to a later release"
+    expected = f"supports feature levels up to {recorded.feature}; upgrade to a later release"
     assert expected in refused.stderr.decode()
     assert fingerprint(tmp_path / "new" / "node-1") == before
 

@@ -95,7 +95,7 @@ class Ledger:
 def test_upgrade_from_the_latest_release_and_downgrade_under_load_lose_no_write(
     tmp_path: Path, unpacked: Callable[[release.Release], Path], storage: str, crashes: bool
 ) -> None:
-    feature = release.LATEST.features[-1]
+    feature = release.LATEST.feature
     rolling = bootstrap_with_old_release(
         tmp_path, unpacked(release.LATEST), storage, feature=feature, entries=200
     )

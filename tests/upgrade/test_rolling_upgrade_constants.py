@@ -66,7 +66,7 @@ def rolling(tmp_path: Path, unpacked: Callable[[release.Release], Path]) -> Mixe
         tmp_path,
         unpacked(release.V0_10),
         "segments",
-        feature=release.V0_10.features[-1],
+        feature=release.V0_10.feature,
         entries=NEVER,
         machines=["shop=tests.golden.carts:machine"],
     )

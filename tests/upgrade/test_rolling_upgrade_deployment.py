@@ -167,7 +167,7 @@ def test_rolling_upgrade_applies_writes_exactly_once_and_keeps_a_lock_held(
     recorded: release.Release,
     storage: str,
 ) -> None:
-    old_feature = recorded.features[-1]
+    old_feature = recorded.feature
     rolling = bootstrap_with_old_release(
         tmp_path, unpacked(recorded), storage, feature=old_feature, entries=200, secure=True
     )

@@ -40,7 +40,7 @@ def test_keys_hold_and_an_old_worker_runs_each_enqueued_task_once_through_an_upg
         tmp_path,
         old,
         "segments",
-        feature=recorded.features[-1],
+        feature=recorded.feature,
         entries=500,
         machines=[f"{name}={hotel.__name__}:{f.__name__}" for name, f in hotel.MACHINES.items()],
     )

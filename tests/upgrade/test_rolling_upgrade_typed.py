@@ -48,7 +48,7 @@ def test_library_and_typed_state_machine_upgrades_lose_no_writes(
         tmp_path,
         unpacked(recorded),
         storage,
-        feature=recorded.features[-1],
+        feature=recorded.feature,
         entries=500,
         machines=[f"stock={FIRST}"],
     )

@@ -33,6 +33,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
     app = typed.BlockingClient(node.client, "app")
     print(app.submit(Publish("Hello World")))
 
-# Wrong in: 0.8.0 0.9.0 0.10.0 1.0.0
+# Wrong in: 0.8.0 0.9.0 0.10.0 1.0.0 1.1.0
 # Output:
 # hello-world

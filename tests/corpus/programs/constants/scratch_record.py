@@ -41,7 +41,7 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
         print(error)
     print(app.submit(Ship({})))
 
-# Wrong in: 0.8.0 0.10.0 1.0.0
+# Wrong in: 0.8.0 0.10.0 1.0.0 1.1.0
 # Output:
 # negative
 # 5

@@ -44,7 +44,7 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
         print(error)
     print(SETTINGS["banner"])
 
-# Wrong in: 0.9.0 1.0.0
+# Wrong in: 0.9.0 1.0.0 1.1.0
 # Output:
 # too much
 # sale

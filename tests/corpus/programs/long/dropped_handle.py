@@ -11,6 +11,6 @@ time.sleep(5)
 with paxos.blocking.open_node(data="data") as node:
     print(node.client.config.get("fps").value)
 
-# Wrong in: 0.10.0 1.0.0
+# Wrong in: 0.10.0 1.0.0 1.1.0
 # Output:
 # 25

@@ -28,6 +28,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
             time.sleep(0.1)
         print("finished" if plan.done() else "gave up")
 
-# Wrong in: 0.10.0 1.0.0
+# Wrong in: 0.10.0 1.0.0 1.1.0
 # Output:
 # finished

@@ -45,6 +45,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
             app.submit(Visit(), timeout=120)
         print("writes waited" if report.done() else "writes ran", report.result())
 
-# Wrong in: 0.8.0 0.10.0 1.0.0
+# Wrong in: 0.8.0 0.10.0 1.0.0 1.1.0
 # Output:
 # writes ran 5600

@@ -27,6 +27,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
     app = typed.BlockingClient(node.client, "app")
     print(app.submit(Promote("admin")))
 
-# Wrong in: 0.9.0 0.10.0 1.0.0
+# Wrong in: 0.9.0 0.10.0 1.0.0 1.1.0
 # Output:
 # admin

@@ -29,6 +29,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
     app = typed.BlockingClient(node.client, "app")
     print(app.submit(Add(Decimal("0.25"))))
 
-# Wrong in: 0.10.0 1.0.0
+# Wrong in: 0.10.0 1.0.0 1.1.0
 # Output:
 # 1000.25

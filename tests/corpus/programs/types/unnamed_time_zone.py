@@ -28,6 +28,6 @@ with paxos.blocking.open_node(data="data", machines=machines) as node:
     app = typed.BlockingClient(node.client, "app")
     print(app.submit(See(datetime(2024, 7, 1, 12, tzinfo=tz.gettz("Europe/Berlin")))))
 
-# Wrong in: 0.9.0 0.10.0 1.0.0
+# Wrong in: 0.9.0 0.10.0 1.0.0 1.1.0
 # Output:
 # 10
