@@ -1,6 +1,6 @@
 # Image with one replica and the paxos command. Build it from the repository root:
 #
-#   docker build -t multipaxos:1.1.0 -f examples/deploy/Dockerfile .
+#   docker build -t multipaxos:2.0.0 -f examples/deploy/Dockerfile .
 FROM python:3.13-slim AS build
 COPY pyproject.toml hatch_build.py README.md LICENSE /source/
 COPY paxos /source/paxos

@@ -54,7 +54,7 @@ spec:
       containers:
         - name: paxos
           # Add your registry. Without a fixed tag, any pod restart could change the release.
-          image: multipaxos:1.1.0
+          image: multipaxos:2.0.0
           command: [paxos, serve, --log-format, json]
           env:
             - name: POD

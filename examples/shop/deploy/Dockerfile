@@ -1,7 +1,7 @@
 # The shop's image. Build the library's image first (examples/deploy/Dockerfile), and then, beside app.py:
 #
 #   docker build -t shop:1 -f deploy/Dockerfile .
-FROM multipaxos:1.1.0
+FROM multipaxos:2.0.0
 USER 0
 RUN pip install --no-cache-dir fastapi uvicorn
 WORKDIR /opt/shop
