@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from paxos.core.config import Change, Configuration, Member, Part
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
-from paxos.core.consensus.value import Value
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.ids import Slot
 from paxos.core.snapshot import Snapshot
 from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from_snapshot
@@ -28,6 +29,7 @@ from paxos.operations.disaster_recovery import (
     read_sources,
 )
 from paxos.operations.membership_plans import PlanRefused
+from paxos.storage.base import Damage
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.operations.states import MACHINES, memory_urls, running, state, values, writing
 
@@ -190,6 +192,70 @@ def test_missing_nodes_are_computed_from_the_recovered_configuration(file: Clust
     left = recover_from(file, 1)
     assert [each.version for each in left.active_configurations] == [2]
     assert left.missing_nodes == (9,)
+
+
+def change_to(file: ClusterFile, *nodes: int) -> Value:
+    """A change that keeps only these voters. One that is not a founder has no directory."""
+    before = file.configurations().latest
+    members = tuple(before.member(node) or Member(node, 5) for node in nodes)
+    quorums = Quorums.majority([each.voter for each in members])
+    return Value(None, b"", Change(Configuration(2, quorums, members, next_node=20)))
+
+
+def no_ops(first: Slot, last: Slot) -> dict[Slot, Value]:
+    return dict.fromkeys(range(first, last + 1), NOOP)
+
+
+def altered(file: ClusterFile, *nodes: int, **changes: object) -> RecoveredState:
+    """Recover from these nodes, with changes to the first one's source."""
+    first, *rest = read_sources(file, [file.data_directory(node) for node in nodes])
+    return merge_sources(file, [replace(first, **changes), *rest])
+
+
+@pytest.mark.parametrize("voters", [(1, 2), (1,)])
+def test_former_voters_count_until_their_slots_are_known_to_be_decided(file, voters) -> None:
+    """They may have chosen other values than the no-ops that the survivor has accepted."""
+    filler = no_ops(2, file.alpha)
+    fill(file, 1, [*decided({1: change_to(file, *voters)}), *accepted(OLD, filler)])
+    left = recover_from(file, 1)
+    assert [each.version for each in left.active_configurations] == [2]
+    assert (left.may_lose_writes, left.has_quorum, left.missing_nodes) == (True, False, (2, 3))
+    fill(file, 1, decided(filler))
+    left = recover_from(file, 1)
+    assert (left.may_lose_writes, left.has_quorum) == (False, voters == (1,))
+
+
+@pytest.mark.parametrize("slot", [4, 6])
+def test_accepted_change_to_lost_voters_leaves_no_quorum_even_after_a_gap(file, slot) -> None:
+    for node in (1, 2):
+        fill(file, node, [*decided(values(3)), *accepted(OLD, {slot: change_to(file, 1, 8, 9)})])
+    assert not recover_from(file, 1, 2).has_quorum
+
+
+def test_accepted_value_does_not_stand_in_for_a_slot_that_a_witness_has_compacted(file) -> None:
+    stale = {5: writing(4, "k", b"never chosen")}
+    fill(file, 1, [*decided(values(4)), *accepted(OLD, stale)])
+    fill(file, 2, [], witness_snapshot(5))
+    left = recover_from(file, 1, 2)
+    assert (left.through, left.may_lose_writes, left.has_quorum) == (5, True, False)
+
+
+@pytest.mark.parametrize(("lost", "is_open"), [(2, False), (4, True), (5, True), (6, True)])
+def test_corrupt_slot_counts_unless_a_survivor_knows_its_decision(file, lost, is_open) -> None:
+    known = values(5)
+    for node in (1, 2):
+        fill(file, node, [*decided(values(3)), *accepted(OLD, slot_range(known, 4, 5))])
+    left = altered(file, 1, 2, damage=Damage(((lost, lost),), False, ("corrupt",)))
+    assert (left.may_lose_writes, left.has_quorum) == (is_open, not is_open)
+
+
+def test_decision_in_a_directory_that_cannot_start_gives_no_quorum(file) -> None:
+    fill(file, 1, [], witness_snapshot(5))
+    fill(file, 2, decided(values(4)))
+    fill(file, 3, decided(values(5)))
+    assert recover_from(file, 3, 1, 2).has_quorum
+    left = altered(file, 3, 1, 2, damage=Damage((), True, ("corrupt",)))
+    assert (left.through, left.may_lose_writes, left.has_quorum) == (5, False, False)
 
 
 def test_empty_duplicate_or_foreign_directories_are_rejected(

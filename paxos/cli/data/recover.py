@@ -112,11 +112,13 @@ def recover(
         recovered = merge_sources(file, read_sources(file, logs))
     sequel = read_sequel(file, recovered)
     newer = find_newer(file, recovered, sequel)
+    may_lose = recovered.may_lose_writes or bool(newer)
     if as_json:
         archives = {"newer_archives": newer, "archive_errors": sequel.problems}
-        print_json(recovered_state_fields(file, recovered) | archives)
+        print_json(recovered_state_fields(file, recovered) | {"may_lose": may_lose} | archives)
     else:
         print_recovered_state(file, recovered)
+        print_line(f"  {_data_loss_summary(recovered, may_lose)}")
         for location, end in newer.items():
             print_line(f"  NEWER     the archive {location} has later writes, up to {end}")
         for problem in sequel.problems:
@@ -205,7 +207,7 @@ def _confirm(file: ClusterFile, confirmation: str | None) -> None:
 
 
 def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
-    """Print what the surviving directories contain, and what may be lost."""
+    """Print what the surviving directories contain."""
     print_line(f"cluster {file.cluster}: surviving data")
     for source in recovered.sources:
         slots = f"slots up to {max(source.entries)}" if source.entries else "no slots above that"
@@ -232,19 +234,21 @@ def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
             " will be dropped, "
             f"because the earlier slot {recovered.through + 1} is missing"
         )
-    print_line(f"  {_data_loss_summary(recovered)}")
 
 
-def _data_loss_summary(recovered: RecoveredState) -> str:
-    if not recovered.may_lose_writes:
+def _data_loss_summary(recovered: RecoveredState, may_lose: bool) -> str:
+    if not may_lose:
         return (
             "SAFE      no acknowledged write is lost: the survivors intersect every phase-2 quorum"
         )
+    cause = (
+        f"{format_nodes(recovered.missing_nodes)} decided without the nodes above"
+        if recovered.missing_nodes
+        else "these directories no longer contain"
+    )
     return (
-        "MAY LOSE  anything that"
-        f" {format_nodes(recovered.missing_nodes) or 'the corrupt logs'} decided "
-        "without the nodes above: any number of acknowledged writes after slot "
-        f"{recovered.decided_through}"
+        f"MAY LOSE  anything that {cause}: any number of acknowledged writes after slot"
+        f" {recovered.decided_through}"
     )
 
 
@@ -268,7 +272,6 @@ def recovered_state_fields(file: ClusterFile, recovered: RecoveredState) -> dict
         "accepted_only": list(recovered.undecided_slots),
         "dropped": list(recovered.dropped_slots),
         "has_quorum": recovered.has_quorum,
-        "may_lose": recovered.may_lose_writes,
     }
 
 
