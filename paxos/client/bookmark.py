@@ -55,17 +55,20 @@ class Bookmark:
     Attributes:
         claim: What the user has seen before, or None for a new user.
         clients: For each client, the last claim that one of its barriers has met.
+        has_written: Whether the request has submitted a command.
     """
 
-    __slots__ = ("claim", "clients")
+    __slots__ = ("claim", "clients", "has_written")
 
     def __init__(self, claim: Claim | None) -> None:
         self.claim = claim
         self.clients: dict[Position, Claim | None] = {}
+        self.has_written = False
 
-    def add_client(self, client: Position) -> None:
+    def add_client(self, client: Position, *, is_write: bool = True) -> None:
         """Record that the response must cover what ``client`` has seen."""
         self.clients.setdefault(client)
+        self.has_written |= is_write
 
     def is_ahead(self, client: Position, machine: str, consistency: Freshness) -> bool:
         """Record a read, and return whether it could miss something that the user has seen."""
@@ -157,6 +160,8 @@ def note_unknown_outcome() -> None:
 
 
 def note_outcomes(outcomes: Iterable[Outcome]) -> None:
-    """Call ``note_unknown_outcome`` if a command of a batch needs it."""
-    if current_bookmark() is not None and Unknown in map(type, outcomes):
-        note_unknown_outcome()
+    """Record that commands were submitted, and call ``note_unknown_outcome`` if one needs it."""
+    if (bookmark := current_bookmark()) is not None:
+        bookmark.has_written = True
+        if Unknown in map(type, outcomes):
+            note_unknown_outcome()

@@ -6,13 +6,16 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
 from typing import Any, TypeVar
 
-from paxos.client.bookmark import CURRENT, Bookmark
-from paxos.web.tokens import HEADER, is_public, make_headers, parse
+from paxos.client.bookmark import CURRENT, Bookmark, current_bookmark
+from paxos.web.exchange import Exchange
+from paxos.web.frameworks import cover_flask, cover_starlette
+from paxos.web.tokens import HEADER
 
 R = TypeVar("R")
 
 _Message = MutableMapping[str, Any]
-_READ_METHODS = ("GET", "HEAD")
+_BOOKMARK_KEY = "paxos.bookmark"
+"""The key in a scope or environment by which an inner instance knows that an outer one serves."""
 
 
 class Bookmarks:
@@ -22,6 +25,10 @@ class Bookmarks:
     service. Default reads stay linearizable. Each response that has used the cluster carries a
     bookmark, as a cookie and in the header ``Paxos-Bookmark``. A caller without cookies sends that
     header back. A bookmark that cannot be checked costs one read barrier.
+
+    In FastAPI and Starlette, it also covers the middleware that is added after it. A response to
+    ``GET`` that has a lifetime gets no bookmark that a cache could replay. One without a lifetime
+    gets ``Cache-Control: private, no-cache``.
 
     Args:
         app: The ASGI application.
@@ -38,38 +45,65 @@ class Bookmarks:
 
     async def __call__(self, scope: _Message, receive: Any, send: Any) -> None:
         """Serve one request."""
-        if scope["type"] == "lifespan":
+        if (bookmark := scope.get(_BOOKMARK_KEY)) is not None:
+            return await self._call_app(bookmark, scope, receive, send)
+        # Without a lifespan, the first requests have passed the middleware in front of this one.
+        is_late = cover_starlette(scope.get("app"), self, Bookmarks)
+        if scope["type"] not in ("http", "websocket"):
             return await self._app(scope, receive, send)
-        cookie_header = bookmark_header = b""
-        for name, value in scope["headers"]:
-            if name == b"cookie":
-                cookie_header += b";" + value
-            elif name == HEADER:
-                bookmark_header += b"," + value
-        claim, cookies = parse(cookie_header, bookmark_header)
-        bookmark = Bookmark(claim)
+        exchange = _open_exchange(scope)
+        if is_late and exchange.bookmark.claim is not None:
+            return await _ask_to_repeat(scope, send)
 
-        def send_with_bookmark(message: _Message) -> Any:
-            if message["type"] == "http.response.start" and bookmark.clients:
-                headers = [*message.get("headers", ())]
-                is_read = scope["method"] in _READ_METHODS
-                for name, value in headers if is_read else ():
-                    if name.lower() == b"cache-control" and is_public(value):
-                        break
-                else:
-                    headers += make_headers(bookmark.next_claim(), cookies, is_read=is_read)
+        async def send_with_bookmark(message: _Message) -> None:
+            if message["type"] == "http.response.start":
+                if is_late:
+                    exchange.assume_write()
+                headers = exchange.finish(message["status"], [*message.get("headers", ())])
                 message = {**message, "headers": headers}
-            return send(message)
+            await send(message)
 
+        scope[_BOOKMARK_KEY] = exchange.bookmark
+        try:
+            await self._call_app(exchange.bookmark, scope, receive, send_with_bookmark)
+        finally:
+            scope.pop(_BOOKMARK_KEY, None)
+
+    async def _call_app(self, bookmark: Bookmark, scope: _Message, receive: Any, send: Any) -> None:
         token = CURRENT.set(bookmark)
         try:
-            await self._app(scope, receive, send_with_bookmark)
+            await self._app(scope, receive, send)
         finally:
             CURRENT.reset(token)
 
 
+def _open_exchange(scope: _Message) -> Exchange:
+    cookie = bookmark = origin = b""
+    for name, value in scope["headers"]:
+        if name == b"cookie":
+            cookie += b";" + value
+        elif name == HEADER:
+            bookmark += b"," + value
+        elif name == b"origin":
+            origin = value
+    return Exchange(scope.get("method", ""), cookie=cookie, bookmark=bookmark, origin=origin)
+
+
+async def _ask_to_repeat(scope: _Message, send: Any) -> None:
+    """Make the client send its request again, because middleware has read without its bookmark."""
+    if scope["type"] == "websocket":
+        await send({"type": "websocket.close", "code": 1013})  # "try again later"
+        return
+    # A location of only a query keeps the path, whatever prefix a proxy has removed.
+    headers = [(b"location", b"?" + scope.get("query_string", b"")), (b"content-length", b"0")]
+    await send({"type": "http.response.start", "status": 307, "headers": headers})
+    await send({"type": "http.response.body"})
+
+
 class WSGIBookmarks:
     """The counterpart of ``Bookmarks`` for a WSGI application, such as Flask's or Django's.
+
+    Around a Flask application's ``wsgi_app``, it also covers the middleware that wraps it later.
 
     Args:
         app: The WSGI application.
@@ -83,26 +117,37 @@ class WSGIBookmarks:
         if _takes_only(app, 3, instead_of=2):
             raise TypeError(f"{app!r} is an ASGI application: use paxos.web.Bookmarks")
         self._app = app
+        cover_flask(app, _serve_wsgi)
 
     def __call__(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         """Serve one request."""
-        claim, cookies = parse(
-            _encode(environ.get("HTTP_COOKIE", "")), _encode(environ.get("HTTP_PAXOS_BOOKMARK", ""))
-        )
-        bookmark = Bookmark(claim)
-        is_read = environ["REQUEST_METHOD"] in _READ_METHODS
+        return _serve_wsgi(self._app, environ, start_response)
 
-        def start_with_bookmark(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
-            if bookmark.clients and not (is_read and _has_public_header(headers)):
-                added = make_headers(bookmark.next_claim(), cookies, is_read=is_read)
-                headers = [*headers, *((name.decode(), value.decode()) for name, value in added)]
-            return start_response(status, headers, *rest)
 
-        body = _call_with(bookmark, self._app, environ, start_with_bookmark)
-        # These run no code of the application, and the server has fast paths for them.
-        if type(body) in (list, environ.get("wsgi.file_wrapper")):
-            return body
-        return _Body(bookmark, body)
+def _serve_wsgi(
+    app: Callable[[Any, Any], Iterable[bytes]], environ: dict[str, Any], start_response: Any
+) -> Iterable[bytes]:
+    if _BOOKMARK_KEY in environ and environ[_BOOKMARK_KEY] is current_bookmark():
+        return app(environ, start_response)
+    exchange = Exchange(
+        environ["REQUEST_METHOD"],
+        cookie=_encode(environ.get("HTTP_COOKIE", "")),
+        bookmark=_encode(environ.get("HTTP_PAXOS_BOOKMARK", "")),
+        origin=_encode(environ.get("HTTP_ORIGIN", "")),
+    )
+    bookmark = environ[_BOOKMARK_KEY] = exchange.bookmark
+
+    def start_with_bookmark(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
+        old = [(_encode(name), _encode(value)) for name, value in headers]
+        if (new := exchange.finish(int(status[:3]), old)) is not old:
+            headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in new]
+        return start_response(status, headers, *rest)
+
+    body = _call_with(bookmark, app, environ, start_with_bookmark)
+    # These run no code of the application, and the server has fast paths for them.
+    if type(body) in (list, environ.get("wsgi.file_wrapper")):
+        return body
+    return _Body(bookmark, body)
 
 
 class _Body:
@@ -132,12 +177,6 @@ def _call_with(bookmark: Bookmark, function: Callable[..., R], *arguments: Any) 
 
 def _encode(header: str) -> bytes:
     return header.encode("latin-1", "replace")
-
-
-def _has_public_header(headers: list[tuple[str, str]]) -> bool:
-    return any(
-        name.lower() == "cache-control" and is_public(_encode(text)) for name, text in headers
-    )
 
 
 def _refuse_django_handler(app: Callable[..., object]) -> None:

@@ -19,6 +19,9 @@ from paxos.support import simulation
 
 HEADER = b"paxos-bookmark"
 
+UNKNOWN = b"paxos-unknown-0"
+"""The token that only a barrier meets."""
+
 LANES = 19
 """The lanes of each kind: for reads, for writes, and for unknown slots."""
 
@@ -29,7 +32,6 @@ TRUSTED_COOKIES_MAX = 12
 """More cookies than these cost a barrier, because their responses have probably shared lanes."""
 
 _GENERATIONS = 10**9
-_UNKNOWN = b"paxos-unknown-0"
 _TOKEN = re.compile(rb"paxos-([0-9a-f]{8}|unknown)-([0-9]{1,19})")
 _find_cookies = re.compile(rb"(paxos-([0-9]{1,9})[rwu][0-9]{1,2})=([^;,]*)").findall
 
@@ -63,7 +65,7 @@ def make_headers(
 ) -> list[tuple[bytes, bytes]]:
     """Return the headers of a response that replaces ``cookies`` with ``claim``."""
     if claim.tag is None:
-        token, kind, number = _UNKNOWN, b"u", int.from_bytes(simulation.random_bytes(2))
+        token, kind, number = UNKNOWN, b"u", int.from_bytes(simulation.random_bytes(2))
     else:
         token = b"paxos-%s-%d" % (claim.tag, claim.slot)
         kind, number = b"r" if is_read else b"w", claim.slot
@@ -79,9 +81,3 @@ def make_headers(
             generation = (max(int(digits) for _, digits, _ in cookies) + 1) % _GENERATIONS
         headers.append((b"set-cookie", _SET_COOKIE % (generation, kind, number % LANES, token)))
     return headers
-
-
-def is_public(cache_control: bytes) -> bool:
-    """Whether a response is meant for shared caches, which a cookie would defeat."""
-    directives = {each.partition(b"=")[0].strip() for each in cache_control.lower().split(b",")}
-    return b"public" in directives or b"s-maxage" in directives

@@ -2,15 +2,17 @@
 
 import asyncio
 import collections
+import inspect
 import re
 from wsgiref.util import FileWrapper, setup_testing_defaults
 from wsgiref.validate import validator
 
 import httpx
 import pytest
+import trio
 
 import paxos
-from paxos.client.bookmark import Claim, current_bookmark
+from paxos.client.bookmark import CURRENT, Bookmark, Claim, current_bookmark
 from paxos.web import Bookmarks, WSGIBookmarks
 from paxos.web.tokens import DELETIONS_MAX, LANES, make_headers, parse
 from tests.web.counter import Counter
@@ -25,24 +27,26 @@ def client():
 
 @pytest.fixture(params=["asgi", "wsgi"])
 def call(request, client):
-    """Send a request to an application that reads, and writes too unless the method is GET."""
+    """Send a request to an application that reads, and writes too if the method is POST."""
 
-    def call(headers=(), method="GET", *, uses_cluster=True, cache_control="no-cache"):
+    def call(headers=(), method="GET", *, uses_cluster=True, writes=False, status=200, fields=None):
+        fields = {"Cache-Control": "no-cache"} if fields is None else fields
+
         def handle():
-            if method != "GET":
+            if writes or method == "POST":
                 client.submit("m", b"")
             if uses_cluster:
                 client.read("m", b"", max_age=600)
 
         def wsgi(environ, start_response):
             handle()
-            start_response("200 OK", [("Cache-Control", cache_control)])
+            start_response(f"{status} Status", [*fields.items()])
             return [b""]
 
         async def asgi(scope, receive, send):
             await asyncio.to_thread(handle)
-            fields = [(b"Cache-Control", cache_control.encode())]
-            await send({"type": "http.response.start", "status": 200, "headers": fields})
+            raw = httpx.Headers(fields).raw
+            await send({"type": "http.response.start", "status": status, "headers": raw})
             await send({"type": "http.response.body"})
 
         message = httpx.Request(method, "http://service/", headers=headers)
@@ -165,18 +169,128 @@ def test_route_without_the_cluster_leaves_the_bookmark_alone(call):
     ]
 
 
+FUTURE, PAST = "Fri, 01 Jan 2100 00:00:00 GMT", "Mon, 01 Jan 2001 00:00:00 GMT"
+
+REUSABLE = [
+    {"Cache-Control": "Public, max-age=5"},
+    {"Cache-Control": "public, no-cache"},
+    {"Cache-Control": "max-age=60"},
+    {"Cache-Control": 'MAX-AGE="60", must-revalidate'},
+    {"Cache-Control": "max-age=0, s-maxage=5"},
+    {"Cache-Control": "max-age=0, stale-while-revalidate=60"},
+    {"Cache-Control": 'max-age=60, no-cache="x-trace", private="x-user"'},
+    {"Cache-Control": "max-age=60", "Expires": "0"},
+    {"Expires": FUTURE},
+    {"Cache-Control": "no-store", "CDN-Cache-Control": "max-age=60"},
+    {"Surrogate-Control": "max-age=60"},
+    {"X-Accel-Expires": "60"},
+]
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+@pytest.mark.parametrize("fields", REUSABLE, ids=str)
+def test_read_with_a_lifetime_keeps_its_headers_and_gets_no_bookmark(call, method, fields):
+    old_cookie = {"cookie": "paxos-0r1=paxos-0badc0de-1"}
+    assert call(old_cookie, method, fields=fields) == httpx.Headers(fields)
+
+
+def test_read_for_a_private_cache_gets_only_the_cookie(call):
+    headers = call(fields={"Cache-Control": "private, max-age=60"})
+    assert list(headers) == ["cache-control", "set-cookie"]
+    assert headers["cache-control"] == "private, max-age=60"
+
+
 @pytest.mark.parametrize(
-    ("method", "cache_control", "has_bookmark"),
+    "fields",
     [
-        ("GET", "Public, max-age=5", False),
-        ("GET", "s-maxage=5", False),
-        ("GET", 'private="x-public"', True),
-        ("POST", "public", True),
+        {},
+        {"Last-Modified": PAST},
+        {"Cache-Control": 'private="x-public"'},
+        {"Cache-Control": "no-cache, max-age=60"},
+        {"Cache-Control": "max-age=0", "Expires": FUTURE},
+        {"Expires": PAST},
+        {"Expires": "0"},
+        {"Expires": "Fri, 01 Jan 99999999999 00:00:00 GMT"},
+        {"X-Accel-Expires": "0"},
     ],
+    ids=str,
 )
-def test_only_a_read_for_shared_caches_has_no_bookmark(call, method, cache_control, has_bookmark):
-    headers = call(method=method, cache_control=cache_control)
-    assert ("paxos-bookmark" in headers) == ("set-cookie" in headers) == has_bookmark
+def test_read_without_a_lifetime_gets_a_bookmark_and_must_be_revalidated(call, fields):
+    headers = call(fields=fields)
+    assert "paxos-bookmark" in headers and "set-cookie" in headers
+    assert headers["cache-control"] == "private, no-cache"
+
+
+def test_stricter_directives_of_the_application_are_kept(call):
+    headers = call(fields={"Cache-Control": "no-store, no-transform"})
+    assert headers["cache-control"] == "private, no-cache, no-store, no-transform"
+
+
+@pytest.mark.parametrize("fields", REUSABLE, ids=str)
+def test_get_that_writes_gets_a_bookmark_and_loses_its_lifetime(call, client, fields):
+    headers = call(fields=fields, writes=True)
+    assert headers["paxos-bookmark"].endswith(f"-{client.seen_through}")
+    assert re.match(r"paxos-0w", headers["set-cookie"])
+    assert headers["cache-control"].startswith("private, no-cache")
+    assert set(headers) <= {"paxos-bookmark", "set-cookie", "cache-control", "expires"}
+
+
+def test_post_gets_a_bookmark_and_keeps_its_headers(call):
+    headers = call(method="POST", fields={"Cache-Control": "public"})
+    assert "paxos-bookmark" in headers and headers["cache-control"] == "public"
+
+
+@pytest.mark.parametrize("uses_cluster", [True, False])
+@pytest.mark.parametrize("policy", ["no-cache", "max-age=60", "private, max-age=60"])
+def test_revalidated_response_never_brings_back_its_stored_bookmark(call, uses_cluster, policy):
+    stored = call()
+    latest = {"paxos-bookmark": call(method="POST")["paxos-bookmark"]}
+    stored.update(
+        call(latest, status=304, uses_cluster=uses_cluster, fields={"Cache-Control": policy})
+    )
+    is_exact = uses_cluster and policy == "no-cache"
+    assert stored["paxos-bookmark"] == (latest["paxos-bookmark"] if is_exact else "paxos-unknown-0")
+
+
+def test_script_of_another_origin_takes_a_barrier_unless_it_sends_a_bookmark(call, barriers):
+    origin, current = {"origin": "https://app.example.org"}, call()["paxos-bookmark"]
+    call(origin | {"paxos-bookmark": current})
+    call(origin | {"cookie": f"paxos-0r1={current}"})
+    assert not barriers
+    call(origin)
+    assert len(barriers) == 1
+
+
+@pytest.mark.parametrize("flavor", ["blocking", "asyncio", "trio"])
+@pytest.mark.slow
+def test_only_commands_count_as_writes(flavor):
+    async def observe(client):
+        calls = [
+            lambda: client.read("m", b""),
+            lambda: client.read("m", b"", max_age=600),
+            lambda: client.read_many("m", [b""]),
+            client.read_barrier,
+            lambda: client.submit("m", b""),
+            lambda: client.submit_many("m", [b""]),
+        ]
+        seen = []
+        for each in calls:
+            token = CURRENT.set(bookmark := Bookmark(Claim()))
+            if inspect.isawaitable(result := each()):
+                await result
+            CURRENT.reset(token)
+            seen.append(bookmark.has_written)
+        assert seen == [False] * 4 + [True] * 2
+
+    async def main():
+        if flavor == "blocking":
+            with paxos.blocking.open_local({"m": Counter}, replicas=1) as client:
+                await observe(client)
+        else:
+            async with paxos.open_local({"m": Counter}, replicas=1) as client:
+                await observe(client)
+
+    asyncio.run(main()) if flavor == "asyncio" else trio.run(main)
 
 
 def test_wsgi_body_runs_with_the_bookmark_and_is_closed(client, barriers):
