@@ -1,9 +1,12 @@
-"""The disk budget of an edge's send queues.
+"""The disk budget of an edge's send queues and of its history.
 
 An edge frees space by writing: an upload adds to the log, and only a new snapshot lets it delete
 the log and older snapshots. Queues that had filled the disk could therefore never drain. So the
 space beside three log segments is divided into four shares: one for each of the two snapshots that
 are kept, one for the next snapshot, and one for the log until then.
+
+History is the only part of a snapshot that the edge can do without. It gets what the copy and the
+queues leave of half a share, and so never counts against the queues.
 """
 
 from __future__ import annotations
@@ -45,6 +48,11 @@ class DiskUsage(NamedTuple):
         return (self.free + self.log + sum(self.snapshots) - _SEGMENTS * SEGMENT_BYTES) // _SHARES
 
     @property
+    def snapshot_budget(self) -> int:
+        """The size up to which history may fill a snapshot."""
+        return min(self.share, self.free) // 2
+
+    @property
     def unchecked_bytes_max(self) -> int:
         """How much the edge may write before it measures again."""
         return max(QUEUE_BYTES_MIN, min(self.share, self.free)) // 8
@@ -58,7 +66,12 @@ class DiskUsage(NamedTuple):
         return max(QUEUE_BYTES_MIN, min(self.share, room) - copy_bytes)
 
     def needs_snapshot(self, state_bytes: int) -> bool:
-        """Return whether space is short, and a snapshot of this size both fits and frees some."""
+        """Return whether space is short, and a snapshot both fits and frees some.
+
+        Args:
+            state_bytes: The size of the snapshot without its history.
+        """
+        state_bytes = max(state_bytes, self.snapshot_budget)
         is_short = self.free < 2 * SEGMENT_BYTES + self.share * 3 // 2
         has_closed_segment = self.log > 2 * SEGMENT_BYTES + QUEUE_BYTES_MIN
         has_shrunk = max(self.snapshots, default=0) > state_bytes * 9 // 8 + QUEUE_BYTES_MIN

@@ -34,6 +34,7 @@ from paxos.core.limits import Limits, Timing
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
+from paxos.edge.disk_budget import measure_disk
 from paxos.edge.follower import CONFIG_MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
@@ -269,14 +270,14 @@ class _Edge:
         self._site = site
         self._log = log_setup.logger(node="edge")
         self._machines = service.load_machines(cluster.machines)
+        log_directory = cluster.data_directory(1)
+        self._machine.measure_snapshot_budget = lambda: measure_disk(log_directory).snapshot_budget
         self._network = MemoryNetwork()
         self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
         self.view = UpstreamView(settings.routes, settings.data, self._log)
         self._stall_detector = StallDetector(self._machine)
-        self._send_gate = SendGate(
-            cluster.data_directory(1), self._machine, settings.queue_size, self._log
-        )
+        self._send_gate = SendGate(log_directory, self._machine, settings.queue_size, self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
 

@@ -25,6 +25,11 @@ uploader watches ``OUTBOX_HEAD`` for the oldest pending write, and records that 
 ``RECORD_OUTCOME``. A *mark* is the hash in a write's idempotency key, or the value of the cluster
 key that identifies the site's last upload.
 
+A snapshot holds only the newest history that the edge's disk has space for. The history in memory
+is not cut, and no command reads it, so the disk affects no result, and replay stays deterministic.
+Such a snapshot is that of a store which was compacted further: every release reads it, and after a
+restart, a watch that needs an omitted change fails with ``compacted``.
+
 The edge's send queues are part of this state too, and have their own requests; see ``send_queues``.
 
 Requests and responses::
@@ -75,7 +80,14 @@ from statemachines.edge_config.kv import requests as kv
 from statemachines.edge_config.kv.ranges import RangeReader
 from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.machine import EdgeConfig, evaluate_condition, summary_fields
-from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, decode_version
+from statemachines.edge_config.mvcc import (
+    LEASE,
+    VALUE,
+    MvccStore,
+    Version,
+    decode_version,
+    entry_bytes,
+)
 
 APPLY_CHANGES: Final = 40
 STAGE_PART: Final = 41
@@ -133,6 +145,8 @@ class ConfigCopy(EdgeConfig):
 
     Attributes:
         send_queues: The commands that the site has sent to the cluster's typed state machines.
+        measure_snapshot_budget: Returns the size up to which history may fill a snapshot. Called
+            for each snapshot. By default, a snapshot has all of the history.
     """
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -151,6 +165,7 @@ class ConfigCopy(EdgeConfig):
         self._outbox = Outbox()
         self._overlays = OverlayCache()
         self.send_queues = SendQueues()
+        self.measure_snapshot_budget: Callable[[], int] | None = None
         self._sync_handlers: dict[int, Callable[[Fields], Fields]] = {
             APPLY_CHANGES: self._apply_changes,
             APPLY_PARTS: self._apply_parts,
@@ -168,8 +183,8 @@ class ConfigCopy(EdgeConfig):
 
     @property
     def copy_bytes(self) -> int:
-        """About the size of a snapshot without the send queues."""
-        return self._store.state_bytes + self._store.history_bytes + self._outbox.size
+        """About the size of a snapshot without the send queues and the history."""
+        return self._store.state_bytes + self._outbox.size
 
     @property
     def oldest_pending_write(self) -> int | None:
@@ -566,6 +581,13 @@ class ConfigCopy(EdgeConfig):
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the copy, the outbox and then the send queues; see ``EdgeConfig.snapshot``."""
+        if self.measure_snapshot_budget is not None:
+            other_bytes = (
+                self.copy_bytes
+                + sum(entry_bytes(key, value) for key, value, *_ in self._staged_items)
+                + sum(each.stored_size for each in self.send_queues.by_machine.values())
+            )
+            self._stored_history_bytes_max = max(0, self.measure_snapshot_budget() - other_bytes)
         if self.send_queues.is_unused:
             return super().snapshot()
         # The queues are compressed, and the bytes depend on the version of zlib.

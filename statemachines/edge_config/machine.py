@@ -104,6 +104,7 @@ class EdgeConfig:
         self._store = MvccStore(limits.keep_revisions)
         self._leases = LeaseTable()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
+        self._stored_history_bytes_max: int | None = None  # an edge's limit for its snapshots
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
         self._tracks_deletions = False  # likewise
         self._watches = WatchIndex()
@@ -332,7 +333,10 @@ class EdgeConfig:
         table_records = chain(self._quota.records(self._default_quota), self._leases.records())
         deletions = self._deletion_records()  # there are some only if all members read batches
         return snapshot_records(
-            self._store, chain(table_records, deletions), use_batches=bool(deletions)
+            self._store,
+            chain(table_records, deletions),
+            use_batches=bool(deletions),
+            history_bytes_max=self._stored_history_bytes_max,
         )
 
     def _deletion_records(self) -> Sequence[Fields]:
@@ -901,6 +905,8 @@ class EdgeConfig:
     def _retention_window(self) -> int:
         """Estimate how many revisions fit within both the retention count and the history quota."""
         store, history_bytes_max = self._store, self._quota.history_bytes
+        if self._stored_history_bytes_max is not None:  # a watch must also resume after a restart
+            history_bytes_max = min(history_bytes_max, self._stored_history_bytes_max)
         if 2 * store.history_bytes <= history_bytes_max:
             return store.keep_revisions
         charged_bytes = max(1, store.history_bytes - store.quota_exempt_revision()[1])

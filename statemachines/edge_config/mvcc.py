@@ -528,12 +528,28 @@ class MvccStore:
 
     # --- captures --------------------------------------------------------------------------------
 
-    def capture(self) -> StoreCapture:
+    def capture(self, history_bytes_max: int | None = None) -> StoreCapture:
         """Return a point-in-time view of the store. This costs one reference per index block.
 
         Several captures may exist at once. A capture's overhead ends when it is garbage collected.
+
+        Args:
+            history_bytes_max: If the history is larger, the view is that of a store which was
+                compacted to fit. That costs a pass over the omitted changes.
         """
-        capture = StoreCapture(self, self._base_index.capture())
+        oldest, base_index = self.oldest, self._base_index
+        if history_bytes_max is not None and self.history_bytes > history_bytes_max:
+            size, keys = self.history_bytes, set()
+            while size > history_bytes_max:
+                oldest += 1
+                for version, previous in self.log[oldest]:
+                    size -= version_bytes(previous)
+                    keys.add(version[KEY])
+            base_index = base_index.copy()
+            for key in sorted(keys):
+                if self.version_at(key, self.oldest) is None:
+                    base_index.add(key)  # ``base`` skips those that are deleted by ``oldest``
+        capture = StoreCapture(self, base_index.capture(), oldest)
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
 
@@ -553,15 +569,15 @@ class StoreCapture:
         restore_revision: The store's ``restore_revision`` at that time.
     """
 
-    def __init__(self, store: MvccStore, key_blocks: Sequence[Sequence[str]]) -> None:
+    def __init__(self, store: MvccStore, key_blocks: Sequence[Sequence[str]], oldest: int) -> None:
         self.revision = store.revision
-        self.oldest = store.oldest
+        self.oldest = oldest
         self.keep_revisions = store.keep_revisions
         self.restore_revision = store.restore_revision
         self._store = store
         self._key_blocks = key_blocks
         self._last_read_key = ""  # the base has been read up to this key
-        self._last_read_revision = store.oldest  # the log has been read up to this revision
+        self._last_read_revision = oldest  # the log has been read up to this revision
         # Base versions and changes that the store has compacted but this capture has not read yet.
         self._saved_versions: dict[str, Version | None] = {}
         self._saved_changes: dict[int, Sequence[Change]] = {}
@@ -570,7 +586,7 @@ class StoreCapture:
         """Save any unread data that the store is about to lose by compacting ``changes``."""
         if self._last_read_revision < revision <= self.revision:
             self._saved_changes[revision] = changes
-        if not self._key_blocks:
+        if not self._key_blocks or revision <= self.oldest:
             return
         for version, previous in changes:
             if version[KEY] > self._last_read_key:

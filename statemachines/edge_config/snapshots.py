@@ -34,7 +34,10 @@ _VERSION_FIELD_COUNTS = (7, 8)
 
 
 def snapshot_records(
-    store: MvccStore, table_records: Iterator[Fields], use_batches: bool
+    store: MvccStore,
+    table_records: Iterator[Fields],
+    use_batches: bool,
+    history_bytes_max: int | None = None,
 ) -> Iterator[Fields | bytes]:
     """Capture the store now, and return an iterator over its records and ``table_records``."""
     compaction_records = (
@@ -44,7 +47,9 @@ def snapshot_records(
     )
     size = ((_SIZE_RECORD_TAG, store.state_bytes, None, None),) if use_batches else ()
     return _iter_records(
-        store.capture(), chain(compaction_records, size, table_records), use_batches
+        store.capture(history_bytes_max),
+        chain(compaction_records, size, table_records),
+        use_batches,
     )
 
 

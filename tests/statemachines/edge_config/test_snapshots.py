@@ -78,8 +78,8 @@ def test_snapshot_capture_is_freed_once_read_or_abandoned(
     captures: list[weakref.ref[mvcc.StoreCapture]] = []
     capture_now = mvcc.MvccStore.capture
 
-    def capture_and_look(store: mvcc.MvccStore) -> mvcc.StoreCapture:
-        capture = capture_now(store)
+    def capture_and_look(store: mvcc.MvccStore, limit: int | None) -> mvcc.StoreCapture:
+        capture = capture_now(store, limit)
         captures.append(weakref.ref(capture))
         return capture
 
