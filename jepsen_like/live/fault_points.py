@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from paxos.storage.disk import Disk, File, Lock
+from paxos.storage.disk import Disk, File, FileId, Lock
 
 
 class DiskFaults:
@@ -91,6 +91,10 @@ class FaultyDisk:
     def create(self, path: Path) -> File:
         """See ``Disk``."""
         return _FaultyFile(self._inner.create(path), self._faults)
+
+    def file_id(self, path: Path) -> FileId:
+        """See ``Disk``."""
+        return self._inner.file_id(path)
 
     def rename(self, old: Path, new: Path) -> None:
         """See ``Disk``."""

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, BinaryIO, Protocol
+from typing import IO, Any, BinaryIO, NamedTuple, Protocol
 
 from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
@@ -52,7 +52,22 @@ _FS_IOC_SETFLAGS = 0x40006602 | _SIZEOF_LONG << 16
 _FS_NOCOW_FL = 0x00800000
 """Linux's ``FS_IOC_GETFLAGS``, ``FS_IOC_SETFLAGS`` and ``FS_NOCOW_FL``, as in ``chattr +C``."""
 
+_FS_IOC_GETVERSION = 0x80007601 | _SIZEOF_LONG << 16
+"""Linux's request for the generation of an inode, as in ``lsattr -v``."""
+
 _UNSUPPORTED_ERRNOS = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
+
+
+class FileId(NamedTuple):
+    """What a rename keeps and a copy of a file does not.
+
+    Attributes:
+        inode: The inode number. ext4 and XFS reuse it as soon as the file is deleted.
+        generation: Tells the files with one inode number apart. 0 if the system does not say.
+    """
+
+    inode: int
+    generation: int
 
 
 class File(Protocol):
@@ -105,6 +120,9 @@ class Disk(ReadableDisk, Protocol):
 
     def create(self, path: Path) -> File:
         """Create a file that must not exist yet."""
+
+    def file_id(self, path: Path) -> FileId:
+        """Return the ID of a file within its file system."""
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file atomically. The new name is durable after ``sync_directory``."""
@@ -215,6 +233,17 @@ class RealDisk:
         self._check_in_place()
         descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         return _RealFile(self, descriptor)
+
+    def file_id(self, path: Path) -> FileId:
+        """Return the inode's number and generation. A device number can change at any boot."""
+        generation = bytearray(_SIZEOF_LONG)
+        with path.open("rb") as file:
+            if sys.platform == "linux":
+                import fcntl
+
+                with suppress(OSError):  # tmpfs, NFS and others have no generations
+                    fcntl.ioctl(file, _FS_IOC_GETVERSION, generation)
+            return FileId(os.fstat(file.fileno()).st_ino, int.from_bytes(generation, sys.byteorder))
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename, replacing ``new`` if it exists."""

@@ -20,6 +20,7 @@ from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
 from paxos.storage.directory import DATABASE_NAME, SQLITE_WAL_NAME, read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
+from paxos.storage.end_mark import read_end_mark
 from paxos.storage.recovery import LogScan, SegmentScan, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import owner_digest
@@ -143,8 +144,9 @@ def _read_segments(
     snapshot_scan = find_snapshots(disk, directory, owner, verify=keep)
     snapshots = tuple(each.name for each in snapshot_scan.valid_snapshots)
     snapshot_errors = snapshot_scan.findings
+    end_mark = read_end_mark(disk, directory, owner)
     segments = find_segments(disk, directory)
-    scan = scan_log(segments, identity, keep=keep)
+    scan = scan_log(segments, identity, end_mark, keep=keep)
     result = _load_from_scan(scan, snapshots, snapshot_errors, directory)
     return DirectoryContents(
         storage="segments",

@@ -12,10 +12,13 @@ records. Invariant: a slot whose record is lost is *unknown*, never empty.
   header's highest slot becomes unknown.
 - An invalid last batch is torn only if it looks like an interrupted write: either its header sector
   is all zeros, or its header is valid and a sector marked as nonzero is all zeros. Any other
-  invalid last batch is corruption that may have destroyed a promise.
+  invalid last batch is corruption that may have destroyed a promise. So is a log that ends before
+  its end mark, because the mark names a batch only once that batch is durable.
 - Each run of the process starts by rewriting the previous run's last batch. If that copy is invalid
   but the original is valid, nothing is lost.
 - An unknown slot is restored by a later record for it, either decided or accepted again.
+- Unknown slots are not recorded anywhere: every start must find the same gap again. So the scan
+  says which segments show a gap, and the log neither deletes nor truncates those too early.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from paxos.codec import ProtocolError
 from paxos.core.ids import Slot, Voter
 from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
 from paxos.storage.batch_body import describe_unreadable
+from paxos.storage.end_mark import END_MARK_NAME, EndMark
 from paxos.storage.log_replay import LogContents
 from paxos.storage.rollback_detection import BatchLocation, LocationHistory
 from paxos.storage.segment_format import (
@@ -129,9 +133,12 @@ class LogScan:
     Attributes:
         contents: The records and the lost slots.
         segments: The retained segments, in order.
+        gaps: The highest lost slot, by the number of the segment in which the loss begins. That
+            segment may be missing. It must count as retained until that slot is compacted.
         obsolete_segments: Compacted segments that still exist and can be deleted.
         batches: The number of valid batches.
         last: The last valid batch, at the location of its latest copy. That copy may be corrupt.
+        torn_after_gap: A torn batch whose header is the only evidence of a gap after ``last``.
         last_header: The header of the newest segment, if it is valid.
         torn: One line per discarded torn batch.
         findings: One line per corrupt location.
@@ -146,9 +153,11 @@ class LogScan:
 
     contents: LogContents
     segments: list[SegmentScan] = field(default_factory=list)
+    gaps: dict[int, Slot] = field(default_factory=dict)
     obsolete_segments: list[Segment] = field(default_factory=list)
     batches: int = 0
     last: Batch | None = None
+    torn_after_gap: Batch | None = None
     last_header: SegmentHeader | None = None
     torn: list[str] = field(default_factory=list)
     findings: list[str] = field(default_factory=list)
@@ -160,12 +169,15 @@ class LogScan:
     headers: dict[int, SegmentHeader] = field(default_factory=dict)
 
 
-def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = True) -> LogScan:
+def scan_log(
+    segments: Sequence[Segment], identity: Identity, end_mark: EndMark, *, keep: bool = True
+) -> LogScan:
     """Scan and validate every block of a log.
 
     Args:
         segments: All segments, sorted by number.
         identity: The log's owner.
+        end_mark: The log's end mark, as read before the segments.
         keep: Whether to keep the records in memory.
 
     Raises:
@@ -211,7 +223,7 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
             )
     if headers:
         scan.last_header = headers[-1]
-    chain.finish()
+    chain.finish(end_mark.batch)
     if not scan.findings:
         # A compacted segment may be corrupt. Its reconstructed header names no predecessor, so
         # the positions in earlier segments would look like those of another copy of the log.
@@ -225,6 +237,8 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
             for each in scan.segments
             if each.first_sequence
         )
+    if end_mark.is_corrupt:
+        scan.findings.append(f"{END_MARK_NAME}: the file is corrupt; the next start replaces it")
     return scan
 
 
@@ -325,8 +339,10 @@ def _add_segment(
     end: int | None,
     is_last: bool,
 ) -> None:
-    if end is None and not is_last and segment.size <= BLOCK_BYTES:
-        return  # the next segment repeats this one's only batch, but cannot record that
+    if end is None and not is_last and segment.size <= BLOCK_BYTES and chain.has_started:
+        # The next segment repeats this one's only batch, but cannot record that. If this segment
+        # had more batches, their numbers are missing from the chain.
+        return
     for item in _scan_segment(segment, header, end):
         if isinstance(item, Batch):
             chain.add_batch(item)
@@ -374,12 +390,10 @@ def _scan_segment(
             problem = (
                 "the batch's header is missing" if is_zeroed else "the batch's header is corrupt"
             )
-            next_offset = (
-                _find_next_header(view, offset + BLOCK_BYTES, header.id, segment.name) or stop
-            )
-            blocks = -(-(next_offset - offset) // BLOCK_BYTES)
+            known = _find_next_header(view, offset + BLOCK_BYTES, header.id, segment.name) or end
+            blocks = 0 if known is None else -(-(known - offset) // BLOCK_BYTES)
             yield InvalidBatch(segment.name, offset, problem, None, is_zeroed, blocks)
-            offset = next_offset
+            offset = stop if known is None else known
             continue
         body = view[offset + SECTOR_BYTES : offset + SECTOR_BYTES + batch.length]
         if batch.matches(body):
@@ -429,12 +443,19 @@ class _BatchChainValidator:
         self._next_sequence = 1 if scan.oldest_segment == 1 else None
         self._is_start_missing = False  # whether the oldest retained segment is missing
         self._checksum = 0  # of the last valid header
+        self._header_segment = scan.oldest_segment  # the segment that has the last valid header
+        self._has_gap_after_last = False  # whether batches are lost after the last valid one
         # Problems since the last valid header, including its body.
         self._invalid_batches: list[InvalidBatch] = []
         # Their highest slot comes from the next header.
         self._segments_missing_max_slot: list[SegmentScan] = []
         # Compaction point when the oldest segment was set.
         self._min_compacted_slot = SLOT_UNBOUNDED
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the number of the next batch is known."""
+        return self._next_sequence is not None
 
     def start_segment(self, segment: Segment) -> None:
         """Start processing the next segment."""
@@ -486,6 +507,7 @@ class _BatchChainValidator:
             raise StorageError(f"{batch.segment}: offset {batch.offset}: {reason}") from None
         scan.batches += 1
         scan.last = batch
+        self._has_gap_after_last = False
         segment_scan.batches += 1
         segment_scan.first_sequence = segment_scan.first_sequence or batch.header.sequence
         segment_scan.last_sequence = batch.header.sequence
@@ -497,6 +519,7 @@ class _BatchChainValidator:
         self._next_sequence = batch.header.sequence + 1
         self._checksum = batch.header.checksum
         self._result.last = batch
+        self._header_segment = batch.number
         segment_scan = self._result.segments[-1]
         segment_scan.first_sequence = segment_scan.last_sequence = batch.header.sequence
 
@@ -528,23 +551,43 @@ class _BatchChainValidator:
         if invalid.header is None and segment_scan not in self._segments_missing_max_slot:
             self._segments_missing_max_slot.append(segment_scan)
 
-    def finish(self) -> None:
-        """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
+    def finish(self, durable: int) -> None:
+        """Finish the scan, and classify an invalid end of the log as torn or corrupt.
+
+        Args:
+            durable: The number of a batch that is known to have been durable, or 0.
+        """
         invalid, scan = self._invalid_batches, self._result
-        if len(invalid) == 1 and invalid[0].torn:
-            scan.torn.append(f"{invalid[0]}: torn write, discarded")
-        elif invalid:
+        header = invalid[-1].header if invalid else None
+        is_torn = len(invalid) == 1 and invalid[0].torn
+        # The last batch that the log accounts for, even if only by its header.
+        end = (self._next_sequence or 1) - 1
+        if durable > end or (is_torn and header is not None and durable == end):
+            problem = f"the end of the log is missing, although batch {durable} was durable"
+            scan.findings += [*map(str, invalid), f"{END_MARK_NAME}: {problem}"]
+            self._lose_tail(SLOT_UNBOUNDED)
+        elif invalid and not is_torn:
             scan.findings += map(str, invalid)
-            scan.is_tail_corrupt = True
-            header = invalid[-1].header
             # The lost batch cannot contain a slot above its header's highest slot.
-            scan.contents.mark_slots_lost(1, SLOT_UNBOUNDED if header is None else header.highest)
-        elif scan.last is not None and scan.last.number != scan.segments[-1].number:
-            # The newest segment does not continue the log. That finding is already recorded.
-            scan.is_tail_corrupt = True
-            scan.contents.mark_slots_lost(1, SLOT_UNBOUNDED)
+            self._lose_tail(SLOT_UNBOUNDED if header is None else header.highest)
+        elif self._has_gap_after_last and header is not None:
+            newest = scan.segments[-1]
+            scan.torn_after_gap = Batch(
+                newest.name, newest.number, invalid[0].offset, header, memoryview(b"")
+            )
+        elif self._has_gap_after_last or (
+            scan.last is not None and scan.last.number != scan.segments[-1].number
+        ):
+            # The newest data does not continue the log. That finding is already recorded.
+            self._lose_tail(SLOT_UNBOUNDED)
+        if is_torn and not scan.is_tail_corrupt:
+            scan.torn.append(f"{invalid[0]}: torn write, discarded")
         if scan.oldest_segment > 1:
             scan.deleted_through = min(self._min_compacted_slot, scan.compacted_through)
+
+    def _lose_tail(self, highest_slot: Slot) -> None:
+        self._result.is_tail_corrupt = True
+        self._result.contents.mark_slots_lost(1, highest_slot)
 
     def _accept_header(self, header: BatchHeader, segment: str, offset: int) -> bool:
         """Record any gap before a valid header. Return False if the header must be ignored."""
@@ -569,6 +612,7 @@ class _BatchChainValidator:
             self._min_compacted_slot = min(self._min_compacted_slot, header.compacted_through)
         self._next_sequence = header.sequence + 1
         self._checksum = header.checksum
+        self._header_segment = scan.segments[-1].number
         return True
 
     def _start_chain(self, header: BatchHeader) -> None:
@@ -584,7 +628,8 @@ class _BatchChainValidator:
         scan = self._result
         lost = missing + sum(invalid.header is not None for invalid in self._invalid_batches)
         is_chain_broken = missing == 0 and header.previous_checksum != self._checksum
-        if lost == 1 and not is_chain_broken:
+        # One lost batch cannot explain two invalid locations, as a misdirected write leaves them.
+        if lost == 1 and len(self._invalid_batches) <= 1 and not is_chain_broken:
             self._record_gap(header, header.previous_lowest, header.previous_highest)
         elif lost or is_chain_broken:
             self._record_gap(header, 1, header.highest)
@@ -596,5 +641,8 @@ class _BatchChainValidator:
             )
 
     def _record_gap(self, header: BatchHeader, lowest_slot: Slot, highest_slot: Slot) -> None:
-        self._result.contents.add_header_ballots(header)
-        self._result.contents.mark_slots_lost(lowest_slot, highest_slot)
+        scan, number = self._result, self._header_segment
+        scan.contents.add_header_ballots(header)
+        scan.contents.mark_slots_lost(lowest_slot, highest_slot)
+        scan.gaps[number] = max(scan.gaps.get(number, 0), highest_slot)
+        self._has_gap_after_last = True

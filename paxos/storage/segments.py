@@ -17,6 +17,7 @@ Design:
   the compaction. Every batch header repeats the highest promise and the last issued round, so both
   survive the deletion. A segment that holds a peer's latest ``PeerLogRecord`` is kept until a newer
   record for that peer is written. A removed peer gets none, so compaction repeats its last.
+- After each durable batch, its number goes to the end mark, without an fsync; see ``end_mark``.
 - On a copy-on-write file system, a write to preallocated space can fail because the disk is full.
   This is not fatal, and the write is not retried in place. Once space is available, the batch goes
   to a new segment. The new segment's header records that the old segment ends before the failed
@@ -32,6 +33,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -57,6 +59,7 @@ from paxos.storage.directory import (
     write_identity,
 )
 from paxos.storage.disk import TEMPORARY_SUFFIX, Disk, Lock, RealDisk
+from paxos.storage.end_mark import EndMarkWriter, read_end_mark
 from paxos.storage.inspection import Inspection, SegmentReport, inspect
 from paxos.storage.recovery import Batch, LogScan, scan_log, segment_location
 from paxos.storage.rollback_detection import LocationHistory
@@ -223,6 +226,8 @@ class SegmentStorage(SnapshotFilesMixin):
         self._segment_headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
         self._peer_segments: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
         self._peer_records: dict[Voter, PeerLogRecord] = {}  # those records, staged ones included
+        self._end_mark: EndMarkWriter | None = None  # None until the log is loaded
+        self._marked_batch = 0  # according to the previous run's end mark
         self._should_seal = False
         self._last_sealed_segment = 0
         self.sealed_through: Slot | None = None
@@ -451,11 +456,17 @@ class SegmentStorage(SnapshotFilesMixin):
     def close(self) -> None:
         """Unlock the directory. A reserved segment is deleted at the next startup."""
         with self._reserve_lock:
+            was_writable = self._write_error is None
             self._write_error = StorageError(f"{self._directory}: this log is closed")
-            for segment in (self._segment, self._reserved_segment):
-                if segment is not None:
-                    segment.close()
-            self._segment = self._reserved_segment = None
+            if was_writable and self._end_mark is not None:
+                # If this fails, as on a full disk, the log is left as a crash would leave it.
+                with suppress(OSError):
+                    self._replace_end_mark(self._sequence)
+                    self._disk.sync_directory(self._directory)
+            for file in (self._segment, self._reserved_segment, self._end_mark):
+                if file is not None:
+                    file.close()
+            self._segment = self._reserved_segment = self._end_mark = None
             if self._lock is not None:
                 self._lock.release()
                 self._lock = None
@@ -474,8 +485,9 @@ class SegmentStorage(SnapshotFilesMixin):
     def _read(self) -> tuple[LogScan, list[str]]:
         try:
             snapshot_errors = self._snapshots.find()
+            end_mark = read_end_mark(self._disk, self._directory, owner_digest(self.identity))
             segments = find_segments(self._disk, self._directory)
-            scan = scan_log(segments, self.identity)
+            scan = scan_log(segments, self.identity, end_mark)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
         if not scan.batches:
@@ -489,17 +501,26 @@ class SegmentStorage(SnapshotFilesMixin):
         self._obsolete_segments.extend(
             _ClosedSegment(each.number, each.size, 0) for each in scan.obsolete_segments
         )
-        self._closed_segments.extend(
-            _ClosedSegment(each.number, each.bytes, each.highest) for each in scan.segments
-        )
+        closed = {s.number: _ClosedSegment(s.number, s.bytes, s.highest) for s in scan.segments}
+        for number, highest in scan.gaps.items():
+            # If this segment were declared compacted, the next start would not find the gap, and
+            # would report its slots as empty.
+            found = closed.get(number, _ClosedSegment(number, 0, 0))
+            closed[number] = found._replace(highest=max(found.highest, highest))
+        self._closed_segments.extend(sorted(closed.values()))
+        self._marked_batch = end_mark.batch
         self._history, self._segment_headers = scan.history, scan.headers
         for segment in scan.segments:
             self._peer_segments |= dict.fromkeys(segment.peers, segment.number)
         return scan, snapshot_errors
 
     def _rewrite_last_batch(self, scan: LogScan) -> None:
-        """Start this run's first segment with a copy of the last valid batch."""
-        last, segment_header = scan.last, scan.last_header
+        """Start this run's first segment with a copy of the last valid batch.
+
+        That erases everything after the batch. If a gap follows it, the torn batch after the gap is
+        rewritten instead, without its records, so that the next start finds the gap too.
+        """
+        last, segment_header = scan.torn_after_gap or scan.last, scan.last_header
         # The newest segment's first batch is valid; otherwise is_tail_corrupt would be set.
         ensure(last is not None and segment_header is not None, "the log has no last batch")
         assert last is not None
@@ -508,7 +529,7 @@ class SegmentStorage(SnapshotFilesMixin):
         header = last.header
         replacement_batch = StagedBatch(header.flags)
         replacement_batch.parts.append(bytes(last.body))
-        replacement_batch.size = header.length
+        replacement_batch.size = len(last.body)
         replacement_batch.slots = batch_slot_range(last)
         replacement_batch.highest = header.highest
         replacement_batch.promised = header.promised
@@ -527,12 +548,33 @@ class SegmentStorage(SnapshotFilesMixin):
         # The last batch may exceed the currently configured segment size.
         size = max(self._segment_bytes, BLOCK_BYTES + header.span)
         self._write_error = None
+        if self._end_mark is None:
+            self._start_end_mark(size)
         self._reserved_segment = self._preallocate(size)
         self._roll_segment(
             replacement_batch,
             _PreviousSegment(segment_header.number, segment_header.id, last.offset),
         )
         self._truncate_previous_segment(last)
+
+    def _start_end_mark(self, segment_bytes: int) -> None:
+        """Create this run's end mark. Publishing the first segment makes its name durable."""
+        try:
+            # The last batch may be only in the page cache, so the mark does not advance yet.
+            self._replace_end_mark(self._marked_batch)
+        except OSError as error:
+            if error.errno not in DISK_FULL_ERRNOS:
+                self._fail("creating the end mark", error)
+            if not self.snapshot_caches.clear():
+                raise self._disk_full_error(segment_bytes) from error
+            self._start_end_mark(segment_bytes)
+
+    def _replace_end_mark(self, batch: int) -> None:
+        previous = self._end_mark
+        owner = owner_digest(self.identity)
+        self._end_mark = EndMarkWriter(self._disk, self._directory, owner, batch)
+        if previous is not None:
+            previous.close()
 
     def _truncate_previous_segment(self, last: Batch) -> None:
         """Truncate the unused tail of the previous segment to free disk space."""
@@ -630,6 +672,13 @@ class SegmentStorage(SnapshotFilesMixin):
         while self._closed_segments and self._closed_segments[0].number < encoded.oldest_segment:
             self._obsolete_segments.append(self._closed_segments.popleft())
         self._oldest_segment = encoded.oldest_segment  # last, for ``has_sealed_records``
+        if self._end_mark is not None:
+            try:
+                self._end_mark.advance(self._sequence)
+            except OSError as error:
+                # A full copy-on-write disk keeps the previous number, which is still a lower bound.
+                if error.errno not in DISK_FULL_ERRNOS:
+                    self._fail("writing the end mark", error)
 
     def _roll_segment(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
         """Roll over to a new segment that starts with ``batch``."""

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from paxos.storage.base import DirectoryInUse
-from paxos.storage.disk import File, Lock
+from paxos.storage.disk import File, FileId, Lock
 
 SECTOR_BYTES = 512
 
@@ -337,6 +337,10 @@ class ModelDisk:
         self._state.inodes[number] = _Inode(f"{path}#{number}")
         self._record_change(directory, None, name, number)
         return _ModelFile(self._state, self._state.inodes[number])
+
+    def file_id(self, path: Path) -> FileId:
+        """Return the number of the file's inode. The model never reuses one."""
+        return FileId(self._inode_number(path), 0)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file atomically."""

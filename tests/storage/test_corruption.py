@@ -31,6 +31,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import LogEnd, SnapshotName
 from paxos.storage.base import DataDamaged, Identity, Loaded
 from paxos.storage.batch_body import read_records
+from paxos.storage.end_mark import END_MARK_NAME
 from paxos.storage.read_only import read_directory
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_file import segment_name
@@ -220,6 +221,12 @@ def check_bit_flip(seed: int, name: str, offset: int, bit: int) -> None:
         if offset < SECTOR_BYTES or offset >= BLOCK_BYTES:
             assert spoilt in report.corrupt
         check_corrupt_snapshot(whole, loaded, spoilt, offset)
+        return
+    if name == END_MARK_NAME:
+        assert report.damage == loaded.damage is not None
+        assert (loaded.damage.unknown, loaded.damage.hides_promise) == ((), False)
+        assert loaded.records == whole.records
+        assert scrub(DIRECTORY, disk=disk).is_intact
         return
     all_of_them = batch_locations(before)
     hit = [each for each in all_of_them if each.name == name and each.start <= offset < each.stop]

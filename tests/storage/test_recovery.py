@@ -30,6 +30,7 @@ from paxos.storage.base import (
     StorageError,
 )
 from paxos.storage.batch_body import frame_record, read_records
+from paxos.storage.end_mark import END_MARK_NAME
 from paxos.storage.segment_format import (
     BLOCK_BYTES,
     SECTOR_BYTES,
@@ -72,6 +73,15 @@ def log(*batches: list[Record], segment_bytes: int = 16 * BLOCK_BYTES) -> ModelD
     return disk
 
 
+def interrupted_log(*batches: list[Record]) -> ModelDisk:
+    """Like ``log``, but the process dies in the last write, so that the batch may be torn."""
+    disk = log(*batches[:-1])
+    end_mark = disk.read(DIRECTORY / END_MARK_NAME)
+    disk = log(*batches)
+    disk.overwrite(DIRECTORY / END_MARK_NAME, 0, end_mark)
+    return disk
+
+
 def at(index: int) -> int:
     return BLOCK_BYTES * (2 + index)  # behind the segment's header and batch 1
 
@@ -109,7 +119,7 @@ LOSSES = [lost for size in range(6) for lost in combinations(SECTORS, size)]
 def test_torn_last_batch_is_discarded_and_earlier_batches_are_kept(
     lost: tuple[int, ...],
 ) -> None:
-    disk = log(*THREE, LAST_BATCH)
+    disk = interrupted_log(*THREE, LAST_BATCH)
     for sector in lost:
         zero(disk, LAST, at(3) + sector * SECTOR_BYTES)
     loaded = load(disk)
@@ -127,7 +137,7 @@ def test_last_batch_with_all_zero_sectors_is_not_mistaken_for_torn() -> None:
 
 
 def test_torn_last_batch_is_reported() -> None:
-    disk = log(*THREE, LAST_BATCH)
+    disk = interrupted_log(*THREE, LAST_BATCH)
     zero(disk, LAST, at(3) + 2 * SECTOR_BYTES)
     storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK_BYTES)
     storage.load()
@@ -164,12 +174,38 @@ def test_lost_sectors_in_an_earlier_batch_are_corruption_not_a_torn_write() -> N
 
 
 def test_two_bad_batches_at_the_end_are_corruption_not_a_torn_write() -> None:
-    disk = log(*THREE, LAST_BATCH)
+    disk = interrupted_log(*THREE, LAST_BATCH)
     zero(disk, LAST, at(3))
     disk.flip(LAST, at(2) + SECTOR_BYTES)
     found = corruption_report(disk)
     assert found.hides_promise
     assert len(found.findings) == 2
+
+
+@pytest.mark.parametrize("corrupt", [20, SECTOR_BYTES], ids=["header", "body"])
+def test_corrupt_batch_before_a_torn_one_stays_unknown_until_it_is_repaired(corrupt: int) -> None:
+    disk = interrupted_log(*THREE, LAST_BATCH)
+    zero(disk, LAST, at(3) + SECTOR_BYTES)
+    disk.flip(LAST, at(2) + corrupt)
+    for _ in range(3):
+        found = corruption_report(disk)
+        assert (found.unknown, found.hides_promise) == (((4, 4),), False)
+    write(disk, [accepted(4)])
+    assert corruption_report(disk).unknown == ()
+
+
+@pytest.mark.parametrize("lost", LOSSES[1:], ids=str)
+def test_zeroed_sectors_of_a_batch_that_was_durable_are_not_a_torn_write(
+    lost: tuple[int, ...],
+) -> None:
+    disk = log(*THREE, LAST_BATCH)
+    for sector in lost:
+        zero(disk, LAST, at(3) + sector * SECTOR_BYTES)
+    for _ in range(2):
+        found = corruption_report(disk)
+        assert found.hides_promise
+        assert found.unknown == ((1, SLOT_UNBOUNDED),)
+        assert "batch 5 was durable" in found.findings[-1]
 
 
 def test_bad_first_batch_of_a_segment_is_corruption_not_a_torn_write() -> None:

@@ -197,10 +197,11 @@ def test_batch_is_one_durable_write() -> None:
     storage.append(accepted(2))
     before = disk.steps
     storage.sync()
-    assert disk.steps - before == 2  # one write_durably: the write, and its sync
+    assert disk.steps - before == 3  # the batch's write and sync, and the end mark's write
     storage.sync()
-    assert disk.steps - before == 2
-    assert disk.unsynced() == [each for each in disk.unsynced() if "0001" in each.where]
+    assert disk.steps - before == 3
+    unsynced = {each.where.partition(".")[0] for each in disk.unsynced()}
+    assert unsynced == {f"{DIRECTORY}/segment-0000000001", f"{DIRECTORY}/log-end"}
 
 
 def test_completed_segments_are_never_modified() -> None:
@@ -607,6 +608,7 @@ def test_inspection_distinguishes_a_torn_write_from_corruption() -> None:
     bench.kill()
     last = bench.directory / "segment-0000000002.log"
     torn = bench.disk.copy()
+    torn.power_cut()  # the end mark does not name the batch
     torn.overwrite(last, 3 * BLOCK_BYTES + SECTOR_BYTES, bytes(SECTOR_BYTES))
     found = inspect(bench.directory, disk=torn)
     assert found.is_intact

@@ -1,0 +1,157 @@
+"""The end mark: a small file that says how far the log reached, and where it was written.
+
+The log alone cannot show that its end is missing. Zeroed sectors look like a write that a crash
+interrupted, and an older copy looks like the log at an earlier time. The mark has two fields:
+
+- **The number of the last durable batch.** It is overwritten after each batch has become durable.
+  It is thus a lower bound however stale it is, and needs no fsync. A log that ends before it has
+  lost a batch that was not torn.
+- **The mark's own file ID,** which no file copy keeps. Every start and every clean stop writes a
+  new file. So even a tool that skips unchanged files, or overwrites them in place, leaves a mark
+  whose ID is not its own.
+
+The file has 36 bytes, within one sector, so an update is atomic. Integers are big-endian::
+
+    batch, batch XOR the start of the owner's digest, inode number, inode generation, CRC-32
+
+The CRC covers the owner's digest and the two fields before it. A log without a mark is valid: it
+has never been opened, or only by a release before 2.0.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos.storage.directory import read_identity
+from paxos.storage.disk import (
+    TEMPORARY_SUFFIX,
+    Disk,
+    File,
+    FileId,
+    ReadableDisk,
+    RealDisk,
+    flush_and_fsync,
+)
+from paxos.storage.segment_format import owner_digest
+
+END_MARK_NAME = "log-end"
+
+_ANY_FILE = FileId(0, 0)
+"""The ID in the mark of a log that may be moved freely, because it has never voted."""
+
+_PAIR = struct.Struct(">QQ")
+
+
+class EndMark(NamedTuple):
+    """The contents of a mark. ``batch`` is 0 if nothing is known."""
+
+    batch: int = 0
+    file_id: FileId = _ANY_FILE
+    is_corrupt: bool = False
+
+
+def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
+    """Read a log's mark. Do so before reading the segments, which a running node extends."""
+    try:
+        data = disk.read(directory / END_MARK_NAME)
+    except FileNotFoundError:
+        return EndMark()
+    if len(data) >= 2 * _PAIR.size:
+        mark = EndMark(_PAIR.unpack_from(data)[0], FileId(*_PAIR.unpack_from(data, _PAIR.size)))
+        if data == _encode(mark, owner):
+            return mark
+    return EndMark(is_corrupt=True)
+
+
+class EndMarkWriter:
+    """A new mark that replaces the log's previous one. Methods propagate ``OSError``.
+
+    The file's name is durable after the next ``sync_directory``. Until then, a power failure may
+    bring back the previous mark, which is still a lower bound.
+    """
+
+    __slots__ = ("_file", "_key")
+
+    def __init__(self, disk: Disk, directory: Path, owner: bytes, batch: int) -> None:
+        self._key = _key(owner)
+        temp_path = directory / f"{END_MARK_NAME}{TEMPORARY_SUFFIX}"
+        if temp_path.name in disk.names(directory):  # an earlier attempt found the disk full
+            disk.remove(temp_path)
+        self._file = disk.create(temp_path)
+        try:
+            _write_from(self._file, _encode(EndMark(batch, disk.file_id(temp_path)), owner), 0)
+            self._file.sync()
+            disk.rename(temp_path, directory / END_MARK_NAME)
+        except OSError:
+            self._file.close()
+            raise
+
+    def advance(self, batch: int) -> None:
+        """Record that a batch is durable."""
+        data = _PAIR.pack(batch, batch ^ self._key)
+        if (written := self._file.write((data,), 0)) < _PAIR.size:
+            _write_from(self._file, data, written)
+
+    def close(self) -> None:
+        """Close the file without syncing it."""
+        self._file.close()
+
+
+def is_file_copy(directory: Path) -> bool:
+    """Whether a log consists of other files than those that its node last wrote.
+
+    Raises:
+        StorageError: The directory has no valid identity.
+        OSError: The mark cannot be read.
+    """
+    disk = RealDisk()
+    recorded = read_end_mark(disk, directory, _read_owner(directory)).file_id
+    if recorded == _ANY_FILE:
+        return False
+    actual = disk.file_id(directory / END_MARK_NAME)
+    # A kernel or a mount may begin or cease to report generations.
+    generations = {recorded.generation, actual.generation} - {0}
+    return recorded.inode != actual.inode or len(generations) > 1
+
+
+def accept_file_copy(directory: Path) -> None:
+    """Make a copy count as the original. Further copies of it are detected again."""
+    if is_file_copy(directory):
+        _replace_file_id(directory, RealDisk().file_id(directory / END_MARK_NAME))
+
+
+def allow_any_location(directory: Path) -> None:
+    """Let a closed log that has never voted be copied to its node's host."""
+    if (directory / END_MARK_NAME).exists():
+        _replace_file_id(directory, _ANY_FILE)
+
+
+def _replace_file_id(directory: Path, file_id: FileId) -> None:
+    owner = _read_owner(directory)
+    mark = read_end_mark(RealDisk(), directory, owner)
+    # In place, because the node may run as another user than this process.
+    with (directory / END_MARK_NAME).open("r+b") as file:
+        file.write(_encode(mark._replace(file_id=file_id), owner))
+        flush_and_fsync(file)
+
+
+def _read_owner(directory: Path) -> bytes:
+    return owner_digest(read_identity(RealDisk(), directory))
+
+
+def _key(owner: bytes) -> int:
+    return int.from_bytes(owner[:8])
+
+
+def _encode(mark: EndMark, owner: bytes) -> bytes:
+    file_id = _PAIR.pack(*mark.file_id)
+    checksum = zlib.crc32(owner + file_id).to_bytes(4)
+    return _PAIR.pack(mark.batch, mark.batch ^ _key(owner)) + file_id + checksum
+
+
+def _write_from(file: File, data: bytes, offset: int) -> None:
+    while offset < len(data):
+        offset += file.write((data[offset:],), offset)
