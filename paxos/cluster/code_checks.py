@@ -86,6 +86,7 @@ async def check_replay(
     can_observe_replay = cluster.storage == "segments" and all(
         supports_replay_observer(machines[n]) for n in exact_replay_machines
     )
+    record = None
     if exact_replay_machines and not can_observe_replay:
         try:
             history = await simulation.run_in_thread(read_history, directory)
@@ -101,8 +102,12 @@ async def check_replay(
             # Not in a worker thread: a state machine is only ever used by its node's thread.
             with Watchdog(log):
                 check_at_startup(history, run, machines)
-            return RecordingConfig(directory, run, history.record)
-    record = await simulation.run_in_thread(read_record, directory, cluster.cluster)
-    return RecordingConfig(
-        directory, run, record, exact_replay_machines if can_observe_replay and record.run else ()
+            record = history.record
+    if record is None:
+        record = await simulation.run_in_thread(read_record, directory, cluster.cluster)
+    observed = tuple(
+        name
+        for name in exact_replay_machines
+        if can_observe_replay or type(machines[name]) is not Machine
     )
+    return RecordingConfig(directory, run, record, observed if record.run else ())

@@ -19,7 +19,7 @@ from paxos.cluster.replay_check import write_startup_record
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.hooks import read_snapshot, restore
-from paxos.core.state_machine import StateMachine
+from paxos.core.state_machine import StateMachine, Versioned
 from paxos.logging import setup as log_setup
 from paxos.replay.history import History, read_history
 from paxos.replay.record import NodeRun, RecordedEntries, chunks_digest
@@ -117,10 +117,9 @@ def _replay(
     # Imported lazily, because the limits rarely change.
     from paxos.replay.comparison import ReplayComparison
     from paxos.replay.scratch import scratch_machines
-    from paxos.replay.startup import requires_exact_replay
 
     # Versioned state machines take part, because a stub cannot apply their activation entries.
-    others = {n: m for n, m in machines.items() if n not in limits and requires_exact_replay(m)}
+    others = {n: m for n, m in machines.items() if n not in limits and isinstance(m, Versioned)}
     with scratch_machines(others) as trial_machines:
         for name, values in limits.items():
             machine: Any = machines[name]

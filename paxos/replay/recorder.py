@@ -101,8 +101,9 @@ class ResultsRecorder:
         self._log = log
         self._entries = recovered.held  # the acceptor keeps it up to date
         base = 0 if recovered.snapshot is None else recovered.snapshot[0].through
-        self._recorded_results = {s: each for s, each in record.trusted.results.items() if s > base}
-        self._recorded_states = {s: each for s, each in record.trusted.states.items() if s > base}
+        self._recorded_checksums = {
+            slot: each.checksum for slot, each in record.trusted.results.items() if slot > base
+        }
         record.trusted, record.entries = RecordedEntries(), RecordedEntries()
         self._is_first_run = not recovered.held and record.run is None
         self._last_catch_up_slot: Slot = 0  # the last slot with commands that arrived by catch-up
@@ -115,16 +116,15 @@ class ResultsRecorder:
         self._last_digest_slot = base
         self._started_at: float | None = None
         self._next_flush_at = self._next_digest_at = 0.0
-        self._diverged_slot: Slot = 0
-        self._last_flush_failed = self._has_warned = False
+        self._last_flush_failed = False
 
     def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
-        """Record the results of a batch, or compare them if an earlier run has recorded them."""
+        """Record the results of a batch, unless an earlier run has recorded them."""
         pieces = pieces[1:]
         if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
             pieces = list(map(truncate_result, pieces))
         entry = self._entries.get(slot)
-        if self._recorded_results and self._compare_with_recorded(slot, entry, pieces):
+        if self._recorded_checksums and self._is_recorded(slot, entry):
             return
         if pieces and (entry is None or entry.ballot == BALLOT_ZERO):
             self._last_catch_up_slot = slot
@@ -145,25 +145,10 @@ class ResultsRecorder:
         if self._writer.buffer and not self._last_flush_failed and not self._writer.write_buffer():
             self._flush(replica, now)
 
-    def _compare_with_recorded(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
-        """Note if a slot replays differently. Return whether an earlier run has recorded it.
-
-        Typed and versioned state machines were checked before the node started, so this concerns
-        the others.
-        """
-        expected = self._recorded_results.pop(slot, None)
-        if expected is None or (
-            entry is not None and expected.checksum != value_checksum(entry.value)
-        ):
-            return False
-        has_diverged = tuple(pieces) != expected.pieces
-        if not self._recorded_results:  # one digest is enough, and each may take a while
-            recorded = self._recorded_states.get(slot, {})
-            digests = self._compute_digests(None) if recorded else {}
-            has_diverged |= any(recorded.get(name, each) != each for name, each in digests.items())
-        if has_diverged and not self._diverged_slot:
-            self._diverged_slot = slot  # ``ReplayObserver`` may yet refuse the start
-        return True
+    def _is_recorded(self, slot: Slot, entry: Held | None) -> bool:
+        """Whether an earlier run has recorded a slot. The replay check has then compared it."""
+        checksum = self._recorded_checksums.pop(slot, None)
+        return checksum is not None and (entry is None or checksum == value_checksum(entry.value))
 
     def tick(self, replica: Replica, now: float) -> None:
         """Write what is due. Call this between event loop iterations, with monotonic seconds."""
@@ -220,15 +205,6 @@ class ResultsRecorder:
         return digests
 
     def _flush(self, replica: Replica, now: float) -> None:
-        if self._diverged_slot and not self._has_warned:
-            self._has_warned = True
-            self._log.warning(
-                "the log replays to different results or a different state than were recorded",
-                code="replay_mismatch",
-                slot=self._diverged_slot,
-                hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
-                " command; see docs/develop/changing-code.md",
-            )
         trusted, through = (
             self._compute_trusted_slots(replica, now),
             replica.executor.applied_through,

@@ -124,13 +124,28 @@ def test_deleting_the_results_file_lets_changed_code_start(tmp_path):
     assert "Reserve(sku='b', count=1) was -1" in refusal(made, machine)
 
 
-@pytest.mark.parametrize("edit", ["", "result", "state"])
-def test_untyped_state_machine_without_a_version_starts_with_a_warning(tmp_path, edit):
+@pytest.mark.parametrize("was_killed", [False, True])
+def test_hand_written_machine_without_a_version_is_refused_for_an_edit(
+    tmp_path, monkeypatch, was_killed
+):
+    if was_killed:  # the log then does not mark the only differing command as decided
+        monkeypatch.setattr(Node, "_record_last_decisions", lambda _: None)
     made = shop.create_cluster(tmp_path)
-    shop.write(made, shop.HandWritten)
-    with capture_logs() as events:
-        assert shop.read_stock(made, partial(shop.HandWritten, edit)) == 2
-    assert sum("replays to different" in each["event"] for each in events) == bool(edit)
+    shop.write(made, shop.HandWritten, shop.HISTORY[:2])
+    assert "with this code it is" in refusal(made, partial(shop.HandWritten, "result"))
+    assert "the state after slot" in refusal(made, partial(shop.HandWritten, "state"))
+    assert shop.read_stock(made, shop.HandWritten) == 4
+
+
+def test_hand_written_machine_whose_restore_keeps_old_state_does_not_apply_its_log_twice(tmp_path):
+    def make():
+        made = shop.HandWritten()
+        made.restore = lambda chunks: None
+        return made
+
+    made = shop.create_cluster(tmp_path)
+    shop.write(made, make)
+    assert "a restore() that replaces the whole state" in refusal(made, make)
 
 
 async def confirmed(made, nodes):
@@ -311,10 +326,8 @@ def test_single_node_passes_the_replay_check_after_losing_its_last_batches(tmp_p
     shutil.copy(directory / RESULTS_FILE_NAME, earlier)
     shutil.rmtree(directory)
     earlier.rename(directory)
-    with capture_logs() as logs:
-        shop.write(made, commands=[Restock("a", 1)] * 4)  # other values for the lost slots
-        assert shop.read_stock(made) == 6
-    assert [each for each in logs if "replays to different" in each["event"]] == []
+    shop.write(made, commands=[Restock("a", 1)] * 4)  # other values for the lost slots
+    assert shop.read_stock(made) == 6
     assert check_replay(directory, {"shop": machine}).unrecorded == 0
 
 
@@ -348,11 +361,12 @@ def test_startup_error_after_a_python_upgrade_reports_both_versions_and_the_fix(
 
 
 def test_node_restarts_even_if_its_untyped_state_machine_cannot_snapshot(tmp_path):
-    def make():
-        made = shop.Versioned()
+    def make(edit=""):
+        made = shop.Versioned(edit)
         made.snapshot = lambda: ["text"]
         return made
 
     made = shop.create_cluster(tmp_path)
     shop.write(made, make)
+    assert "with this code it is" in refusal(made, partial(make, "result"))
     assert shop.read_stock(made, make) == 2
