@@ -77,13 +77,15 @@ async def _take_level_7(client: paxos.Client) -> dict[str, Any]:
     }
 
 
-async def take(client: paxos.Client) -> dict[str, Any]:
-    """Read the keys and their history, the leases, the tasks, the ACL and the typed machines."""
+async def take(client: paxos.Client, feature: int) -> dict[str, Any]:
+    """Read the keys and their history, the leases, the tasks, the ACL and the typed machines.
+
+    ``feature`` is the level of the recording, which a restore raises.
+    """
     config, tasks = EdgeConfigClient(client), TaskLogClient(client)
     keys = [item async for item in config.items("")]
     listed = [(await tasks.get(task.spec.id)).task async for task in tasks.tasks()]
     acl = (await Access(client).everything()).rights
-    feature = (await client.governing()).configuration.feature
     return {
         **(await _take_level_7(client) if feature >= 7 else {}),
         "keys": [

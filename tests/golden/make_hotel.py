@@ -29,7 +29,7 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.archive import settings, snapshot_uploads
+from paxos.archive import settings
 from paxos.archive.files import ClusterArchive
 from paxos.tasks import TaskFunction, relay
 from paxos.testing.processes import free_base_port
@@ -80,16 +80,26 @@ async def relay_until(
         nursery.cancel_scope.cancel()
 
 
+async def archive_snapshot(node: paxos.Node, files: ClusterArchive) -> None:
+    """Take a snapshot, and wait until the archive has it."""
+
+    async def is_archived() -> bool:
+        node.archiver.writer.checks.request_check()
+        return any(each.last >= through for each in files.list_snapshots())
+
+    through = node.applied_through
+    await node.client.take_snapshot(node.client.endpoints[0])
+    # A log that begins at slot 1 needs no snapshot, so the archive must be told that one is due.
+    with mock.patch("paxos.archive.snapshot_uploads.REPLAY_BYTES_MIN", 1):
+        await until(is_archived)
+
+
 async def write_node(node: paxos.Node, files: ClusterArchive) -> dict[str, Any]:
     """Run three rounds, with a snapshot after the first. Return their results and the state."""
     client = node.client
 
     async def has_only_confirmations() -> bool:
         return list(await hotel.count_enqueued(client)) == ["confirm"]
-
-    async def has_archived_snapshot() -> bool:
-        node.archiver.writer.checks.request_check()
-        return any(each.last >= through for each in files.list_snapshots())
 
     async def has_failed_to_remove() -> bool:
         return removal.called
@@ -98,11 +108,7 @@ async def write_node(node: paxos.Node, files: ClusterArchive) -> dict[str, Any]:
     await relay_until(client, has_only_confirmations, hotel.clean, hotel.bill)
     badge = hotel.badge_task("front_desk").options(id="badge", wait_for_node=True)
     await client.tasks.submit(badge, "guest 1")
-    # A log that begins at slot 1 needs no snapshot, so the archive must be told that one is due.
-    through = node.applied_through
-    await client.take_snapshot(client.endpoints[0])
-    with mock.patch.object(snapshot_uploads, "REPLAY_BYTES_MIN", 1):
-        await until(has_archived_snapshot)
+    await archive_snapshot(node, files)
 
     await hotel.submit(client, hotel.booking(9), key="expired", key_ttl=0.001)
     rounds.append(await hotel.run_round(client, 2))

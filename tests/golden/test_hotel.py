@@ -19,6 +19,7 @@ from paxos.testing.processes import free_base_port
 from paxos.testing.replay import ReplayDiffers, check_replay
 from tests.cli.replicas import paxos as run_paxos
 from tests.golden import hotel, release
+from tests.golden.make_backups import backup_of
 from tests.golden.recording import Recording
 from tests.waiting import until
 
@@ -178,7 +179,20 @@ def test_code_that_contradicts_the_results_record_is_refused(
         recording.run(scenario, machines=built_in | machines())
 
 
-# --- the archive ---
+# --- the backup and the archive ---
+
+
+def assert_restores(recording: Recording, source: Path, restored: Path) -> None:
+    options = ["--replicas", "1", "--base-port", str(free_base_port(1))]
+    trio.run(trio.run_process, release.command("restore", str(source), str(restored), *options))
+    recording.made = cluster.load(restored / "cluster.toml")
+    recording.run(lambda client: assert_retries_change_nothing(client, recording.contents))
+
+
+def test_recorded_backup_restores_state_keys_and_outbox(
+    recording: Recording, tmp_path: Path
+) -> None:
+    assert_restores(recording, backup_of(recording.release, "hotel"), tmp_path / "restored")
 
 
 def test_recorded_archive_replays_to_the_same_commands_and_state(recording: Recording) -> None:
@@ -191,16 +205,13 @@ def test_recorded_archive_replays_to_the_same_commands_and_state(recording: Reco
 def test_recorded_archive_restores_state_keys_and_outbox_from_its_snapshot_and_later_log(
     recording: Recording, tmp_path: Path
 ) -> None:
-    archive, restored = recording.root / "archive", tmp_path / "restored"
+    archive = recording.root / "archive"
     (snapshot,) = archive.glob("*/snapshots/*.snapshot")
     covered = [path for path in archive.rglob("*.log") if path.name[:20] <= snapshot.name[:20]]
     assert covered
     for path in covered:
         path.unlink()
-    options = ["--replicas", "1", "--base-port", str(free_base_port(1))]
-    trio.run(trio.run_process, release.command("restore", str(archive), str(restored), *options))
-    recording.made = cluster.load(restored / "cluster.toml")
-    recording.run(lambda client: assert_retries_change_nothing(client, recording.contents))
+    assert_restores(recording, archive, tmp_path / "restored")
 
 
 def test_recorded_archive_becomes_a_development_copy_without_tasks(

@@ -14,7 +14,6 @@ import trio
 
 import paxos
 from paxos import cluster, service, typed
-from paxos.core.consensus.replicated_clock import ReplicatedClock
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from statemachines.edge_config.client import EdgeConfigClient
@@ -32,17 +31,6 @@ each_cluster = pytest.mark.parametrize(
         for storage in release.STORAGES
     ],
 )
-
-
-@pytest.fixture
-def replicated_time_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Advance replicated time by only a microsecond per batch, however slow the machine is.
-
-    The recording of feature level 8 has a task reservation that expires within a second.
-    """
-    monkeypatch.setattr(
-        ReplicatedClock, "time", lambda clock, latest, now: max(latest, clock.last.time) + 1
-    )
 
 
 @asynccontextmanager
@@ -95,7 +83,8 @@ def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
 
     async def read_and_write() -> None:
         async with running(made), paxos.open_client(made, timeout=WAIT_S) as client:
-            assert await inventory.take(client) == release.contents(storage, feature)["state"]
+            state = await inventory.take(client, feature)
+            assert state == release.contents(storage, feature)["state"]
             assert (await client.latest_configuration()).configuration.feature == feature
 
             assert await typed.Client(client, "stock").submit(inventory.Deliver("bolt", 1)) == 101
