@@ -213,6 +213,11 @@ class Follower:
                 error, advice = _first_error(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._is_scope_segment_aligned:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
+                objection = self._view.objection if self._view else ""
+                if objection and classify_error(error) is FailureCause.UNREACHABLE:
+                    error = RequestRefused(objection)
+                    # The network works, and a handshake costs less than a connected edge's poll.
+                    self._backoff_s = min(self._backoff_s, POLL_INTERVAL_S)
                 self._uplink.record_failure(error, advice)
             await trio.sleep(self._backoff_s * (0.5 + self._rng.random()))
             self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
@@ -255,8 +260,7 @@ class Follower:
             is_relayed = self._relay is not None and trio.current_time() >= self._bypass_relay_until
             if self._relay is not None and is_relayed:
                 source = await clients.enter_async_context(self._relay())
-                if await upstream_cluster_id(source) != cluster.cluster:
-                    raise RequestRefused("the relay has no copy of this cluster yet")
+                await _check_relay_cluster(source, cluster.cluster)
             position = decode_status(
                 (await self._local_client.read(CONFIG_MACHINE, status_query())).data
             ).position
@@ -271,9 +275,7 @@ class Follower:
                 mode = await self._convert_copy_format(cluster, position)
             if mode is not None:
                 max_age = None if is_relayed else 0.0
-                position = await self._resynchronizer.load(
-                    source, target, mode, self._query_format, max_age=max_age
-                )
+                position = await self._load(source, target, mode, max_age)
                 self._needs_repair = False
                 self._notify_change()
             uploader = Uploader(
@@ -423,6 +425,8 @@ class Follower:
                 max_age = initial_max_age
                 position, target = await self._resynchronize(source, position, mode, max_age), None
                 continue
+            if is_relayed and revision != self._seen_revision:
+                await _check_relay_cluster(source, position.cluster_id)
             now = trio.current_time()
             needs_checkpoint = (
                 revision - position.revision > CHECKPOINT_REVISIONS
@@ -457,15 +461,22 @@ class Follower:
                 max_age = POLL_MAX_AGE_S  # reads never return older data than this client has seen
                 poll_at, target = self._next_poll_time(), None
 
+    async def _load(
+        self, source: Client, target: CopyPosition, mode: int, max_age: float | None
+    ) -> CopyPosition:
+        async def check_source() -> None:
+            if max_age is None:
+                await _check_relay_cluster(source, target.cluster_id)
+
+        return await self._resynchronizer.load(
+            source, target, mode, self._query_format, max_age=max_age, check_source=check_source
+        )
+
     async def _resynchronize(
         self, source: Client, position: CopyPosition, mode: int, max_age: float | None
     ) -> CopyPosition:
-        position = await self._resynchronizer.load(
-            source,
-            position._replace(revision=self._seen_revision),
-            mode,
-            self._query_format,
-            max_age=max_age,
+        position = await self._load(
+            source, position._replace(revision=self._seen_revision), mode, max_age
         )
         self._advance_seen_revision(position.revision)
         self._notify_change()
@@ -573,6 +584,12 @@ async def upstream_cluster_id(client: Client) -> str | None:
     except CommandFailed:
         return None  # only an edge supports this query
     return decode_status(response.data).position.cluster_id
+
+
+async def _check_relay_cluster(relay: Client, cluster_id: str) -> None:
+    """Refuse a relay that follows another cluster. It can change between any two responses."""
+    if await upstream_cluster_id(relay) != cluster_id:
+        raise RequestRefused("the relay has no copy of this cluster yet")
 
 
 def _first_error(errors: BaseException) -> BaseException:

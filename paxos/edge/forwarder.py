@@ -84,10 +84,6 @@ UNACKED_REQUESTS_MAX = 10_000
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
 REPLACED_MESSAGE = "this edge has moved to a restored cluster, or to new hosts"
-UNRELATED_MESSAGE = (
-    "this edge's upstream is now an unrelated cluster: check its URLs, or restart the edge to use"
-    " that cluster"
-)
 QUEUE_CLOSED_MESSAGE = "this edge is preparing its disk for sent commands; see its log"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
@@ -151,7 +147,7 @@ class UpstreamForwarder:
         self._pending_reads: dict[tuple[ClientId, int], _PendingRead] = {}
         self._last_response_at = -PROBE_INTERVAL_S
         self._is_offline = False  # the last liveness check failed
-        self._open_error = ""  # why the upstream client cannot be opened or used
+        self._open_error = ""  # why the upstream client cannot be opened
         self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
@@ -163,6 +159,10 @@ class UpstreamForwarder:
         """Why requests are not forwarded, as of the last attempt, or None."""
         silence = f"the leader has not responded within {PROBE_TIMEOUT_S:g} s"
         return self._open_error or (silence if self._is_offline else None)
+
+    @property
+    def _unreachable_reason(self) -> str:
+        return ": ".join(filter(None, (UNREACHABLE_MESSAGE, self._view.objection)))
 
     async def run(self, connect: NodeConnector) -> NoReturn:
         """Forward requests until cancelled. The upstream client connects on the first request.
@@ -188,18 +188,13 @@ class UpstreamForwarder:
     async def _forward_until_outdated(self, cluster: Client) -> None:
         self._cluster, self._open_error, self._is_offline = cluster, "", False
         view = self._view
-        own = view.cluster
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
                 while True:
-                    if view.continues(own) or not self._first_request_event.is_set():
-                        own, self._open_error = view.cluster, ""
-                        self.cluster_id = view.cluster_id
-                        if view.is_outdated(cluster):
-                            break
-                    else:  # like any client, it leaves its cluster only for a successor
-                        self._open_error = UNRELATED_MESSAGE
+                    self.cluster_id = view.cluster_id
+                    if view.is_outdated(cluster):
+                        break
                     if self._is_offline:  # so that ``trouble`` ends without a further request
                         nursery.start_soon(self._probe)
                     await view.wait_for_contact()
@@ -285,7 +280,7 @@ class UpstreamForwarder:
             self._refuse(client, message.number, self._open_error or STARTING_MESSAGE)
         elif self._is_offline and isinstance(message, Read):
             self._nursery.start_soon(self._probe)
-            self._refuse(client, message.number, UNREACHABLE_MESSAGE)
+            self._refuse(client, message.number, self._unreachable_reason)
         else:
             self._nursery.start_soon(self._forward_read, client, message)
 
@@ -299,7 +294,7 @@ class UpstreamForwarder:
             return
         if self._is_offline:  # reject now: after a timeout, the outcome would be unknown
             self._nursery.start_soon(self._probe)
-            self._reject_for_retry(client, submit, UNREACHABLE_MESSAGE)
+            self._reject_for_retry(client, submit, self._unreachable_reason)
             return
         session = self._get_or_create_session(submit.session)
         if session is None:
@@ -417,7 +412,7 @@ class UpstreamForwarder:
             try:
                 return await cluster.watch_once(watch.machine, watch.query)
             except ConnectionDenied as denial:
-                if not denial._is_other_cluster or self._view.is_pinned or self._open_error:
+                if not denial._is_other_cluster or self._view.is_pinned:
                     raise
             # The follower has yet to check for a successor. A worker would exit at this denial.
             await trio.sleep(RETRY_DELAY_MS / 1000)
@@ -437,7 +432,7 @@ class UpstreamForwarder:
             await cluster.read_barrier(timeout=PROBE_TIMEOUT_S)
         except RequestRefused:
             self._is_offline = True
-            raise RequestRefused(UNREACHABLE_MESSAGE) from None
+            raise RequestRefused(self._unreachable_reason) from None
         self._is_offline, self._last_response_at = False, trio.current_time()
 
     async def _probe(self) -> None:

@@ -11,7 +11,7 @@ to that state atomically.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
 import trio
 
@@ -190,6 +190,7 @@ class Resynchronizer:
         query_format: int,
         *,
         max_age: float | None,
+        check_source: Callable[[], Awaitable[None]],
     ) -> CopyPosition:
         """Bring the copy to the source's current state, and return its new position.
 
@@ -200,6 +201,7 @@ class Resynchronizer:
             mode: The resynchronization mode; see ``switch_state_commands``.
             query_format: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
+            check_source: Called after the download. If it raises, the copy stays as it is.
         """
         if self._fetch_origin != (origin := (target.cluster_id, max_age is None, query_format)):
             self._fetched_items, self._fetch_origin = {}, origin
@@ -215,6 +217,7 @@ class Resynchronizer:
         await source.catch_up()
         items |= source.changes
         deletions = await source.deletions(target.revision) if mode == MODE_UPDATE else []
+        await check_source()
         # A key that exists in the new state was deleted later, or its revision shows the change.
         transient_deletions = [
             each for each in deletions if each[KEY] not in local_keys and each[KEY] not in items

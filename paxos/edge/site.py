@@ -317,7 +317,9 @@ class _Edge:
     async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
-        has_copy = set(normalize_scope(self._copy_status().position.scope)) == set(settings.scope)
+        position = self._copy_status().position
+        self.view.fall_back_to(position.cluster_id)
+        has_copy = set(normalize_scope(position.scope)) == set(settings.scope)
         if not has_copy:
             async with self.view.open_client():
                 pass  # there is nothing to serve yet, so an unusable certificate is an error

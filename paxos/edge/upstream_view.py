@@ -4,9 +4,9 @@ The follower refreshes the view before each connection, and keeps it current whi
 Every upstream client is pinned to the view's cluster, and the relay admits the view's members. All
 parts of an edge therefore move together to new hosts, and to a restored cluster.
 
-The operator vouches only for the configured URLs. A remembered address may have gone to a staging
-cluster since, so there the edge accepts only its own cluster or a successor. The same holds for a
-configured URL that the edge has seen a member leave.
+An edge follows the first cluster that it meets, and then only that cluster or a successor, whatever
+its URLs are. A staging cluster, or an empty one that formed because a volume was missing, would
+replace the copy and take the pending writes. Only deleting the stored view makes it choose again.
 """
 
 from __future__ import annotations
@@ -55,6 +55,8 @@ class UpstreamView:
 
     Attributes:
         cluster: The cluster's place in its line. Its ID is empty until a replica has responded.
+        objection: If only an unrelated cluster responded at the last refresh, says so and what to
+            do. Otherwise it is empty.
     """
 
     def __init__(self, routes: UpstreamRoutes, data: Path, log: NodeLog) -> None:
@@ -62,8 +64,9 @@ class UpstreamView:
         self._path = data / FILE_NAME
         self._log = log
         self.cluster = Succession((routes.pinned_cluster,))
+        self.objection = ""
+        self._is_unreadable = False  # the file exists, but does not say which cluster this is
         self._members: tuple[str, ...] = ()
-        self._advertised: set[str] = set()  # the configured URLs that a member has ever had
         self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
         self._fallback: tuple[str, ...] = ()  # the members, while no URL responds at all
         self._stored: dict[str, Any] | None = None  # the content of the file
@@ -106,16 +109,14 @@ class UpstreamView:
             finally:
                 self._clients.remove(client)
 
-    def continues(self, earlier: Succession) -> bool:
-        """Return whether the view's cluster is an ``earlier`` one, or a successor of it."""
-        return earlier.line[-1] in ("", self.cluster_id) or self.cluster.replaces(earlier)
-
     def is_outdated(self, client: Client) -> bool:
-        """Return whether a client has another cluster, or none of the URLs that last responded."""
+        """Return whether a client lacks the view's cluster, or the URLs that last responded.
+
+        A client that has no cluster yet would take the first one that responds to it.
+        """
         if not self._reachable:
             return False
-        is_lost = set(self._reachable).isdisjoint(client.urls)
-        return is_lost or client.cluster not in ("", self.cluster_id)
+        return client.cluster != self.cluster_id or set(self._reachable).isdisjoint(client.urls)
 
     async def wait_for_contact(self) -> None:
         """Wait until the view is next confirmed. That does not happen while the edge is offline."""
@@ -132,9 +133,26 @@ class UpstreamView:
             answers |= await self._survey(await self._ask_relay_for_members(), allows_proxies=False)
         # After a move, only the members' errors name the cause, such as an expired certificate.
         self._fallback = self._members if self.cluster_id and not answers else ()
-        if (chosen := self._choose(answers)) is not None:
+        if ours := list(filter(self._is_ours, answers.values())):
+            chosen = max(ours, key=lambda each: each.created_at)
             urls = [url for url, each in answers.items() if each.line[-1] == chosen.line[-1]]
             self._confirm(chosen, tuple(urls))
+        else:
+            self._object_to(answers)
+
+    def _object_to(self, strangers: Mapping[str, Succession]) -> None:
+        previous, self.objection = self.objection, ""
+        if not strangers:
+            return
+        url = min(strangers)
+        self.objection = (
+            f"the unrelated cluster {strangers[url].line[-1]} responds at {url}, but this edge"
+            f" follows cluster {self.cluster_id}, and keeps its copy and its pending writes. Start"
+            " that cluster, or correct the upstream. To replace the copy and upload those writes to"
+            f" the other cluster instead, stop the edge and delete {self._path}"
+        )
+        if not previous:
+            self._log.error("unrelated upstream", code="upstream_unrelated", why=self.objection)
 
     async def _ask_relay_for_members(self) -> list[str]:
         """Return the new URLs that a relay knows. All hosts can move between two digest checks."""
@@ -176,12 +194,6 @@ class UpstreamView:
     def _is_ours(self, other: Succession) -> bool:
         return self.cluster_id in ("", other.line[-1]) or other.replaces(self.cluster)
 
-    def _choose(self, answers: Mapping[str, Succession]) -> Succession | None:
-        ours = list(filter(self._is_ours, answers.values()))
-        trusted = answers.keys() - self._advertised.difference(self._members)
-        configured = [answers[url] for url in self._routes.urls if url in trusted]
-        return max(ours or configured, key=lambda each: each.created_at, default=None)
-
     def _confirm(self, cluster: Succession, reachable: tuple[str, ...]) -> None:
         is_new = cluster.line[-1] != self.cluster_id
         if is_new and self.cluster_id:
@@ -194,7 +206,7 @@ class UpstreamView:
         # During an upgrade, some nodes of a cluster do not report its predecessors.
         if is_new or cluster.created_at > self.cluster.created_at:
             self.cluster = cluster
-        self._reachable, self._fallback = reachable, ()
+        self._reachable, self._fallback, self.objection = reachable, (), ""
         self._contact_event.set()
         self._contact_event = trio.Event()
 
@@ -229,8 +241,6 @@ class UpstreamView:
                 if other.cluster == self.cluster_id and other._connector.is_connected:
                     members += other._connector.urls.learned
         self._members = tuple(sorted(set(filter(None, members))))
-        if not connector.urls.has_proxies:
-            self._advertised |= set(self._routes.urls).intersection(connector.urls.learned)
         if connector.connection is not None and connector.is_connected:
             self._confirm(client._identity.current, (connector.connection.endpoint,))
             self._share_members()
@@ -256,31 +266,34 @@ class UpstreamView:
             "configured": [self._routes.pinned_cluster, *sorted(self._routes.urls)],
             "line": list(self.cluster.line),
             "created_at": self.cluster.created_at,
-            "advertised": sorted(self._advertised),
             "members": list(self._members),
         }
 
     def load(self) -> None:
-        """Read the stored view, unless the operator has configured another upstream. Blocking."""
+        """Read the stored view, without its members if the upstream has changed. Blocking."""
         try:
             stored = json.loads(self._path.read_bytes())
             line, created_at, members = stored["line"], stored["created_at"], stored["members"]
-            advertised = stored.get("advertised", [])
-            has_texts = all(map(_is_texts, (line, members, advertised)))
-            if not (line and has_texts and type(created_at) is int):
+            if not (line and _is_texts(line) and _is_texts(members) and type(created_at) is int):
                 raise ValueError("a field has the wrong type")
             if stored["configured"] == self._fields()["configured"]:
-                self.cluster, self._members = Succession(tuple(line), created_at), tuple(members)
-                self._advertised, self._stored = set(advertised), stored
+                self._members, self._stored = tuple(members), stored
+            self.cluster = Succession(tuple(line), created_at)
         except FileNotFoundError:
-            pass  # the edge is new, or an earlier release has run it so far
+            pass  # the edge is new, or the operator lets it choose a cluster again
         except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:
+            self._is_unreadable = True
             self._log.warning(
                 "stored members unreadable: this edge dials only its configured upstream",
                 code="stored_members_unreadable",
                 file=str(self._path),
                 why=repr(error),
             )
+
+    def fall_back_to(self, copied_cluster: str) -> None:
+        """Follow the cluster that the edge's copy came from, if the stored view was unreadable."""
+        if self._is_unreadable and copied_cluster:
+            self.cluster = Succession((copied_cluster,))
 
     async def _store(self) -> None:
         if (fields := self._fields()) == self._stored:

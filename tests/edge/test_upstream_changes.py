@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -15,6 +16,7 @@ from paxos import typed
 from paxos.client import reachability
 from paxos.client.client import Client
 from paxos.edge import follower, reporting, sender, stalls, upstream_view
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.reporting import Reporter
 from paxos.edge.site import open_edge
 from paxos.edge.uploader import Uploader
@@ -26,7 +28,7 @@ from paxos.testing.processes import free_base_port
 from statemachines.task_log.requests import watch_query
 from tests.cli.replicas import paxos as run_paxos
 from tests.edge.loopback import ANY_PORT
-from tests.edge.shop import Cloud, Sales, Sell, shop_at, without_refunds
+from tests.edge.shop import Cloud, Sales, Sell, drained, shop_at, without_refunds
 from tests.waiting import HANG_GUARD_S, until
 from transports import transport_for
 
@@ -37,6 +39,11 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(follower, "RETRY_MAX_S", 0.2)
     monkeypatch.setattr(follower, "POLL_INTERVAL_S", 0.2)
     monkeypatch.setattr(upstream_view, "TRACK_INTERVAL_S", 0.05)
+
+
+@pytest.fixture
+def quick_denials(monkeypatch):
+    monkeypatch.setattr(reachability, "DENIAL_GRACE_S", 0)
 
 
 async def sell(edge, item):
@@ -326,21 +333,143 @@ async def test_site_that_has_missed_a_move_learns_the_members_from_its_relay(tmp
             assert await sales(edge) == ["a"]
 
 
+async def value_at(node, key):
+    return (await node.client.config.get(key)).value
+
+
+async def has_value(node, key, value):
+    async def is_there():
+        return await value_at(node, key) == value
+
+    await until(is_there, f"{key} is {value}")
+
+
+async def assert_stranger_is_ignored(edge, stranger):
+    """Give the edge each kind of work, none of which may reach the stranger."""
+    await until(lambda: "unrelated cluster" in problems(edge))
+    await edge.client.config.put("site/reading", 17)
+    await shop_at(edge).send(Sell("sent"))
+    with pytest.raises(paxos.RequestRefused, match=r"unrelated cluster .* delete .*upstream\.json"):
+        await shop_at(edge).submit(Sell("forwarded"), timeout=3)
+    assert await value_at(edge, "site/code") == "ours"
+    assert await value_at(stranger, "site/reading") is None
+    assert await sales(stranger) == []
+
+
+async def assert_work_arrives(edge, node):
+    await has_value(node, "site/reading", 17)
+    await drained(edge)
+    assert await sales(edge) == ["sent"]
+
+
 @pytest.mark.slow
 @trio_test
-async def test_nothing_is_forwarded_to_an_unrelated_cluster_at_the_same_url(tmp_path):
+@pytest.mark.usefixtures("quick_denials")
+@pytest.mark.parametrize("is_relayed", [False, True])
+async def test_running_edge_ignores_an_unrelated_cluster_at_its_url(tmp_path, is_relayed):
+    cloud = Cloud(tmp_path)
+    via = f"tcp://127.0.0.1:{free_base_port(1)}" if is_relayed else ""
+    async with trio.open_nursery() as nursery, AsyncExitStack() as edges:
+        host = await nursery.start(run_until_cancelled, cloud)
+        async with paxos.open_client(cloud.url) as client:
+            await client.config.put("site/code", "ours")
+        if is_relayed:
+            await edges.enter_async_context(cloud.edge("relay", pass_on=via))
+        async with cloud.edge(via=via) as edge:
+            host.cancel()
+            await until(lambda: not nursery.child_tasks)
+            async with cloud.up(data="staging") as stranger:
+                await assert_stranger_is_ignored(edge, stranger)
+            async with cloud.up() as node:
+                await assert_work_arrives(edge, node)
+
+
+@pytest.mark.slow
+@trio_test
+@pytest.mark.usefixtures("quick_denials")
+@pytest.mark.parametrize("change", ["none", "more URLs", "other URL", "corrupt view"])
+async def test_restarted_edge_ignores_an_unrelated_cluster(tmp_path, change):
+    cloud, other = Cloud(tmp_path), Cloud(tmp_path)
+    async with cloud.up() as node:
+        await node.client.config.put("site/code", "ours")
+        async with cloud.edge():
+            pass
+    if change == "corrupt view":
+        (tmp_path / "site" / FILE_NAME).write_text("{")
+    urls = {"more URLs": [cloud.url, other.url], "other URL": [other.url]}.get(change, [cloud.url])
+    async with (
+        (other if other.url in urls else cloud).up(data="staging") as stranger,
+        open_edge(urls, tmp_path / "site", scope=["site/"], listen=ANY_PORT) as edge,
+    ):
+        await assert_stranger_is_ignored(edge, stranger)
+    async with cloud.up() as node, cloud.edge() as edge:
+        await assert_work_arrives(edge, node)
+
+
+@pytest.mark.slow
+@trio_test
+async def test_edge_follows_another_cluster_once_its_stored_view_is_deleted(tmp_path):
     cloud = Cloud(tmp_path)
     await cloud.create_edge()
     async with cloud.edge() as edge:
-        async with cloud.up():
-            await shop_at(edge).submit(Sell("a"), timeout=HANG_GUARD_S)
-        async with cloud.up(data="staging") as staging:
-            await until(lambda: "unrelated cluster" in problems(edge))
-            with pytest.raises(paxos.RequestRefused):
-                await shop_at(edge).submit(Sell("b"), timeout=0.5)
-            assert await sales(staging) == []
-        async with cloud.up():
-            assert await sales(edge) == ["a"]
+        await edge.client.config.put("site/reading", 17)
+    (tmp_path / "site" / FILE_NAME).unlink()
+    async with cloud.up(data="other") as node, cloud.edge() as edge:
+        await node.client.config.put("site/code", "theirs")
+        await has_value(edge, "site/code", "theirs")
+        await has_value(node, "site/reading", 17)
+
+
+@pytest.mark.slow
+@trio_test
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_site_ignores_a_relay_that_has_moved_to_an_unrelated_cluster(
+    tmp_path, monkeypatch, is_compacted
+):
+    cloud, other = Cloud(tmp_path), Cloud(tmp_path)
+    via = f"tcp://127.0.0.1:{free_base_port(1)}"
+    is_moved, watch_changes = trio.Event(), follower._watch_changes
+    monkeypatch.setattr(follower, "VERIFY_INTERVAL_S", 3600.0)
+    monkeypatch.setattr(follower, "POLL_INTERVAL_S", 3600.0)
+
+    async def miss_the_move(source, query, poll_at):
+        if source.endpoints == (f"tcp://{LOCAL_COPY_ADDRESS}",):
+            await is_moved.wait()
+        return await watch_changes(source, query, poll_at)
+
+    async def run_relay(upstream, task_status):
+        with trio.CancelScope() as scope:
+            async with upstream.edge("relay", pass_on=via) as relay:
+                task_status.started((scope, relay))
+                await trio.sleep_forever()
+
+    monkeypatch.setattr(follower, "_watch_changes", miss_the_move)
+    async with (
+        cloud.up() as node,
+        other.up(data="other") as stranger,
+        trio.open_nursery() as nursery,
+    ):
+        await node.client.config.put("site/code", "ours")
+        for number in range(20 * is_compacted):  # the relay's new copy starts after these
+            await stranger.client.config.put("site/number", number)
+        scope, _ = await nursery.start(run_relay, cloud)
+        async with cloud.edge(via=via) as edge:
+            scope.cancel()
+            await until(lambda: not nursery.child_tasks)
+            (tmp_path / "relay" / FILE_NAME).unlink()
+            _, relay = await nursery.start(run_relay, other)
+            await until(lambda: relay.status()["edge"]["connected"])
+            for _ in range(20):
+                await stranger.client.config.put("site/code", "theirs")
+            await has_value(relay, "site/code", "theirs")
+            is_moved.set()
+
+            async def has_reacted():
+                return problems(edge) or await value_at(edge, "site/code") != "ours"
+
+            await until(has_reacted)
+            assert await value_at(edge, "site/code") == "ours"
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
@@ -408,12 +537,12 @@ async def test_remembered_address_is_trusted_for_a_successor_but_not_for_a_stran
             assert client.cluster == node.status()["cluster_id"] != first_id
 
 
-def test_stored_view_is_dropped_if_the_operator_configures_another_upstream(tmp_path):
+def test_stored_members_are_dropped_if_the_operator_configures_another_upstream(tmp_path):
     first, second, member = (f"tcp://127.0.0.1:{port}" for port in (1, 2, 3))
     store_view(tmp_path, first, "c" * 32, member)
     assert load_view(tmp_path, first).urls == (first, member)
     view = load_view(tmp_path, second)
-    assert (view.urls, view.cluster_id) == ((second,), "")
+    assert (view.urls, view.cluster_id) == ((second,), "c" * 32)
 
 
 @pytest.mark.parametrize(
