@@ -33,7 +33,7 @@ class Log:
         configuration: A configuration that it has, once it was opened.
         is_corrupt: Whether opening it fails.
         is_copy: Whether an operator copied it.
-        copied_from: The URL at which it belonged when it was copied, if it is a copy.
+        is_moved: Whether an operator moved it to another disk, and has yet to confirm that.
         texts: The files next to it.
     """
 
@@ -42,17 +42,13 @@ class Log:
     configuration: Configuration | None = None
     is_corrupt: bool = False
     is_copy: bool = False
-    copied_from: str = ""
+    is_moved: bool = False
     texts: dict[str, str] = field(default_factory=dict)
 
     @property
     def home(self) -> Home:
         """What its home file says. The URL is empty if it has none."""
         return decode_home(self.texts[HOME_FILE]) if HOME_FILE in self.texts else Home("")
-
-    def is_rollback_at(self, url: str) -> bool:
-        """Whether it is a copy that no file distinguishes from the original at this URL."""
-        return self.copied_from == url and not self.home.original
 
 
 @dataclass(slots=True, eq=False)
@@ -63,6 +59,7 @@ class Disk:
         cluster_ids: The ID of every cluster that it was ever bound to.
         is_copy: Whether an operator copied it from the directory of a bound node.
         has_used_tls: Whether a process has listened with TLS on it.
+        copies: How often it was copied on the way here.
     """
 
     texts: dict[str, str] = field(default_factory=dict)
@@ -70,14 +67,16 @@ class Disk:
     cluster_ids: set[str] = field(default_factory=set)
     is_copy: bool = False
     has_used_tls: bool = False
+    copies: int = 0
 
     def copy(self) -> Disk:
         """Return a copy, as ``cp -r`` makes it."""
         logs = {
-            name: replace(log, texts=dict(log.texts), is_copy=True, copied_from=log.home.url)
+            name: replace(log, texts=dict(log.texts), is_copy=True)
             for name, log in self.logs.items()
         }
-        return Disk(dict(self.texts), logs, set(self.cluster_ids), bool(self.cluster_ids))
+        ids = self.cluster_ids
+        return Disk(dict(self.texts), logs, set(ids), bool(ids), copies=self.copies + 1)
 
 
 class Mount:
@@ -126,6 +125,14 @@ class Mount:
         with self._durable_write(f"writing {key}"):
             texts[key] = text
 
+    def write_with_id(self, name: str, make_text: Callable[[str], str]) -> None:
+        """See ``NodeFileSystem``."""
+        self.write(name, make_text(self.file_id(name)))
+
+    def file_id(self, name: str) -> str:
+        """See ``NodeFileSystem``."""
+        return f"copy {self._get_disk().copies}"
+
     def rename(self, old: str, new: str) -> None:
         """See ``NodeFileSystem``."""
         disk = self._get_disk()
@@ -155,6 +162,11 @@ class Mount:
         """See ``NodeFileSystem``."""
         log = self._get_disk().logs[file.node(node).data]
         return log.configuration or file.configurations().latest
+
+    def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
+        """See ``NodeFileSystem``."""
+        log = self._get_disk().logs[file.node(node).data]
+        return log.is_copy or log.is_moved
 
     def _find(self, name: str) -> tuple[dict[str, str], str]:
         disk = self._get_disk()

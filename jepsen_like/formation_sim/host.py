@@ -22,7 +22,6 @@ from paxos.formation.steps import Copied, Done, Replaced, Retire, Step
 from paxos.formation.survey import Survey
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError
-from paxos.storage.rollback_detection import WentBack
 
 _DEFAULT_CLUSTER_FILE = ClusterFile(CLUSTER_FILE_PATH, "", (), DEFAULT_MACHINES, feature=FEATURE)
 _TLS = TlsSettings("ca.pem", "node.pem")
@@ -49,10 +48,6 @@ class Process:
         self._files = Mount(lambda: host.disk, on_crash_point)
         self._tls = _TLS if host.has_tls_options else None
         defaults = replace(_DEFAULT_CLUSTER_FILE, tls=self._tls)
-        # Read before the product runs, so that a bug which erases a copy's mark is not excused.
-        self._rolled_back_logs = [
-            log for log in host.disk.logs.values() if log.is_rollback_at(host.placement.url)
-        ]
         self.directory = NodeDirectory(self._files, host.placement, defaults, rng)
         self.log: Log | None = None
         self.rules: Survey[Any]
@@ -129,9 +124,6 @@ class Process:
             log = disk.logs[directory.file.node(directory.node).data]
             if log.is_corrupt:
                 directory.abandon_log(DataDamaged("corrupt"))
-            elif log in self._rolled_back_logs:
-                # A real node learns this from a peer's handshake, which is not simulated.
-                directory.abandon_log(WentBack("rolled back"))
             else:
                 self.log = log
         self.rules = directory.member_rules(now) if self.log else directory.rules(now, self.check)

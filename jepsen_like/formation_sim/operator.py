@@ -15,7 +15,15 @@ from paxos.operations import membership_plans as plans
 
 MISTAKES = (
     *("late mount", "late copy", "missing log", "swap", "copy over a peer", "staging copy"),
-    *("new URLs", "short peer list", "stray", "neighbor", "TLS options dropped"),
+    *(
+        "new URLs",
+        "new disks",
+        "old backup",
+        "short peer list",
+        "stray",
+        "neighbor",
+        "TLS options dropped",
+    ),
 )
 
 _STRAY_LIFETIMES_S = {True: 6.0, False: 60.0}
@@ -57,6 +65,13 @@ class Operator:
                 self._copy_over(other, hosts[0])
             case "staging copy":
                 self._start_staging()
+            case "new disks":
+                for host in hosts:
+                    host.restart()
+                    for log in host.disk.logs.values():
+                        log.is_moved = True
+            case "old backup" if len(everyone) > 2:
+                self._corrections.append(partial(hosts[0].restart, disk=hosts[0].disk.copy()))
             case "new URLs":
                 self._move(hosts)
             case "short peer list":
@@ -168,8 +183,14 @@ class Operator:
                 self._list_all_peers(each)
         if "belongs at" in text and (has_copy or is_foreign):  # "If it is a mistake, correct it"
             self._empty(host)
+        elif "file copy" in text and has_copy:  # "Never confirm a backup"
+            if is_foreign:
+                self._empty(host)
         elif command := re.search(r"`paxos member update (\d+) --url (\S+)", text):
-            disk.logs[f"node-{command[1]}"].texts[MOVED_TO_FILE] = command[2]
+            moved = disk.logs[f"node-{command[1]}"]
+            moved.is_moved = False
+            if moved.home.url != command[2]:
+                moved.texts[MOVED_TO_FILE] = command[2]
             world.record("advice: member update", host)
         elif (
             re.search(r"empty (the|its data) directory|move the directory aside", text)

@@ -57,7 +57,7 @@ from paxos.formation.records import (
 )
 from paxos.formation.retirement import RETIRED_FILE
 from paxos.formation.rules import ArchiveCheck, CandidateRules
-from paxos.formation.steps import Bind, Copied, Install, Open, Refuse, Step
+from paxos.formation.steps import Bind, Copied, Install, Open, Refuse, Replaced, Step
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
 from paxos.storage.directory import (
@@ -103,8 +103,8 @@ class NodeDirectory:
         node: The ID of the node's log, or None while the node is a candidate.
         me: The node's incarnation and record. A candidate stores them before they change here, so
             it never tells a peer anything that a crash could undo.
-        may_open: Whether there is a log, it belongs at the node's URL, and no check of the peers
-            is pending. It implies that ``node`` is set.
+        may_open: Whether there is a log, it belongs at the node's URL and on this disk, and no
+            check of the peers is pending. It implies that ``node`` is set.
 
     Raises:
         ConfigurationInvalid: The directory belongs to another cluster or to several nodes.
@@ -168,6 +168,7 @@ class NodeDirectory:
             is_restored=self._must_check_peers or self._home.is_unopened,
             retired=self._read_retirement(),
             is_confirmed=self._is_move_confirmed,
+            is_file_copy=self._is_file_copy,
             path=self._path,
         )
 
@@ -218,6 +219,8 @@ class NodeDirectory:
                 self.may_open = True
             case Copied(url):
                 self.mark_as_copy(url)
+            case Replaced():
+                self.abandon_log(StorageError(f"{self._path / self._log_name} is a file copy"))
         self._contents = self._read_contents()
 
     def _install(self, step: Install) -> None:
@@ -365,7 +368,9 @@ class NodeDirectory:
             # The log is back. A candidate has never voted, so nothing is lost with it.
             self._files.remove(CANDIDATE_FILE)
             self._assume_identity(logs[-1].id)
-        elif me.url and not self._placement.is_at(me.url):
+        elif (me.url and not self._placement.is_at(me.url)) or (
+            me.file_id not in ("", self._files.file_id(CANDIDATE_FILE))
+        ):
             # This may be a copy, and two logs must never have one incarnation.
             self._write_new_candidate(me._replace(was_member=bool(cluster)))
 
@@ -381,7 +386,9 @@ class NodeDirectory:
         self._write_candidate(template._replace(incarnation=incarnation, url=self._placement.url))
 
     def _write_candidate(self, candidate: Candidate) -> None:
-        self._files.write(CANDIDATE_FILE, encode_candidate(candidate))
+        self._files.write_with_id(
+            CANDIDATE_FILE, lambda file_id: encode_candidate(candidate._replace(file_id=file_id))
+        )
         self.me = candidate
 
     # --- logs -------------------------------------------------------------------------------------
@@ -437,7 +444,7 @@ class NodeDirectory:
         if self._must_check_peers:
             self._claim_succession()
         must_check = placement.is_forwarded or self._must_check_peers or is_unopened
-        is_barred = home.original or self._read_retirement()
+        is_barred = home.original or self._read_retirement() or self._is_file_copy()
         self.may_open = placement.is_at(home.url) and not (must_check or is_barred)
 
     def _claim_succession(self) -> None:
@@ -458,6 +465,16 @@ class NodeDirectory:
         if home != self._home:
             self._files.write(f"{self._log_name}/{HOME_FILE}", encode_home(home))
             self._home = home
+
+    def _is_file_copy(self) -> bool:
+        """Whether the log is a copy that needs a confirmation; see ``file_copy``."""
+        assert self.node is not None
+        if not self._files.is_file_copy(self.file, self.node):
+            return False
+        # A copy from before the cluster grew has one member too, so the peer list must agree.
+        is_alone = len(self._placement.peers) == 1
+        latest = self._files.read_configuration(self.file, self.node) if is_alone else None
+        return latest is None or latest.nodes != (self.node,)
 
     def _is_move_confirmed(self) -> bool:
         name = f"{self._log_name}/{MOVED_TO_FILE}"

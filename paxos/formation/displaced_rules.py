@@ -2,7 +2,8 @@
 
 A directory that was moved looks exactly like a copy, and a copy must never vote: its original may
 have voted since. So a log opens at a new address only on an operator's word, which is ``paxos
-member update``, and never if the original is found running.
+member update``, and never if the original is found running. The same word opens a file copy at its
+own address. Without it, the node replaces itself as soon as the others are a quorum.
 
 A restored log is a quorum by itself, so it first opens only once every peer has answered, and none
 has another cluster's log. Restarts are not checked: a stray node must not keep a cluster that has
@@ -17,11 +18,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from paxos.cluster import FILE_NAME
+from paxos.core.config import Part
 from paxos.core.ids import NodeId
+from paxos.formation.file_copy import describe_file_copy
 from paxos.formation.messages import Candidate, Home, Phase, Probe, ProbeResponse
 from paxos.formation.placement import Placement
 from paxos.formation.retirement import describe_retirement
-from paxos.formation.steps import Copied, Open, Step, Wait
+from paxos.formation.steps import Copied, Open, Replaced, Step, Wait
 from paxos.formation.survey import CALL_WINDOW_S, Survey, unique_urls
 from paxos.net.urls import address, format_url_errors
 
@@ -39,6 +42,7 @@ class DisplacedRules(Survey[None]):
             clusters.
         retired: Why its cluster has stopped for good, if it has.
         is_confirmed: Returns whether an operator has confirmed its move to this node's URL.
+        is_file_copy: Returns whether the log is a copy that no operator has confirmed.
         path: The node's directory, for messages. The other arguments are those of ``Survey``.
     """
 
@@ -52,6 +56,7 @@ class DisplacedRules(Survey[None]):
         node: NodeId,
         home: Home,
         is_confirmed: Callable[[], bool],
+        is_file_copy: Callable[[], bool],
         path: Path,
         is_restored: bool = False,
         retired: str = "",
@@ -60,19 +65,21 @@ class DisplacedRules(Survey[None]):
         self._node = node
         self._home = home
         self._is_confirmed = is_confirmed
+        self._check_file_copy = is_file_copy
+        self._is_file_copy = is_file_copy()
         self._path = path
         self._is_restored = is_restored
         self._retired = retired
 
     def _phase(self, now: float) -> Phase:
         is_home = self._placement.is_at(self._home.url) and not self._home.original
-        return Phase.MEMBER if is_home else Phase.DISPLACED
+        return Phase.MEMBER if is_home and not self._is_file_copy else Phase.DISPLACED
 
     def urls_to_probe(self, now: float, own_view: None = None) -> tuple[str, ...]:
         """See ``Survey``. The log's old address is only checked for the original."""
         if self._home.original or self._retired:
             return ()
-        if self._placement.is_at(self._home.url):
+        if self._placement.is_at(self._home.url) and not self._is_file_copy:
             return self._placement.peers if self._is_restored else (self._placement.url,)
         return unique_urls(self._home.url, *super().urls_to_probe(now, own_view))
 
@@ -100,11 +107,19 @@ class DisplacedRules(Survey[None]):
             if self._is_twin(self._responses.get(address(probed_url))):
                 return Copied(probed_url)
         is_checked = address(home.url) in (*self._responses, *self._errors)
-        if self._placement.is_at(home.url):
+        is_home = self._placement.is_at(home.url)
+        self._is_file_copy = self._is_file_copy and self._check_file_copy()
+        if self._is_file_copy:
+            if is_checked and (is_home or self._is_recorded_here()) and self._is_replaceable():
+                return Replaced()
+            if is_home or self._is_confirmed():
+                fix = "start the other nodes, and this one replaces itself"
+                return Wait(describe_file_copy(self._path / FILE_NAME, self._node, url, fix))
+        elif is_home:
             if is_checked or now >= self._started_at + OWN_URL_TIMEOUT_S:
                 return self._wait_for_other_clusters(now) or Open(home.is_moving)
             return Wait("checking its own URL")
-        if is_checked and (self._is_confirmed() or self._is_recorded_here()):
+        elif is_checked and (self._is_confirmed() or self._is_recorded_here()):
             return self._wait_for_other_clusters(now) or Open(is_moving=True)
         file = shlex.quote(str(self._path / FILE_NAME))
         return Wait(
@@ -153,6 +168,18 @@ class DisplacedRules(Survey[None]):
         if self._home.is_unopened and now < self._started_at + CALL_WINDOW_S:
             return Wait("checking that the old cluster has stopped")
         return None
+
+    def _is_replaceable(self) -> bool:
+        """Whether the other nodes can admit a successor. Until then, a confirmation may come."""
+        if (leader := self._find_leader()) is None:
+            return False
+        view = leader[1]
+        me = self._find_own_member(view.configuration.members)
+        running = {view.node, *view.connected}
+        if me is not None and (me.part is Part.WITNESS or me.node in running):
+            return False
+        voters = {each.voter for each in view.configuration.members if each.node in running}
+        return view.configuration.quorums.is_phase2(voters)
 
     def _is_recorded_here(self) -> bool:
         """Whether an operator has already given the cluster this node's new URL."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -15,11 +15,13 @@ from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.disk import (
+    TEMPORARY_SUFFIX,
     RealDisk,
     fsync_directory,
     rename_durably,
     write_atomically,
 )
+from paxos.storage.end_mark import forbid_other_locations, is_file_copy
 from paxos.support.directory_pin import DirectoryPin
 
 
@@ -44,6 +46,12 @@ class NodeFileSystem(Protocol):
     def write(self, name: str, text: str) -> None:
         """Create or replace a file atomically."""
 
+    def write_with_id(self, name: str, make_text: Callable[[str], str]) -> None:
+        """Like ``write``, for a text that depends on the new file's ID."""
+
+    def file_id(self, name: str) -> str:
+        """Return what a rename of a file keeps, and a copy does not."""
+
     def rename(self, old: str, new: str) -> None:
         """Rename a file or directory atomically."""
 
@@ -55,6 +63,9 @@ class NodeFileSystem(Protocol):
 
     def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
         """Return the latest configuration in the log of ``node``, or None if it is unreadable."""
+
+    def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
+        """Whether the log of ``node`` is a copy that no operator has confirmed."""
 
 
 @contextmanager
@@ -107,9 +118,22 @@ class _RealFileSystem:
         return load(self._directory / FILE_NAME)
 
     def write(self, name: str, text: str) -> None:
+        self._write(name, [text.encode()])
+
+    def write_with_id(self, name: str, make_text: Callable[[str], str]) -> None:
+        def chunks() -> Iterator[bytes]:  # runs once the temporary file exists
+            yield make_text(self.file_id(name + TEMPORARY_SUFFIX)).encode()
+
+        self._write(name, chunks())
+
+    def _write(self, name: str, chunks: Iterable[bytes]) -> None:
         with wrap_storage_errors(self._directory / name):
             self._pin.check()
-            write_atomically(self._directory / name, [text.encode()])
+            write_atomically(self._directory / name, chunks)
+
+    def file_id(self, name: str) -> str:
+        with wrap_storage_errors(self._directory / name):
+            return " ".join(map(str, RealDisk().file_id(self._directory / name)))
 
     def rename(self, old: str, new: str) -> None:
         with wrap_storage_errors(self._directory / old):
@@ -129,21 +153,34 @@ class _RealFileSystem:
     def create_log(self, file: ClusterFile, node: NodeId, name: str) -> None:
         entry = replace(file.node(node), data=name)
         create_data_directory(replace(file, nodes=(entry,), joined=()), node)
+        if file.storage == "segments":
+            with wrap_storage_errors(self._directory / name):
+                forbid_other_locations(self._directory / name, file.identity(node))
 
     def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
-        # Lazy: only a log that was restored, or is found at a new URL, is read here.
-        from paxos.operations.disaster_recovery import merge_sources, read_sources
-        from paxos.operations.membership_plans import PlanRefused
+        return read_configuration(file, node)
 
-        try:
-            sources = read_sources(file, [file.data_directory(node)])
-            if sources[0].damage is not None:
-                return None
-            if not (sources[0].entries or sources[0].snapshot):
-                return file.configurations().latest
-            return merge_sources(file, sources).active_configurations[-1]
-        except (PlanRefused, DataDamaged):  # opening the log reports the problem
+    def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
+        log = file.data_directory(node)
+        with wrap_storage_errors(log):
+            return is_file_copy(log, file.identity(node))
+
+
+def read_configuration(file: ClusterFile, node: NodeId) -> Configuration | None:
+    """Return the latest configuration in the log of ``node``, or None if it is unreadable."""
+    # Lazy: only a log that was restored, copied or moved to a new URL, is read here.
+    from paxos.operations.disaster_recovery import merge_sources, read_sources
+    from paxos.operations.membership_plans import PlanRefused
+
+    try:
+        sources = read_sources(file, [file.data_directory(node)])
+        if sources[0].damage is not None:
             return None
+        if not (sources[0].entries or sources[0].snapshot):
+            return file.configurations().latest
+        return merge_sources(file, sources).active_configurations[-1]
+    except (PlanRefused, DataDamaged):  # opening the log reports the problem
+        return None
 
 
 @contextmanager

@@ -64,6 +64,7 @@ class Candidate(NamedTuple):
         is_successor: Whether it replaces a voter, rather than adding to the cluster.
         url: The URL at which it drew its incarnation. Release 0.7.0 stored none.
         uses_tls: Whether it has listened with TLS.
+        file_id: The ID of the file that this was written to, or "". A copy of the file has another.
     """
 
     incarnation: int
@@ -72,6 +73,7 @@ class Candidate(NamedTuple):
     is_successor: bool = False
     url: str = ""
     uses_tls: bool = False
+    file_id: str = ""
 
 
 class Home(NamedTuple):
@@ -104,7 +106,7 @@ class Phase(StrEnum):
     MOVING = "moving"
     """It runs at a new URL, so the URLs in its log may be those of another deployment."""
     DISPLACED = "displaced"
-    """It does not open its log, which belongs at another URL."""
+    """It does not open its log, which belongs at another URL or is a file copy."""
 
 
 class Probe(NamedTuple):
@@ -280,6 +282,7 @@ def decode_candidate(data: str) -> Candidate:
             _validate_field(fields.get("is_successor", record is not None), bool),
             _validate_field(fields.get("url", ""), str),
             _validate_field(fields.get("uses_tls", False), bool),
+            _validate_field(fields.get("file_id", ""), str),
         )
 
 

@@ -232,7 +232,7 @@ class CandidateRules(Survey[None]):
                 if response.retired:
                     blockers[url] += ", which is retired"
                 elif response.phase is Phase.DISPLACED:
-                    blockers[url] += ", and waits because its directory is from another URL"
+                    blockers[url] += ", and waits because its directory was moved or copied"
                 elif not self._is_named(response.record, _members(response)):
                     blockers[url] += (
                         ", which is not this node's unless the peers name most of its voters"

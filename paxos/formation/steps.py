@@ -70,7 +70,10 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Replaced:
-    """The running node has lost its place to a successor at its URL, and must join again."""
+    """The node must join again under a new ID.
+
+    A running node has lost its place to a successor at its URL. A waiting one has a copied log.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
 from paxos.storage.base import DirectoryInUse
 from paxos.storage.directory import CANDIDATE_FILE
 from paxos.storage.disk import LOST_AND_FOUND, TEMPORARY_SUFFIX, RealDisk, create_private_file
+from paxos.storage.end_mark import allow_any_location
 from paxos.storage.lock import LOCK_NAME
 
 SESSION_IDS_SKIPPED = 2**32
@@ -152,6 +153,7 @@ def bootstrap_from_snapshot(
             for entry in cluster.nodes:
                 cluster_file.create_data_directory(cluster, entry.id)
                 _install_snapshot(cluster, entry.id, _open_snapshot(state_path, size))
+                allow_any_location(cluster.data_directory(entry.id), cluster.identity(entry.id))
                 if progress is not None:
                     progress(entry.id, len(cluster.nodes))
             state_path.unlink()

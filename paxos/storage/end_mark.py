@@ -10,12 +10,13 @@ interrupted, and an older copy looks like the log at an earlier time. The mark h
   new file. So even a tool that skips unchanged files, or overwrites them in place, leaves a mark
   whose ID is not its own.
 
-The file has 36 bytes, within one sector, so an update is atomic. Integers are big-endian::
+The functions of this module propagate ``OSError``. The file has 36 bytes, within one sector, so an
+update is atomic. Integers are big-endian::
 
     batch, batch XOR the start of the owner's digest, inode number, inode generation, CRC-32
 
 The CRC covers the owner's digest and the two fields before it. A log without a mark is valid: it
-has never been opened, or only by a release before 2.0.
+may be on its way to its host, or from a release before 2.0.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos.storage.directory import read_identity
+from paxos.storage.base import Identity
 from paxos.storage.disk import (
     TEMPORARY_SUFFIX,
     Disk,
@@ -57,7 +58,7 @@ def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
     """Read a log's mark. Do so before reading the segments, which a running node extends."""
     try:
         data = disk.read(directory / END_MARK_NAME)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return EndMark()
     if len(data) >= 2 * _PAIR.size:
         mark = EndMark(_PAIR.unpack_from(data)[0], FileId(*_PAIR.unpack_from(data, _PAIR.size)))
@@ -67,7 +68,7 @@ def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
 
 
 class EndMarkWriter:
-    """A new mark that replaces the log's previous one. Methods propagate ``OSError``.
+    """A new mark that replaces the log's previous one.
 
     The file's name is durable after the next ``sync_directory``. Until then, a power failure may
     bring back the previous mark, which is still a lower bound.
@@ -100,15 +101,10 @@ class EndMarkWriter:
         self._file.close()
 
 
-def is_file_copy(directory: Path) -> bool:
-    """Whether a log consists of other files than those that its node last wrote.
-
-    Raises:
-        StorageError: The directory has no valid identity.
-        OSError: The mark cannot be read.
-    """
+def is_file_copy(directory: Path, identity: Identity) -> bool:
+    """Whether a log consists of other files than those that its node last wrote."""
     disk = RealDisk()
-    recorded = read_end_mark(disk, directory, _read_owner(directory)).file_id
+    recorded = read_end_mark(disk, directory, owner_digest(identity)).file_id
     if recorded == _ANY_FILE:
         return False
     actual = disk.file_id(directory / END_MARK_NAME)
@@ -117,29 +113,31 @@ def is_file_copy(directory: Path) -> bool:
     return recorded.inode != actual.inode or len(generations) > 1
 
 
-def accept_file_copy(directory: Path) -> None:
+def accept_file_copy(directory: Path, identity: Identity) -> None:
     """Make a copy count as the original. Further copies of it are detected again."""
-    if is_file_copy(directory):
-        _replace_file_id(directory, RealDisk().file_id(directory / END_MARK_NAME))
+    _replace_file_id(directory, identity, RealDisk().file_id(directory / END_MARK_NAME))
 
 
-def allow_any_location(directory: Path) -> None:
+def forbid_other_locations(directory: Path, identity: Identity) -> None:
+    """Mark a log that was created on its node's disk, so that even an unopened copy is detected."""
+    disk = RealDisk()
+    EndMarkWriter(disk, directory, owner_digest(identity), 0).close()
+    disk.sync_directory(directory)
+
+
+def allow_any_location(directory: Path, identity: Identity) -> None:
     """Let a closed log that has never voted be copied to its node's host."""
     if (directory / END_MARK_NAME).exists():
-        _replace_file_id(directory, _ANY_FILE)
+        _replace_file_id(directory, identity, _ANY_FILE)
 
 
-def _replace_file_id(directory: Path, file_id: FileId) -> None:
-    owner = _read_owner(directory)
+def _replace_file_id(directory: Path, identity: Identity, file_id: FileId) -> None:
+    owner = owner_digest(identity)
     mark = read_end_mark(RealDisk(), directory, owner)
     # In place, because the node may run as another user than this process.
     with (directory / END_MARK_NAME).open("r+b") as file:
         file.write(_encode(mark._replace(file_id=file_id), owner))
         flush_and_fsync(file)
-
-
-def _read_owner(directory: Path) -> bytes:
-    return owner_digest(read_identity(RealDisk(), directory))
 
 
 def _key(owner: bytes) -> int:

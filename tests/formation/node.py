@@ -36,7 +36,7 @@ def crash_after(writes):
 
         return call
 
-    for name in ("write", "rename", "remove", "create_log"):
+    for name in ("_write", "rename", "remove", "create_log"):
         setattr(files._RealFileSystem, name, crashing(getattr(files._RealFileSystem, name)))
 
 

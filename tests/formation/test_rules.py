@@ -220,6 +220,7 @@ def test_clone_that_keeps_the_host_name_of_its_original_does_not_open():
         node=1,
         home=Home(url("a")),
         is_confirmed=lambda: False,
+        is_file_copy=lambda: False,
         path=Path("data"),
     )
     answer(rules, "a", None, boot=BOOT)
@@ -254,6 +255,7 @@ def test_restored_node_waits_for_foreign_logs_and_for_silent_peers(home):
         node=1,
         home=Home(url(home)),
         is_confirmed=lambda: True,
+        is_file_copy=lambda: False,
         path=Path("a"),
         is_restored=True,
     )

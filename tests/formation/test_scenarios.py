@@ -6,6 +6,8 @@ import shutil
 
 import pytest
 
+from paxos.storage.end_mark import allow_any_location
+from paxos.storage.read_only import read_directory
 from tests.formation.deployment import Deployment, http_get
 from tests.formation.node import CRASHED
 
@@ -267,7 +269,8 @@ def test_rolled_back_directory_is_detected_and_the_node_replaced(hosts: Deployme
         hosts.start("b")
         hosts.healthy("abc")
         hosts.wipe("b")
-        copy.rename(hosts.root / "b")
+        log = copy.rename(hosts.root / "b") / "node-2"
+        allow_any_location(log, read_directory(log).identity)  # as after a disk snapshot
         hosts.start("b")
         hosts.until(lambda: "replaces itself" in hosts.log("b"))
         assert hosts.healthy("abc")[1] == INITIAL_IDS | {"b": 4}

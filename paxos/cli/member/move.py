@@ -1,19 +1,23 @@
 """The part of ``paxos member update --url`` that runs on a moved node's own directory.
 
-A node with a peer list opens its log at a new URL only on an operator's word. The command leaves
-that word in the directory, because a cluster whose nodes have all moved has no leader to take it.
+A node opens a file copy of its log only on an operator's word, and a node with a peer list needs
+the same word at a new URL. The command leaves it in the directory, because a cluster whose nodes
+have all moved has no leader to take it.
 """
 
 from __future__ import annotations
+
+from pathlib import Path
 
 from paxos.cli.admin_common import translate_admin_errors
 from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.options import Target
 from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
-from paxos.formation.messages import FormatInvalid, decode_home
+from paxos.formation.messages import FormatInvalid, Home, decode_home
 from paxos.net.urls import address
 from paxos.operations.membership_plans import PlanRefused
 from paxos.storage.disk import write_atomically
+from paxos.storage.end_mark import accept_file_copy, is_file_copy
 from paxos.storage.lock import read_holder_pid
 
 
@@ -21,7 +25,8 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
     """Let the log of ``node`` open at ``url``, if it is next to the target's cluster file.
 
     Returns:
-        Whether the node must tell the cluster itself. Otherwise, the caller asks the leader.
+        Whether nothing is left to do, because the URL is not new or the node tells the cluster
+        itself. Otherwise, the caller asks the leader.
 
     Raises:
         CommandError: The directory is a copy, or cannot be written.
@@ -30,7 +35,10 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
     if file is None or node not in file.urls:
         return False
     log = file.data_directory(node)
-    if not (log / HOME_FILE).exists():
+    has_home = (log / HOME_FILE).exists()
+    with translate_admin_errors():
+        is_copy = is_file_copy(log, file.identity(node))
+    if not (has_home or is_copy):
         return False
     is_running = read_holder_pid(log) is not None
     is_waiting = not is_running and read_holder_pid(file.path.parent) is not None
@@ -38,12 +46,7 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
     responses = [] if is_running or is_waiting else run(fetch_statuses, target)
     documents = {each.url: each.document for each in responses if each.document}
     with translate_admin_errors():
-        try:
-            home = decode_home((log / HOME_FILE).read_text("utf-8", "replace"))
-        except FormatInvalid as error:
-            raise PlanRefused(
-                f"{log / HOME_FILE} is corrupt ({error})", "Start the node, which rewrites it."
-            ) from error
+        home = _read_home(log / HOME_FILE) if has_home else Home(file.urls[node])
         originals = [home.original, *(u for u, each in documents.items() if each["node"] == node)]
         if original := next(filter(None, originals), ""):
             raise PlanRefused(
@@ -53,8 +56,12 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
                 + bool(home.original)
                 * f" If the other one was the copy, delete {log / HOME_FILE}.",
             )
+        if is_copy:
+            accept_file_copy(log, file.identity(node))
         if address(url) == address(home.url):
             (log / MOVED_TO_FILE).unlink(missing_ok=True)
+            return is_copy
+        if not has_home:
             return False
         write_atomically(
             log / MOVED_TO_FILE,
@@ -65,3 +72,12 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
     has_leader = any(each["role"] == "leader" for each in documents.values())
     is_taken = any(address(each.url) == address(url) and each.node != node for each in responses)
     return not is_running and (is_taken or not has_leader)
+
+
+def _read_home(path: Path) -> Home:
+    try:
+        return decode_home(path.read_text("utf-8", "replace"))
+    except FormatInvalid as error:
+        raise PlanRefused(
+            f"{path} is corrupt ({error})", "Start the node, which rewrites it."
+        ) from error

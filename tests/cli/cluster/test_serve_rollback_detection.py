@@ -9,6 +9,7 @@ import pytest
 
 from paxos.cli.exits import Exit
 from paxos.core.consensus.records import replay
+from paxos.storage.end_mark import allow_any_location
 from paxos.storage.read_only import read_directory
 from tests.cli.replicas import Replicas, replicas
 from tests.waiting import wait_until
@@ -49,8 +50,10 @@ def recorded_by(cluster: Replicas, node: int) -> int:
 
 
 def restore_copy(cluster: Replicas, copy: Path) -> None:
+    """Go back as a disk snapshot does, which the node cannot notice by itself."""
     shutil.rmtree(cluster.data(3))
     shutil.copytree(copy, cluster.data(3))
+    allow_any_location(cluster.data(3), read_directory(copy).identity)
 
 
 def value(cluster: Replicas) -> str:

@@ -1,0 +1,125 @@
+"""Real nodes on copied directories: a backup never votes, and a move takes one confirmation."""
+
+import re
+import shlex
+import shutil
+
+import pytest
+
+import paxos
+from paxos.cli.exits import Exit
+from tests.cli.replicas import replicas
+from tests.formation.deployment import TIMEOUT_S
+
+pytestmark = pytest.mark.slow
+
+
+def put(hosts, name, value):
+    with paxos.blocking.open_client(hosts.urls[name], timeout=TIMEOUT_S) as client:
+        client.config.put("key", value)
+
+
+def get(hosts, name):
+    with paxos.blocking.open_client(hosts.urls[name], timeout=TIMEOUT_S) as client:
+        return client.config.get("key").value
+
+
+def move_to_another_disk(directory):
+    copy = shutil.copytree(directory, directory.with_name("in-transit"))
+    shutil.rmtree(directory)
+    copy.rename(directory)
+
+
+def advised_command(text):
+    return shlex.split(re.search(r"`paxos (member update [^`]+)`", text)[1])
+
+
+def test_backup_waits_without_a_quorum_and_then_replaces_itself(hosts):
+    hosts.start("abc")
+    hosts.healthy("abc")
+    hosts.kill("bc")
+    backup = shutil.copytree(hosts.root / "b", hosts.root / "backup")
+    hosts.start("b")
+    put(hosts, "a", "only on a and b")
+    hosts.kill("a")
+    hosts.wipe("b")
+    backup.rename(hosts.root / "b")
+    for _ in range(2):
+        hosts.start("bc")
+        hosts.waits("b", "file copy", "start the other nodes")
+        hosts.kill("bc")
+    hosts.start("abc")
+    assert hosts.healthy("abc")[1] == {"a": 1, "b": 4, "c": 3}
+    assert get(hosts, "b") == "only on a and b"
+    assert (hosts.root / "b/node-2.old").is_dir()
+
+
+def test_nodes_on_new_disks_keep_their_votes_after_one_confirmation_each(hosts):
+    hosts.start("abc")
+    before = hosts.healthy("abc")
+    put(hosts, "a", "kept")
+    hosts.kill("abc")
+    for name in "abc":
+        move_to_another_disk(hosts.root / name)
+    hosts.start("ab")
+    hosts.waits("ab", "file copy")
+    for name in "ab":
+        assert "done" in hosts.run(name, *advised_command(hosts.status(name)))
+    config = hosts.root / "c/cluster.toml"
+    hosts.run("c", "member", "update", "3", "--url", hosts.urls["c"], "--config", config)
+    hosts.start("c")
+    assert hosts.healthy("abc") == before
+    assert get(hosts, "c") == "kept"
+
+
+def test_new_disk_and_new_url_take_one_confirmation_together(hosts):
+    hosts.start("abc")
+    hosts.healthy("abc")
+    hosts.kill("c")
+    shutil.copytree(hosts.root / "c", hosts.root / "d")
+    hosts.peers = "abd"
+    hosts.start("d")
+    hosts.waits("d", "belongs at")
+    hosts.run("d", *advised_command(hosts.status("d")))
+    assert hosts.healthy("abd")[1] == {"a": 1, "b": 2, "d": 3}
+
+
+def test_cluster_of_one_moves_without_a_confirmation(hosts):
+    hosts.peers = "a"
+    hosts.start("a")
+    before = hosts.healthy("a")
+    put(hosts, "a", "kept")
+    hosts.kill("a")
+    move_to_another_disk(hosts.root / "a")
+    hosts.start("a")
+    assert hosts.healthy("a") == before
+    assert get(hosts, "a") == "kept"
+
+
+def test_copy_from_before_the_log_existed_gets_a_new_id(hosts):
+    hosts.start("b")
+    hosts.until(lambda: hosts.candidate("b"))
+    incarnation = hosts.candidate("b")["incarnation"]
+    hosts.kill("b")
+    hosts.start("b")
+    hosts.waits("b", "every peer is running")
+    assert hosts.candidate("b")["incarnation"] == incarnation
+    hosts.kill("b")
+    move_to_another_disk(hosts.root / "b")
+    hosts.start("b")
+    hosts.waits("b", "every peer is running")
+    assert hosts.candidate("b")["incarnation"] != incarnation
+
+
+def test_node_of_a_cluster_file_refuses_a_copy_until_the_move_is_confirmed(tmp_path):
+    with replicas(tmp_path / "c") as cluster:
+        cluster.start(1, 2, 3)
+        assert cluster("config", "put", "key", "kept").exit_code == Exit.DONE
+        assert cluster.end(3) == 0
+        move_to_another_disk(cluster.data(3))
+        cluster.spawn(3)
+        assert cluster.wait_end(3) != 0
+        assert "paxos member replace 3" in cluster.log(3)
+        assert cluster(*advised_command(cluster.log(3))).exit_code == Exit.DONE
+        cluster.start(3)
+        cluster.wait_equal()
