@@ -3,6 +3,9 @@
 The file (``BACKUP_FORMAT``) consists of a magic line, a line of JSON metadata, an encoded snapshot,
 and a 16-byte BLAKE2b digest of everything before it. A backup appears under its final name only
 when it is complete, verified and durable.
+
+The metadata has ``is_unconfirmed`` only if it is true. Releases up to 1.1.0 therefore read an
+ordinary backup, and refuse an unconfirmed one, which they would restore without asking.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import hashlib
 import json
 import os
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, TypeVar
@@ -102,6 +105,8 @@ class BackupHeader:
         size: The size of the state in bytes.
         digest: The digest of the state, in hex.
         cluster_file: The text of the cluster file, if one was available.
+        is_unconfirmed: Whether the node supplied the state without a majority. It may then lack
+            acknowledged writes, or have other results than the cluster has acknowledged.
     """
 
     cluster_id: str
@@ -111,6 +116,7 @@ class BackupHeader:
     size: int
     digest: str
     cluster_file: str | None
+    is_unconfirmed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +197,9 @@ def open_backup(path: Path) -> Backup:
 
 def _has_more_fields(line: bytes) -> bool:
     metadata = json.loads(line)
-    return type(metadata) is dict and metadata.keys() > {each.name for each in fields(BackupHeader)}
+    required = {each.name for each in fields(BackupHeader) if each.default is MISSING}
+    known = {each.name for each in fields(BackupHeader)}
+    return type(metadata) is dict and required <= metadata.keys() and not metadata.keys() <= known
 
 
 def _is_intact(path: Path) -> bool:
@@ -266,9 +274,10 @@ class _BackupWriter:
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
         self._temp_path = path.with_name(f".{unique_temp_name(path)}")
         self._file: BinaryIO = create_private_file(self._temp_path)
-        self._write_and_hash(
-            _MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n"
-        )
+        metadata = asdict(head)
+        if not head.is_unconfirmed:
+            del metadata["is_unconfirmed"]
+        self._write_and_hash(_MAGIC + json.dumps(metadata, separators=(",", ":")).encode() + b"\n")
 
     def _write_and_hash(self, data: bytes) -> None:
         self._file.write(data)
@@ -319,7 +328,8 @@ async def take_backup(
     """Back up a running cluster, including every write acknowledged before the call.
 
     If ``node`` is given, this also works without a quorum. The backup then has that node's state,
-    which includes at least every slot that a reachable node knows to be decided.
+    which includes at least every slot that a reachable node knows to be decided, and is marked as
+    unconfirmed.
 
     Args:
         cluster: The running cluster.
@@ -337,10 +347,13 @@ async def take_backup(
     """
     _require_unused_path(path)
 
-    async def download(cluster_id: str, member: Member, name: SnapshotName) -> BackupHeader:
+    async def download(
+        cluster_id: str, member: Member, name: SnapshotName, is_unconfirmed: bool = False
+    ) -> BackupHeader:
         through, size, digest = name
         head = BackupHeader(
-            cluster_id, member.node, version, through, size, digest.hex(), cluster_file
+            *(cluster_id, member.node, version, through, size, digest.hex(), cluster_file),
+            is_unconfirmed=is_unconfirmed,
         )
         writer = _BackupWriter(path, head, progress)
         try:
@@ -352,18 +365,24 @@ async def take_backup(
 
     try:
         return await download_state(cluster, download, node)
-    except RequestRefused as error:
-        if type(error) is not RequestRefused:
+    except (RequestRefused, AdminRefused) as error:
+        if node is None and type(error) is RequestRefused:
+            raise RequestRefused(
+                f"{error.reason}, or use --node to back up one node's state"
+            ) from error
+        if node is None:
             raise
-        raise RequestRefused(
-            f"{error.reason}, or use --node to back up one node's state"
-        ) from error
+    # Either no leader responds, or the node stores no snapshot until its results are confirmed.
+    unconfirmed = partial(download, is_unconfirmed=True)
+    return await download_state(cluster, unconfirmed, node, needs_quorum=False)
 
 
 async def download_state(
     cluster: BackupSource,
     download: Callable[[str, Member, SnapshotName], Awaitable[T]],
     node: int | None,
+    *,
+    needs_quorum: bool = True,
 ) -> T:
     """Have a member take a snapshot with every acknowledged write, and download it.
 
@@ -372,12 +391,15 @@ async def download_state(
         download: Called with the cluster ID, the member and its snapshot. It is called again if the
             member fails, or deletes the snapshot.
         node: See ``take_backup``, which also lists the errors.
+        needs_quorum: If false, the snapshot may lack writes, and have unconfirmed results.
     """
     discovery = await cluster.survey()
-    required_slot = await _required_slot(cluster, discovery, node)
+    required_slot = discovery.decided_through
+    if needs_quorum:
+        required_slot = await _required_slot(cluster, discovery)
     cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
     last_error: AdminRefused | NoReplicaReachable | None = None
-    take_snapshot = cluster.take_snapshot if node is None else cluster.take_snapshot_without_quorum
+    take_snapshot = cluster.take_snapshot if needs_quorum else cluster.take_snapshot_without_quorum
     for member in _source_members(discovery, node):
         source = member._replace(url=discovery.url_of(member))
         try:
@@ -408,13 +430,11 @@ def _source_members(discovery: DiscoveryResult, node: int | None) -> list[Member
     return [member for _, _, member in sorted(candidates)]
 
 
-async def _required_slot(
-    cluster: BackupSource, discovery: DiscoveryResult, node: int | None
-) -> Slot:
+async def _required_slot(cluster: BackupSource, discovery: DiscoveryResult) -> Slot:
     """Return the lowest slot that the backup must include."""
     try:
         return await required_backup_slot(
-            discovery.decided_through, cluster.barrier, has_explicit_node=node is not None
+            discovery.decided_through, cluster.barrier, has_explicit_node=False
         )
     except RequestRefused as error:
         raise RequestRefused(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from paxos.operations.backups import (
     verify_backup,
 )
 from paxos.operations.membership_plans import DirectoryTaken
+from tests.cli.replicas import paxos
 from tests.operations.clusters import FakeCluster, configuration, member
 from tests.operations.states import state
 
@@ -133,6 +135,36 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
         await backed_up(cluster, tmp_path / "b")
     assert names(tmp_path) == []
     assert (await backed_up(cluster, tmp_path / "b", node=2)).through == THROUGH
+
+
+@pytest.mark.parametrize("trouble", ["none", "no leader", "refusal", "timeout"])
+async def test_backup_of_a_node_is_marked_unless_a_majority_confirms_it(tmp_path, trouble):
+    cluster, path = SnapshotSourceCluster(), tmp_path / "b"
+    cluster.leaderless = trouble == "no leader"
+    cluster.take_snapshot_without_quorum = cluster.take_snapshot
+
+    async def wait_for_confirmation(url):
+        raise AdminRefused("unconfirmed") if trouble == "refusal" else NoReplicaReachable("silent")
+
+    if trouble in ("refusal", "timeout"):
+        cluster.take_snapshot = wait_for_confirmation
+    await backed_up(cluster, path, node=3)
+    assert verify_backup(path)[0].head.is_unconfirmed == (trouble != "none")
+    # Release 1.1.0 refuses a file with any other metadata.
+    released = {"cluster_id", "node", "version", "through", "size", "digest", "cluster_file"}
+    metadata = json.loads(path.read_bytes().splitlines()[1])
+    assert (metadata.keys() == released) == (trouble == "none")
+
+
+async def test_restore_of_an_unconfirmed_backup_needs_consent(tmp_path):
+    cluster, path = SnapshotSourceCluster(), tmp_path / "b"
+    cluster.leaderless = True
+    await take_backup(cluster, path, node=3, version="1.0")
+    assert "without a majority" in paxos("backup", "--verify", str(path)).output
+    refused = paxos("restore", str(path), str(tmp_path / "new"), "--replicas", "1")
+    assert refused.exit_code == 1
+    assert "--accept-loss" in refused.output
+    assert names(tmp_path) == ["b"]
 
 
 @pytest.mark.slow
