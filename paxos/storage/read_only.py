@@ -10,12 +10,12 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
 from paxos.codec.snapshot import read_stream
-from paxos.core.messages import SnapshotName
+from paxos.core.messages import LogEnd, SnapshotName
 from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
 from paxos.storage.directory import DATABASE_NAME, SQLITE_WAL_NAME, read_identity
@@ -49,6 +49,8 @@ class DirectoryContents:
         snapshots: The snapshots not known to be corrupt, oldest first. For all but the latest, only
             the header was verified.
         in_use_by: The ID of the live process named in the lock file, if any.
+        lacks: Whether the log is missing a batch that was once durable; see ``DetectsRollback``.
+            Call it only for a log without damage.
     """
 
     storage: str
@@ -61,6 +63,7 @@ class DirectoryContents:
     log_bytes: int
     snapshots: tuple[SnapshotName, ...]
     in_use_by: int | None
+    lacks: Callable[[LogEnd], bool] = field(compare=False, repr=False)
 
 
 def read_directory(
@@ -103,7 +106,9 @@ def read_snapshot_file(
         raise LookupError(f"{directory}: there is no snapshot {name}") from None
 
 
-def open_snapshot(directory: Path, name: SnapshotName) -> Snapshot:
+def open_snapshot(
+    directory: Path, name: SnapshotName, *, disk: ReadableDisk | None = None
+) -> Snapshot:
     """Open a snapshot in a data directory. Its parts are read and verified on demand.
 
     Raises:
@@ -113,7 +118,7 @@ def open_snapshot(directory: Path, name: SnapshotName) -> Snapshot:
 
     def pieces() -> Iterator[bytes]:
         try:
-            yield from read_snapshot_file(directory, name)
+            yield from read_snapshot_file(directory, name, disk=disk)
         except LookupError as error:
             raise StorageError(str(error)) from None
 
@@ -148,6 +153,7 @@ def _read_segments(
     segments = find_segments(disk, directory)
     scan = scan_log(segments, identity, end_mark, keep=keep)
     result = _load_from_scan(scan, snapshots, snapshot_errors, directory)
+    history, last = scan.history, 0 if scan.last is None else scan.last.header.sequence
     return DirectoryContents(
         storage="segments",
         identity=identity,
@@ -159,6 +165,7 @@ def _read_segments(
         log_bytes=sum(segment.size for segment in segments),
         snapshots=snapshots,
         in_use_by=disk.holder(directory),
+        lacks=lambda end: end.batch > last or history.lacks(end),
     )
 
 
@@ -217,4 +224,5 @@ def _read_sqlite(
         log_bytes=size,
         snapshots=snapshots,
         in_use_by=disk.holder(directory),
+        lacks=log.lacks,
     )

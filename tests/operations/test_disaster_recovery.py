@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,13 +15,15 @@ import trio
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
+from paxos.cluster.bootstrap import create_data_directory
 from paxos.codec.snapshot import encode
 from paxos.core.config import Change, Configuration, Member, Part
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.ids import Slot
+from paxos.core.messages import LogEnd
 from paxos.core.snapshot import Snapshot
 from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from_snapshot
 from paxos.operations.disaster_recovery import (
@@ -256,6 +260,46 @@ def test_decision_in_a_directory_that_cannot_start_gives_no_quorum(file) -> None
     assert recover_from(file, 3, 1, 2).has_quorum
     left = altered(file, 3, 1, 2, damage=Damage((), True, ("corrupt",)))
     assert (left.through, left.may_lose_writes, left.has_quorum) == (5, False, False)
+
+
+def test_file_copy_is_safe_only_if_its_node_has_not_run_since(file, tmp_path) -> None:
+    for node in (1, 2, 3):
+        fill(file, node, decided(values(3)))
+    copy = shutil.copytree(file.data_directory(1), tmp_path / "copy")
+
+    def verdict(*nodes):
+        directories = [copy, *map(file.data_directory, nodes)]
+        left = merge_sources(file, read_sources(file, directories))
+        return left.may_lose_writes, left.decisive_copies, left.has_quorum
+
+    assert verdict() == (True, (), False)
+    assert verdict(2) == (True, (1,), True)
+    assert verdict(2, 3) == (False, (), True)
+
+
+@pytest.mark.parametrize("storage", ["segments", "sqlite"])
+@pytest.mark.parametrize("position", ["same", "later", "of another history"])
+def test_survivor_that_a_peer_has_seen_further_does_not_count(tmp_path, storage, position) -> None:
+    """A snapshot of the whole disk keeps the files' IDs, so only its peers can tell."""
+    file = cluster_file.bootstrap_cluster(tmp_path / "old", replicas=3, machines=MACHINES)
+    file = replace(file, storage=storage)
+    for node in (1, 2):
+        shutil.rmtree(file.data_directory(node))
+        create_data_directory(file, node)
+    with closing(service.open_storage(file, 1)) as log:
+        log.load()
+        log.append(decided(values(3)))
+        log.sync()
+        end = log.log_end
+    seen = {
+        "same": end,
+        "later": LogEnd(end.batch + 1, end.place),
+        "of another history": LogEnd(end.batch, bytes(len(end.place))),
+    }[position]
+    voter = file.configurations().latest.voters[0]
+    fill(file, 2, [*decided(values(3)), PeerLogRecord(voter, seen)])
+    left = recover_from(file, 1, 2)
+    assert (left.may_lose_writes, left.has_quorum) == (position != "same", position == "same")
 
 
 def test_empty_duplicate_or_foreign_directories_are_rejected(

@@ -112,13 +112,13 @@ def recover(
         recovered = merge_sources(file, read_sources(file, logs))
     sequel = read_sequel(file, recovered)
     newer = find_newer(file, recovered, sequel)
-    may_lose = recovered.may_lose_writes or bool(newer)
     if as_json:
+        may_lose = recovered.may_lose_writes or bool(newer)
         archives = {"newer_archives": newer, "archive_errors": sequel.problems}
         print_json(recovered_state_fields(file, recovered) | {"may_lose": may_lose} | archives)
     else:
         print_recovered_state(file, recovered)
-        print_line(f"  {_data_loss_summary(recovered, may_lose)}")
+        print_line(f"  {_data_loss_summary(recovered, is_archive_newer=bool(newer))}")
         for location, end in newer.items():
             print_line(f"  NEWER     the archive {location} has later writes, up to {end}")
         for problem in sequel.problems:
@@ -213,6 +213,8 @@ def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
         slots = f"slots up to {max(source.entries)}" if source.entries else "no slots above that"
         base = "no snapshot" if source.snapshot is None else f"snapshot {source.snapshot.through}"
         print_line(f"  node {source.identity.node}    {source.directory}: {base}, {slots}")
+        if source.is_rolled_back:
+            print_line("            rolled back: its log once reached further")
         if source.damage is not None:
             for line in source.damage.findings:
                 print_line(f"            damage: {line}")
@@ -236,8 +238,13 @@ def print_recovered_state(file: ClusterFile, recovered: RecoveredState) -> None:
         )
 
 
-def _data_loss_summary(recovered: RecoveredState, may_lose: bool) -> str:
-    if not may_lose:
+def _data_loss_summary(recovered: RecoveredState, *, is_archive_newer: bool) -> str:
+    if recovered.decisive_copies and not is_archive_newer:
+        return (
+            f"MAY LOSE  only what {format_nodes(recovered.decisive_copies)} acknowledged after"
+            " these file copies were made: nothing, if no node has run since"
+        )
+    if not recovered.may_lose_writes and not is_archive_newer:
         return (
             "SAFE      no acknowledged write is lost: the survivors intersect every phase-2 quorum"
         )

@@ -5,6 +5,7 @@ The manual's examples, which run as tests, cover the successful cases.
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -91,6 +92,24 @@ def test_recover_rejects_running_node_surviving_quorum_and_wrong_cluster_id(
         (left,) = json_lines(wrong)
         assert (left["has_quorum"], left["may_lose"], left["missing"]) == (False, True, [2, 3])
         assert not Path(new).exists()
+
+
+@pytest.mark.slow
+def test_recover_says_safe_only_for_original_files_without_a_newer_archive(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with replicas(tmp_path / "c", count=2) as cluster:
+        cluster.start(1, 2)
+        assert cluster("config", "put", "k", "1").exit_code == 0
+        cluster.kill(1, 2)
+    recover = ["recover", str(tmp_path / "new"), "--replicas", "1", "--config", str(cluster.config)]
+    original = [*recover, "--from", str(cluster.data(1))]
+    assert "SAFE" in paxos(*original).stdout
+    copy = shutil.copytree(cluster.data(1), tmp_path / "copy")
+    assert "MAY LOSE  only what node 1" in paxos(*recover, "--from", str(copy)).stdout
+    monkeypatch.setattr("paxos.cli.data.recover.find_newer", lambda *_: {"archive": "slot 9"})
+    assert "MAY LOSE  anything" in paxos(*original).stdout
+    assert json_lines(paxos(*original, "--json"))[0]["may_lose"]
 
 
 @pytest.mark.slow
