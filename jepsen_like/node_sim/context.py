@@ -9,16 +9,22 @@ from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import structlog
+import trio
 
 from jepsen_like.node_sim.plan import generate_plan
 from jepsen_like.outcome import Violation
 from jepsen_like.world.simulation import Simulation
 
+PROGRESS_TIMEOUT_S = 20.0
+"""How long each step after the faults may take. A silent connection is dropped after 5 s."""
+
+POLL_INTERVAL_S = 0.05
+
 CORRUPTION_CODES = (
     *("bad_frame", "fetched_snapshot_corrupt", "snapshot_corrupt", "snapshot_restore_failed"),
     *("peer_rolled_back", "state_machine_raised", "frame_too_large_to_send"),
 )
-"""Log events that no injected fault explains."""
+"""Log events that no injected fault explains, except a corrupt snapshot on a damaged disk."""
 
 
 class RunContext(Simulation):
@@ -27,6 +33,7 @@ class RunContext(Simulation):
     Attributes:
         hits: How often each event has occurred. A node's log events count under their codes.
         has_faults: Whether faults may still begin.
+        damaged_host: The name of the one host whose files may be damaged in this run, or "".
     """
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
@@ -34,6 +41,7 @@ class RunContext(Simulation):
         self.plan = generate_plan(seed)
         self.hits: Counter[str] = Counter()
         self.has_faults = True
+        self.damaged_host = ""
         self._trace = trace
 
     def record(self, who: str, event: str, detail: object = "") -> None:
@@ -45,6 +53,16 @@ class RunContext(Simulation):
     def violate(self, name: str, text: str) -> None:
         """End the run. Unlike an exception, this cannot be caught by the code under test."""
         self.fail(Violation(name, f"at {self.now:.4f} s, {text}"))
+
+    async def wait(
+        self, find_obstacle: Callable[[], str], interval_s: float = POLL_INTERVAL_S
+    ) -> None:
+        """Wait until ``find_obstacle`` returns "". If that takes too long, it is a violation."""
+        deadline = self.now + PROGRESS_TIMEOUT_S
+        while obstacle := find_obstacle():
+            if self.now > deadline:
+                self.violate("progress", f"{PROGRESS_TIMEOUT_S:g} s have passed, and {obstacle}")
+            await trio.sleep(interval_s)
 
     @contextmanager
     def capturing_logs(self) -> Iterator[None]:
@@ -68,6 +86,6 @@ class RunContext(Simulation):
             self.record(name, code, fields)
             if fields.get("temporary"):
                 self.hits[f"temporary {code}"] += 1
-            if code in CORRUPTION_CODES:
+            if code in CORRUPTION_CODES and (code, name) != ("snapshot_corrupt", self.damaged_host):
                 self.violate("no unexplained failure", f"{name} logs {code}: {fields}")
         raise structlog.DropEvent

@@ -15,17 +15,23 @@ from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.journal import MACHINE_NAME, Journal
 from jepsen_like.node_sim.votes import DIRECTORY, CheckedLog, CheckedTransport, VoteChecker
 from jepsen_like.outcome import Violation
+from jepsen_like.sim.nodes.log_damage import DamageKind, LogDamage
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.cluster import node_url, simulate_options
 from jepsen_like.world.network import Outage
 from jepsen_like.world.process import Process
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
+from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
+from paxos.operations.disaster_recovery import RecoverySource
+from paxos.runtime.disk.log_writer import min_free_bytes
 from paxos.runtime.node import Node
 from paxos.service import StartOptions
 from paxos.storage import segments
-from paxos.storage.base import StorageFailed, StorageFull
+from paxos.storage.base import DataDamaged, StorageFailed, StorageFull
+from paxos.storage.disk import TEMPORARY_SUFFIX
+from paxos.storage.read_only import read_directory
 from paxos.testing.disk import ModelDisk
 
 Crash = Literal["kill", "power cut"]
@@ -44,6 +50,9 @@ class Host:
     Attributes:
         node: The running node, or None while it is down or starting.
         is_retired: Whether the node is gone for good.
+        is_lost: Whether it has refused its damaged log twice, and must be replaced.
+        checker: Knows what its log has synced.
+        damage: Knows whether its files were damaged.
     """
 
     def __init__(self, hosts: Hosts, cluster: ClusterFile, node: NodeId) -> None:
@@ -51,11 +60,18 @@ class Host:
         self.cluster = cluster
         self.is_witness = cluster.node(node).part == "witness"
         self.node: Node | None = None
-        self.is_retired = False
+        self.is_retired = self.is_lost = False
         self._hosts, self._context = hosts, hosts.context
         self._rng = stream(self._context.seed, "host", node)
-        self._checker = VoteChecker(self._context, self.name, is_witness=self.is_witness)
         self._disk = ModelDisk()
+        self.damage = LogDamage(self._disk, DIRECTORY, cluster.identity(node))
+        self.checker = VoteChecker(
+            self._context, self.name, self.damage, is_witness=self.is_witness
+        )
+        self._log: CheckedLog | None = None
+        self._pending_damage: tuple[DamageKind, bytes] | None = None
+        self._refusals = 0
+        self._is_held_down = False
         self._disk.random_bytes = stream(self._context.seed, "file IDs", node).randbytes
         self._disk.copies_on_write = self._rng.random() < 0.3
         self._stop_scope = trio.CancelScope()
@@ -65,13 +81,50 @@ class Host:
         segments.create(DIRECTORY, cluster.identity(node), disk=self._disk)
         self._context.start(self.name, self._run)
 
+    # --- observations ---
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the node runs, and considers itself the leader."""
+        return self.node is not None and self.node.replica.proposer.leading
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the log has reserved enough space for the largest vote."""
+        return self._log is not None and self._log.room_bytes >= min_free_bytes(self.cluster.limits)
+
+    @property
+    def reports_full_disk(self) -> bool:
+        """Whether the node runs, and its status says that its disk is full."""
+        return self.node is not None and self.node.status()["disk_full"] is True
+
+    def knows(self, configuration: Configuration) -> bool:
+        """Return whether the node runs, and this is its latest decided configuration."""
+        return (
+            self.node is not None
+            and self.node.replica.agreement.configurations.latest == configuration
+        )
+
+    def find_leftover(self) -> str:
+        """Describe any temporary files, apart from the one that reserves the next segment."""
+        names = [name for name in self._disk.names(DIRECTORY) if name.endswith(TEMPORARY_SUFFIX)]
+        is_clean = len(names) <= 1 and all(name.startswith("segment-") for name in names)
+        return "" if is_clean else f"{self.name} keeps the temporary files {names}"
+
+    def read_disk(self) -> RecoverySource:
+        """Read the data directory as ``paxos recover`` would."""
+        stored = read_directory(DIRECTORY, disk=self._disk)
+        return RecoverySource.from_contents(DIRECTORY, stored, self._disk)
+
     # --- the process ---
 
     def make_options(self, process: Process, options: StartOptions) -> StartOptions:
         """Open the log, and return the options of the node in ``process``."""
-        log = CheckedLog(self._disk, self.cluster.identity(self.id), self._checker)
+        self._log = log = CheckedLog(self._disk, self.cluster.identity(self.id), self.checker)
         options = simulate_options(options, process, log, self._context.read_wall_clock_us)
-        transport = CheckedTransport(self._context, process, self._checker)
+        transport = CheckedTransport(
+            self._context, process, self.checker, lambda: self._hosts.on_send(self)
+        )
         return replace(options, transport_for=transport.select)
 
     async def _run(self, process: Process) -> None:
@@ -79,11 +132,16 @@ class Host:
         try:
             with self._stop_scope:
                 await self._serve(process)
-        except (StorageFailed, StorageFull) as error:
+        except (StorageFailed, StorageFull, DataDamaged) as error:
             if not process.is_dead:
-                if type(error) not in self._excuses:
+                # A full or damaged disk may prevent a start, but must not stop a running node.
+                if type(error) not in self._excuses or (
+                    self.node is not None and type(error) is not StorageFailed
+                ):
                     raise
                 self._context.record(self.name, f"stopped by {type(error).__name__}", error)
+                self._refusals += type(error) is DataDamaged
+                self.is_lost = self._refusals >= 2
         if not process.is_dead:
             self._end_process()
 
@@ -92,9 +150,13 @@ class Host:
         async with paxos.open_node(machines=machines) as node:
             if not process.is_dead:
                 self.node = cast("Node", node)
-                self._checker.check_recovered(self.node.replica)
+                self.checker.check_recovered(self.node.replica)
+                process.start_soon(partial(self._report_release, self.node))
                 await self._hosts.run_application(self, process, self.node.client)
             await trio.sleep_forever()
+
+    async def _report_release(self, node: Node) -> None:
+        self._hosts.on_released(self, (await node.released()).version)
 
     def _end_process(self) -> None:
         self.node = None
@@ -104,14 +166,22 @@ class Host:
         self._down_s = RESTART_DELAY_S
 
     def _restart(self) -> None:
-        if self.is_retired:
+        if self.is_retired or self.is_lost or self._is_held_down:
             return
+        if not self._context.process(self.name).is_dead:
+            return  # ``release`` has started it
         self._disk.kill()
+        if self._pending_damage is not None:
+            (damage, target), self._pending_damage = self._pending_damage, None
+            if self.damage.apply(damage, self._rng, target):
+                self._context.record(self.name, damage)
         if self._power_outage is not None:
             self._context.network.end(self._power_outage)
             self._power_outage = None
             self._lose_unsynced_writes()
         self._excuses = set() if self._disk.capacity is None else {StorageFull}
+        if self.damage.may_hide_promise:
+            self._excuses.add(DataDamaged)
         self._context.record(self.name, "restart")
         self._context.restart(self.name)
         if self._context.has_faults and self._rng.random() < _RECOVERY_CRASH_PROBABILITY:
@@ -145,6 +215,23 @@ class Host:
             self._down_s = down_s
             self._stop_scope.cancel()
 
+    def hold_down(self) -> None:
+        """Kill the process, and do not restart it before ``release``."""
+        self._is_held_down = True
+        self.crash("kill", RESTART_DELAY_S)
+
+    def release(self) -> None:
+        """Undo ``hold_down``."""
+        self._is_held_down = False
+        self._context.timers.call_later(0, self._restart)
+
+    def damage_log(self, kind: DamageKind, down_s: float, target: bytes = b"") -> None:
+        """Kill a running node, and damage its files before it restarts. See ``LogDamage``."""
+        if self.node is not None:
+            self._context.damaged_host = self.name
+            self._pending_damage = kind, target
+            self.crash("kill", down_s)
+
     def retire(self) -> None:
         """Destroy the node and its disk."""
         self.is_retired = True
@@ -170,10 +257,11 @@ class Host:
         """Let the next writes of this life take only so many bytes each."""
         self._disk.script_writes(sizes)
 
-    def fill_disk(self) -> None:
-        """Leave no free space."""
+    def fill_disk(self, free_bytes: int) -> None:
+        """Leave so much free space. If that is none, deleting a file frees none either."""
         self._excuses.add(StorageFull)
-        self._disk.capacity = 0
+        used = sum(self._disk.size(DIRECTORY / name) for name in self._disk.names(DIRECTORY))
+        self._disk.capacity = used + free_bytes if free_bytes else 0
 
     def free_disk(self) -> None:
         """Undo ``fill_disk``."""
@@ -186,6 +274,11 @@ class Hosts:
     Args:
         context: The run.
         run_application: Runs in the process of each node, with the node's own client.
+
+    Attributes:
+        on_send: Called whenever a node has sent frames.
+        on_released: Called with a node that reports that its directory may be deleted, and with the
+            version of the configuration that it names.
     """
 
     def __init__(
@@ -194,6 +287,8 @@ class Hosts:
         run_application: Callable[[Host, Process, Client], Awaitable[None]],
     ) -> None:
         self.context, self.run_application = context, run_application
+        self.on_send: Callable[[Host], None] = lambda _: None
+        self.on_released: Callable[[Host, int], None] = lambda *_: None
         self._hosts: dict[str, Host] = {}
         self._machines: list[tuple[str, Journal]] = []
 

@@ -8,6 +8,8 @@ import trio
 
 from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.hosts import Crash, Host, Hosts
+from jepsen_like.node_sim.plan import SEGMENT_BYTES
+from jepsen_like.sim.nodes.log_damage import DAMAGE_KINDS
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Outage
 from paxos.testing.disk import SECTOR_BYTES
@@ -39,7 +41,11 @@ class Nemesis:
         """
         rng = self._rng
         pause_s_max = rng.choice((0.5, 1.0, 1.5))
-        faults = (*FAULTS, "half-open", "half-open") if rng.random() < _HALF_OPEN_SHARE else FAULTS
+        faults: tuple[str, ...] = (
+            (*FAULTS, "half-open", "half-open") if rng.random() < _HALF_OPEN_SHARE else FAULTS
+        )
+        if self._context.plan.disk_fault == "random damage":
+            faults += ("damage",) * 6
         async with trio.open_nursery() as nursery:
             with trio.move_on_after(self._context.plan.faults_s):
                 while True:
@@ -49,7 +55,7 @@ class Nemesis:
 
     def _pick_host(self) -> Host:
         hosts = self._hosts.active
-        leaders = [host for host in hosts if host.node is not None and host.node.is_leader]
+        leaders = [host for host in hosts if host.is_leader]
         return self._rng.choice(leaders if leaders and self._rng.random() < 0.3 else hosts)
 
     async def _inject(self, fault: str, host: Host) -> None:
@@ -71,8 +77,10 @@ class Nemesis:
         elif fault == "half-open":  # as when a firewall forgets them: the other ends get no reset
             for channel in list(self._context.process(host.name).endpoint.channels):
                 channel.reset()
+        elif fault == "damage":
+            await self._damage(host, seconds)
         elif fault == "full disk":
-            host.fill_disk()
+            host.fill_disk(rng.choice((0, rng.randrange(SEGMENT_BYTES))))
             await trio.sleep(seconds)
             host.free_disk()
         else:
@@ -80,6 +88,15 @@ class Nemesis:
             self._context.network.begin(outage)
             await trio.sleep(seconds)
             self._context.network.end(outage)
+
+    async def _damage(self, host: Host, down_s: float) -> None:
+        """Damage the run's one victim, and often kill it again before it has been repaired."""
+        name = self._context.damaged_host or host.name
+        for victim in (each for each in self._hosts.active if each.name == name):
+            victim.damage_log(self._rng.choice(DAMAGE_KINDS), down_s)
+            if self._rng.random() < 0.6:
+                await trio.sleep(down_s + self._rng.uniform(0.01, 0.05))
+                victim.crash("kill", 0.02)
 
     def _plan_crash(self, host: Host, down_s: float) -> Callable[[], None]:
         """Return a function that crashes ``host``, alone or with one or all of the others."""

@@ -1,4 +1,4 @@
-"""Administration during the faults: a membership change, leadership transfers and backups."""
+"""Administration during the faults: membership changes, leadership transfers and backups."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from dataclasses import replace
 import trio
 
 import paxos
+from jepsen_like.node_sim.audit import DiskAudit
 from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.hosts import Host, Hosts
+from jepsen_like.node_sim.interruption import Interruptions
+from jepsen_like.node_sim.plan import Change
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.cluster import node_entry
 from jepsen_like.world.network import Outage
@@ -27,14 +30,25 @@ class Operator:
     """The only administrator, who therefore always knows the latest configuration.
 
     Attributes:
-        waits_for: Why the membership change has not ended, or "" once it has.
+        configuration: The configuration after the last finished step.
     """
 
-    def __init__(self, context: RunContext, hosts: Hosts) -> None:
-        self.waits_for = "the membership change has not begun"
-        self._context, self._hosts = context, hosts
+    def __init__(self, context: RunContext, hosts: Hosts, audit: DiskAudit) -> None:
+        self.configuration = context.plan.cluster.configurations().latest
+        self._waits_for = "the membership change has not begun"
+        self._context, self._hosts, self._audit = context, hosts, audit
         self._rng = stream(context.seed, "operator")
-        self._configuration = context.plan.cluster.configurations().latest
+        self._interruptions = Interruptions(context, hosts, audit)
+        hosts.on_released = self._on_released
+
+    def find_unfinished_change(self) -> str:
+        """Return why a membership change has not ended, or ""."""
+        for host in () if self._waits_for else self._hosts.active:
+            if host.id not in self.configuration.nodes:
+                return f"{host.name} has not reported its removal"
+            if host.is_lost:
+                return f"{host.name} is not replaced"
+        return self._waits_for
 
     async def run(self, client: Client) -> None:
         """Do the seed's administration."""
@@ -82,44 +96,95 @@ class Operator:
     # --- membership ---
 
     async def _change_members(self, client: Client) -> None:
+        """Make the seed's change, and then replace a node if its log is damaged beyond repair."""
         if (change := self._context.plan.change) != "none":
             await self._wait_for_random_moment()
-            old = self._pick_voter()
+            await self._make_change(client, change)
+            self._context.record("operator", f"membership: {change}")
+        while True:
+            self._waits_for = ""
+            await trio.sleep(_RETRY_DELAY_S)
+            for host in self._hosts.active:
+                if host.is_lost:
+                    host.retire()
+                    if host.id in self.configuration.nodes:
+                        await self._replace(client, host)
+                        self._context.record("operator", "damaged node replaced")
+
+    async def _make_change(self, client: Client, change: Change) -> None:
+        old = self._pick_voter()
+        if change == "remove":
+            await self._apply(client, plans.with_demoted_members(self.configuration, [old.id]))
+            await self._remove(client, [old])
+        elif change == "shrink":
+            await self._remove(
+                client, self._rng.sample(self._hosts.active, self._rng.randint(1, 2))
+            )
+        elif change.startswith("replace"):
             if change == "replace lost disk":
                 old.retire()
-            if change == "remove":
-                await self._apply(client, plans.with_demoted_members(self._configuration, [old.id]))
-            else:
-                new = self._start_node(Part.WITNESS if change == "add witness" else Part.VOTER)
-                await self._apply(client, plans.with_member(self._configuration, new))
+            await self._replace(client, old)
+        else:
+            new = self._start_node(Part.WITNESS if change == "add witness" else Part.VOTER)
+            await self._apply(client, plans.with_member(self.configuration, new))
             if change == "add":
-                await self._apply(client, plans.with_updated_members(self._configuration, [new]))
-            if change.startswith("replace"):
-                successors = {old.id: new}
-                await self._apply(client, plans.with_replacements(self._configuration, successors))
-            if not change.startswith("add"):
-                await self._apply(client, plans.without_members(self._configuration, [old.id]))
-                old.retire()
-            self._context.record("operator", f"membership: {change}")
-        self.waits_for = ""
+                await self._apply(client, plans.with_updated_members(self.configuration, [new]))
+
+    async def _replace(self, client: Client, old: Host) -> None:
+        new = self._start_node(Part.WITNESS if old.is_witness else Part.VOTER)
+        if not old.is_witness:
+            # As in ``paxos member replace``: the old node may be needed to settle this step.
+            await self._apply(client, plans.with_member(self.configuration, new), must_settle=False)
+        await self._apply(client, plans.with_replacements(self.configuration, {old.id: new}))
+        if not old.is_witness:
+            await self._remove(client, [old])
+
+    async def _remove(self, client: Client, hosts: list[Host]) -> None:
+        """Remove nodes. Wipe them at the leader's report of that, or else at their own."""
+        await self._apply(client, plans.without_members(self.configuration, [h.id for h in hosts]))
+        if self._rng.random() < 0.5:
+            self._wipe(hosts, "wiped at the leader's report")
+
+    def _on_released(self, host: Host, version: int) -> None:
+        self._audit.check_settled(version, host.id)
+        self._wipe([host], "wiped at its own report")
+
+    def _wipe(self, hosts: list[Host], event: str) -> None:
+        """Destroy removed nodes. A power cut then often leaves the members only what is durable."""
+        for host in hosts:
+            if not host.is_retired:
+                self._context.record(host.name, event)
+                host.retire()
+        for host in self._hosts.active if self._rng.random() < 0.5 else ():
+            host.crash("power cut", 0.1)
 
     def _start_node(self, part: Part) -> Member:
-        entry = node_entry(self._configuration.next_node)
+        entry = node_entry(self.configuration.next_node)
         if part is Part.WITNESS:
             entry = replace(entry, part="witness")
         self._hosts.add(replace(self._context.plan.cluster, joined=(entry,)), entry.id)
         return Member(entry.id, entry.incarnation, part, entry.url)
 
-    async def _apply(self, client: Client, configuration: Configuration) -> None:
-        """Repeat a change until it is settled."""
-        self.waits_for = f"configuration {configuration.version} has had no answer"
-        while self._configuration is not configuration:
+    async def _apply(
+        self, client: Client, configuration: Configuration, *, must_settle: bool = True
+    ) -> None:
+        """Repeat a change until it is settled, or at least decided."""
+        self._waits_for = f"configuration {configuration.version} has had no answer"
+        if configuration.quorums != self.configuration.quorums and self._rng.random() < 0.8:
+            if self._rng.random() < 0.6:
+                self._interruptions.at_decision(configuration)
+            else:
+                self._interruptions.before_settling(configuration)
+        while self.configuration is not configuration:
             try:
-                await client.reconfigure(configuration, timeout=3)
+                await client.reconfigure(configuration, timeout=3 if must_settle else 1)
             except _REFUSALS as error:
-                self.waits_for = f"configuration {configuration.version} is not settled: {error}"
-                self._context.record("operator", "change postponed", self.waits_for)
+                self._waits_for = f"configuration {configuration.version} is not settled: {error}"
+                self._context.record("operator", "change postponed", self._waits_for)
+                if not must_settle and any(h.knows(configuration) for h in self._hosts.active):
+                    self.configuration = configuration
                 await trio.sleep(_RETRY_DELAY_S)
             else:
-                self._configuration = configuration
+                self.configuration = configuration
                 self._context.record("operator", "change settled", configuration.version)
+                self._audit.check_settled(configuration.version)

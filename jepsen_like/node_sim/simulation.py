@@ -12,7 +12,9 @@ from typing import Final, cast
 import trio
 
 import paxos
+from jepsen_like.node_sim.audit import DiskAudit
 from jepsen_like.node_sim.context import RunContext
+from jepsen_like.node_sim.episodes import Episodes
 from jepsen_like.node_sim.hosts import Host, Hosts
 from jepsen_like.node_sim.journal import KEYS, MACHINE_NAME
 from jepsen_like.node_sim.nemesis import Nemesis
@@ -26,13 +28,16 @@ from paxos.core.client.events import Done
 from paxos.core.ids import Slot
 from paxos.runtime.node import Node
 
-PROGRESS_TIMEOUT_S: Final = 20.0
-"""How long each step after the faults may take. A silent connection is dropped after 5 s."""
-
-POLL_INTERVAL_S: Final = 0.05
-
 CLIENTS: Final = ("client-1", "client-2")
 """The first uses the leader, and the second is near a node. One node has an embedded client."""
+
+COUNTED_EVENTS: Final = (
+    *("bit rot", "lost segment", "zeroed tail", "corrupt before torn", "damaged disk was decisive"),
+    *("damaged node replaced", "full disk stopped a voter", "cut off in a change"),
+    *("cut off before settling", "wiped at the leader's report", "wiped at its own report"),
+    *("recover: SAFE", "recover inside a change"),
+)
+"""The effects of the rarer faults and checks, which the summary lists."""
 
 REQUIRED_EVENTS: Final = (
     *("append ok", "append info", "append fail", "read ok", "session read", "max_age read"),
@@ -42,7 +47,9 @@ REQUIRED_EVENTS: Final = (
     *("snapshot_saved", "snapshot_fetched", "log compacted", "started from a snapshot"),
     *("leadership transferred", "backup taken", "temporary snapshot_saved"),
     *("membership: add", "membership: add witness", "membership: remove", "membership: replace"),
-    "membership: replace lost disk",
+    *("membership: replace lost disk", "membership: shrink", "stopped by StorageFull"),
+    *("started with unknown slots", "write beside a full disk", "recover: MAY LOSE, and loses"),
+    *COUNTED_EVENTS,
 )
 """The events that a range of seeds must reach. Those with underscores are a node's log events."""
 
@@ -53,7 +60,8 @@ def summary(hits: Counter[str]) -> str:
     return (
         f"{hits['append ok']} writes, {reads} reads, {hits['restart']} restarts,"
         f" {hits['snapshot_fetched']} snapshot transfers,"
-        f" {hits['change settled']} membership changes"
+        f" {hits['change settled']} membership changes; effects: "
+        + ", ".join(f"{event} {hits[event]}" for event in COUNTED_EVENTS)
     )
 
 
@@ -78,12 +86,13 @@ class _Scenario:
         self._context = context
         self._workload = Workload(context)
         context.placement = self._hosts = Hosts(context, self._run_embedded_client)
-        self._operator = Operator(context, self._hosts)
+        self._audit = DiskAudit(context, self._hosts, self._workload)
+        self._operator = Operator(context, self._hosts, self._audit)
         self._final_lists: dict[str, list[int]] = {}
         founders = context.plan.cluster.nodes
         self._voters = [each.id for each in founders if each.part == "voter"]
         # As in a peer list, the clients know the URL of a node that may join.
-        joiners = 0 if context.plan.change in ("none", "remove") else 1
+        joiners = 0 if context.plan.change in ("none", "remove", "shrink") else 1
         self._urls = [node_url(node + 1) for node in range(len(founders) + joiners)]
 
     async def run(self) -> None:
@@ -99,10 +108,15 @@ class _Scenario:
         await Nemesis(context, self._hosts).run()
 
         context.record("world", "faults ended")
-        await self._wait(partial(self._find_idle_client, context.now))
-        await self._wait(lambda: self._operator.waits_for)
-        await self._wait(partial(self._find_lagging_node, workload.acknowledged_slot))
-        await self._wait(self._find_missing_connection, interval_s=0.5)
+        self._audit.check_recovery()
+        await self._wait_for_health()
+        episodes = Episodes(context, self._hosts, workload, self._audit)
+        if context.plan.disk_fault == "decisive damage":
+            await episodes.make_damaged_disk_decisive(self._operator.configuration)
+            await self._wait_for_health()
+        elif context.plan.disk_fault == "lasting full disk":
+            await episodes.fill_disk_until_voting_stops(self._operator.configuration)
+            await self._wait_for_health()
 
         workload.is_running = False
         for name in CLIENTS:  # or a retry could repair the loss of a write
@@ -110,8 +124,8 @@ class _Scenario:
         for host in self._hosts.active:
             host.crash("power cut", 0.1)
         context.start("auditor", self._read_final_lists)
-        await self._wait(lambda: "" if self._final_lists else "the final read is refused")
-        await self._wait(self._find_different_node)
+        await context.wait(lambda: "" if self._final_lists else "the final read is refused")
+        await context.wait(self._find_different_node)
 
     def check(self) -> None:
         """Raise the run's violation, if it has one."""
@@ -161,16 +175,13 @@ class _Scenario:
 
     # --- progress ---
 
-    async def _wait(
-        self, find_obstacle: Callable[[], str], interval_s: float = POLL_INTERVAL_S
-    ) -> None:
-        deadline = self._context.now + PROGRESS_TIMEOUT_S
-        while obstacle := find_obstacle():
-            if self._context.now > deadline:
-                self._context.violate(
-                    "progress", f"{PROGRESS_TIMEOUT_S:g} s have passed, and {obstacle}"
-                )
-            await trio.sleep(interval_s)
+    async def _wait_for_health(self) -> None:
+        context, unfinished = self._context, self._operator.find_unfinished_change
+        await context.wait(partial(self._find_idle_client, context.now))
+        await context.wait(unfinished)
+        slot = self._workload.acknowledged_slot
+        await context.wait(lambda: unfinished() or self._find_lagging_node(slot))
+        await context.wait(self._find_missing_connection, interval_s=0.5)
 
     def _find_idle_client(self, since_s: float) -> str:
         idle = [name for name in CLIENTS if self._workload.last_write_s.get(name, 0) < since_s]
@@ -183,6 +194,16 @@ class _Scenario:
             position = node.replica.learner.decided_through
             if (position if host.is_witness else node.applied_through) < slot:
                 return f"{host.name} has not reached slot {slot}"
+            if (
+                max(host.checker.synced.ballots, default=0)
+                < slot
+                > node.replica.acceptor.compacted_through
+            ):
+                return f"{host.name} has not stored slot {slot}"
+            if node.replica.acceptor.unknown:
+                return f"{host.name} has not repaired the slots {node.replica.acceptor.unknown}"
+            if host.reports_full_disk:
+                return f"{host.name} still reports a full disk"
         return ""
 
     def _find_missing_connection(self) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
@@ -10,11 +10,13 @@ from typing import Any
 
 from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.plan import SEGMENT_BYTES
+from jepsen_like.sim.nodes.log_damage import LogDamage
+from jepsen_like.sim.nodes.synced_votes import SyncedVotes
 from jepsen_like.world.network import Channel, SimulatedTransport
 from jepsen_like.world.process import Process
 from paxos import codec
-from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
-from paxos.core.consensus.records import AcceptedRecord, IssuedRecord, PromisedRecord, Record
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, Record, Recovered
 from paxos.core.ids import Slot
 from paxos.core.messages import Accepted, Prepare, Promise
 from paxos.core.replica import Replica
@@ -38,22 +40,27 @@ _VOTE_TAGS = frozenset(
 
 
 class VoteChecker:
-    """The ballots and votes that one node's log has called durable, in all of the node's lives."""
+    """The ballots and votes that one node's log has called durable, in all of the node's lives.
 
-    def __init__(self, context: RunContext, name: str, *, is_witness: bool) -> None:
+    Attributes:
+        synced: Those ballots and votes.
+        snapshot_through: The last slot of any snapshot that the node has compacted or started with.
+    """
+
+    def __init__(
+        self, context: RunContext, name: str, damage: LogDamage, *, is_witness: bool
+    ) -> None:
+        self.synced = SyncedVotes()
+        self.snapshot_through: Slot = 0
         self._context, self._name, self._is_witness = context, name, is_witness
-        self._promised = self._issued = BALLOT_ZERO
+        self._damage = damage
+        self._may_vote = True  # until a start has found that a promise may be lost
         self._votes: set[tuple[Slot, Ballot]] = set()
 
-    def on_synced(self, records: Iterable[Record]) -> None:
+    def on_synced(self, records: Sequence[Record]) -> None:
         """Remember records that must survive a power cut."""
-        for record in records:
-            if isinstance(record, IssuedRecord):
-                self._issued = max(self._issued, record.ballot)
-            elif isinstance(record, PromisedRecord | AcceptedRecord):
-                self._promised = max(self._promised, record.ballot)
-            if isinstance(record, AcceptedRecord):
-                self._votes.add((record.slot, record.ballot))
+        self.synced.add(records)
+        self._votes |= {(r.slot, r.ballot) for r in records if isinstance(r, AcceptedRecord)}
 
     def on_loaded(self, loaded: Loaded, *, is_torn: bool) -> None:
         """Check a log at startup. A node acts on all that it finds, so that must be durable too."""
@@ -61,15 +68,25 @@ class VoteChecker:
             self._context.record(self._name, "torn write discarded")
         if loaded.snapshot is not None:
             self._context.record(self._name, "started from a snapshot", loaded.snapshot.through)
-        if loaded.damage is not None:
-            self._violate("complete recovery", f"finds corruption: {loaded.damage.findings}")
+        if (damage := loaded.damage) is not None:
+            if not self._damage.is_damaged:
+                self._violate("complete recovery", f"finds corruption: {damage.findings}")
+            if damage.hides_promise:
+                self._may_vote = False
+                return
+            if damage.unknown:
+                self._context.record(self._name, "started with unknown slots", damage.unknown)
         covered = 0 if loaded.snapshot is None else loaded.snapshot.through
+        self.snapshot_through = max(self.snapshot_through, covered)
+        if self._damage.is_damaged:
+            covered = self.snapshot_through
         self._check_covered("complete recovery", loaded.compacted_through, covered)
         self.on_synced(loaded.records)
 
     def on_compact(self, through: Slot, covered: Slot) -> None:
         """Check a compaction against the last slot of the latest durable snapshot."""
         self._context.record(self._name, "log compacted", through)
+        self.snapshot_through = max(self.snapshot_through, covered)
         self._check_covered("covered compaction", through, covered)
 
     def _check_covered(self, name: str, through: Slot, covered: Slot) -> None:
@@ -79,16 +96,19 @@ class VoteChecker:
 
     def check_recovered(self, replica: Replica) -> None:
         """Check that a node that has just started has forgotten nothing."""
+        if not self._may_vote:
+            self._violate("complete recovery", "starts, although it may have lost a promise")
         acceptor = replica.acceptor
-        if acceptor.promised < self._promised:
-            self._violate("complete recovery", f"forgot its promise of ballot {self._promised}")
-        if replica.proposer.issued < self._issued:
-            self._violate("complete recovery", f"forgot that it issued ballot {self._issued}")
-        for slot, ballot in sorted(self._votes):
-            entry = acceptor.entry_at(slot)
-            is_kept = entry is not None and (entry.decided or entry.ballot >= ballot)
-            if slot > acceptor.compacted_through and not is_kept:
-                self._violate("complete recovery", f"forgot its vote {ballot} in slot {slot}")
+        held = {slot: each for slot in self.synced.ballots if (each := acceptor.entry_at(slot))}
+        state = Recovered(
+            acceptor.promised,
+            replica.proposer.issued,
+            held,
+            compacted_through=acceptor.compacted_through,
+            unknown=acceptor.unknown,
+        )
+        if loss := self.synced.find_loss(state):
+            self._violate("complete recovery", loss)
 
     def check_sent(self, fragmenter: Fragmenter, frames: list[bytes]) -> None:
         """Check the frames that leave on one connection."""
@@ -102,8 +122,8 @@ class VoteChecker:
         if isinstance(message, Accepted):
             return (message.slot, message.ballot) in self._votes
         if isinstance(message, Promise):
-            return message.ballot <= self._promised
-        return isinstance(message, Prepare) and message.ballot <= self._issued
+            return message.ballot <= self.synced.promised
+        return isinstance(message, Prepare) and message.ballot <= self.synced.issued
 
     def _violate(self, name: str, text: str) -> None:
         self._context.violate(name, f"{self._name} {text}")
@@ -142,11 +162,17 @@ class CheckedLog(SegmentStorage):
 
 
 class CheckedTransport(SimulatedTransport):
-    """A node's transport, which shows a ``VoteChecker`` every frame that leaves."""
+    """A node's transport, which shows a ``VoteChecker`` every frame, and then calls ``on_send``."""
 
-    def __init__(self, context: RunContext, process: Process, checker: VoteChecker) -> None:
+    def __init__(
+        self,
+        context: RunContext,
+        process: Process,
+        checker: VoteChecker,
+        on_send: Callable[[], None],
+    ) -> None:
         super().__init__(context.network, process.endpoint, self._watch)
-        self._checker = checker
+        self._checker, self._on_send = checker, on_send
 
     def listen(  # type: ignore[override]
         self, url: str, doorbell: Poller, accept: Callable[[Any], None]
@@ -160,4 +186,8 @@ class CheckedTransport(SimulatedTransport):
         return super().listen(url, doorbell, on_accept)
 
     def _watch(self, channel: Channel) -> None:
-        channel.on_send = partial(self._checker.check_sent, Fragmenter(FRAGMENT_BYTES))
+        channel.on_send = partial(self._check_sent, Fragmenter(FRAGMENT_BYTES))
+
+    def _check_sent(self, fragmenter: Fragmenter, frames: list[bytes]) -> None:
+        self._checker.check_sent(fragmenter, frames)
+        self._on_send()

@@ -19,6 +19,7 @@ from jepsen_like.node_sim.plan import LARGE_VALUE_BYTES
 from jepsen_like.outcome import Violation
 from jepsen_like.world.process import Process
 from paxos.client.client import Client
+from paxos.core.ids import Slot
 
 TIMEOUTS_S = (0.4, 2.0, 2.0)
 """The short one ends inside a failover, and the long one lets the client retry across it."""
@@ -29,10 +30,15 @@ _CLOCK_RESOLUTION_S = 1e-5
 
 
 @dataclass(frozen=True, slots=True)
-class _Acknowledgment:
+class Acknowledgment:
+    """An acknowledged write. ``prefix`` begins its command, and identifies it in a log."""
+
     key: str
     number: int
     length: int
+    slot: Slot
+    prefix: bytes
+    began_at_s: float
     at_s: float
 
 
@@ -42,17 +48,20 @@ class Workload:
     Attributes:
         last_write_s: When each client began its latest acknowledged write.
         acknowledged_slot: The highest slot of an acknowledged write.
+        acknowledgments: The acknowledged writes, in the order of their results.
         is_running: Whether clients begin new operations.
+        large_share: The share of writes with a large value.
     """
 
     def __init__(self, context: RunContext) -> None:
         self.last_write_s: dict[str, float] = {}
         self.acknowledged_slot = 0
+        self.acknowledgments: list[Acknowledgment] = []
         self.is_running = True
+        self.large_share = context.plan.large_share
         self.history: list[Entry] = []
         self._context = context
         self._numbers = itertools.count()
-        self._acknowledgments: list[_Acknowledgment] = []
         self._reads: list[tuple[str, str, list[int]]] = []  # client, key and result
 
     async def run(self, process: Process, client: Client, pause_s_max: float = PAUSE_S_MAX) -> None:
@@ -96,7 +105,11 @@ class Workload:
             self._add_entry(process, number, "fail", "append", key, number)
         else:
             self._add_entry(process, number, "ok", "append", key, number)
-            self._acknowledgments.append(_Acknowledgment(key, number, int(done.data), context.now))
+            self.acknowledgments.append(
+                Acknowledgment(
+                    key, number, int(done.data), done.slot, command[:32], began_at, context.now
+                )
+            )
             self.acknowledged_slot = max(self.acknowledged_slot, done.slot)
             self.last_write_s[process.name] = began_at
             context.hits["large write"] += size > LARGE_VALUE_BYTES // 2
@@ -104,7 +117,7 @@ class Workload:
         return 0
 
     def _draw_size(self, rng: Random) -> int:
-        is_large = rng.random() < self._context.plan.large_share
+        is_large = rng.random() < self.large_share
         return rng.randrange(LARGE_VALUE_BYTES if is_large else 700)
 
     async def read(self, process: Process, client: Client, key: str) -> list[int] | None:
@@ -140,7 +153,7 @@ class Workload:
         if max_age is not None:
             reported_at = context.now - (answer.age or 0)
             due_at = max(began_at - max_age, reported_at) - _CLOCK_RESOLUTION_S
-            due = (a.length for a in self._acknowledgments if a.key == key and a.at_s < due_at)
+            due = (a.length for a in self.acknowledgments if a.key == key and a.at_s < due_at)
             length_min = max(length_min, max(due, default=0))
         if len(numbers) < length_min:
             text = f"has {len(numbers)} items of key {key}, but must have {length_min}"
@@ -167,7 +180,7 @@ class Workload:
         problems = [f"write {number} is there {n} times" for number, n in counts.items() if n > 1]
         problems += [
             f"the acknowledged write {each.number} is not item {each.length} of key {each.key}"
-            for each in self._acknowledgments
+            for each in self.acknowledgments
             if lists[each.key][each.length - 1 : each.length] != [each.number]
         ]
         problems += [

@@ -61,7 +61,7 @@ def test_every_invariant_has_a_mutant() -> None:
     }
     node_properties = {
         *("durable votes", "complete recovery", "covered compaction", "fresh reads"),
-        "no unexplained failure",
+        *("no unexplained failure", "safe recovery", "safe removal"),
     }
     named = edge_properties | formation_properties | node_properties
     numbered = {f"I{number}" for number in INVARIANT_NAMES}

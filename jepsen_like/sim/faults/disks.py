@@ -1,16 +1,20 @@
-"""Disk faults: failed and slow fsyncs, full disks, bit rot, and wiped or rolled-back data."""
+"""Disk faults: failed and slow fsyncs, full disks, damaged files, and wiped or rolled-back data."""
 
 from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.invariants import require
+from jepsen_like.sim.nodes.log_damage import DAMAGE_KINDS, DamageKind
 from jepsen_like.sim.nodes.log_disk import LogDisk
 from jepsen_like.sim.nodes.node import SimNode
 from paxos.core.messages import NO_LOG_END
 
 POWER_LOSS_PROBABILITY = 0.5
 """Probability that bit rot coincides with a cluster-wide power failure."""
+
+SECOND_START_PROBABILITY = 0.6
+"""Probability that a damaged node is killed in its first life, before its peers can repair it."""
 
 LOST_VOTES_PROBABILITY = 0.7
 """Probability that the leader gets no votes just before the disks of a quorum fill up."""
@@ -104,7 +108,7 @@ def fill_quorum_disks(fault: ActiveFault) -> HealCallback | None:
 
 
 def corrupt_disk(fault: ActiveFault) -> HealCallback | None:
-    """Flip bits on one node's disk, within the fault budget, and restart the node."""
+    """Damage one node's files, within the fault budget, and restart the node."""
     if fault.rng.random() < POWER_LOSS_PROBABILITY:
         return _corrupt_during_power_cut(fault)
     node = fault.rng.choice(fault.context.nodes)
@@ -112,16 +116,22 @@ def corrupt_disk(fault: ActiveFault) -> HealCallback | None:
     if not isinstance(disk, LogDisk) or not fault.context.fault_budget.try_reserve_data_loss(node):
         return None
     fault.set_targets(node)
+    kind = fault.rng.choice(DAMAGE_KINDS) if node.up else "bit rot"
     if node.up:
-        fault.stop([node], power_cut=fault.rng.random() < 0.5)
-    _flip_bits(fault, node, disk)
+        fault.stop([node], power_cut=kind == "bit rot" and fault.rng.random() < 0.5)
+    _damage(fault, node, disk, kind)
     return lambda: fault.schedule_restart([node])
 
 
-def _flip_bits(fault: ActiveFault, node: SimNode, disk: LogDisk) -> None:
-    fault.count_effect("bit rot", disk.flip_bits(fault.rng))
-    # Bit rot may have destroyed its records of peer log positions.
+def _damage(fault: ActiveFault, node: SimNode, disk: LogDisk, kind: DamageKind) -> None:
+    fault.count_effect(kind, disk.damage.apply(kind, fault.rng))
+    # The damage may have destroyed its records of peer log positions.
     node.facts.peer_log_positions.clear()
+    if fault.rng.random() < SECOND_START_PROBABILITY:
+        node.start()
+        if node.up:
+            fault.count_effect("second damaged start")
+            node.crash(power_cut=False)
 
 
 def _corrupt_during_power_cut(fault: ActiveFault) -> HealCallback | None:
@@ -148,7 +158,7 @@ def _corrupt_during_power_cut(fault: ActiveFault) -> HealCallback | None:
             return
         victims = [other for other in context.nodes if other.up]
         fault.stop(victims, power_cut=True)
-        _flip_bits(fault, node, disk)
+        _damage(fault, node, disk, "bit rot")
         fault.schedule_restart(victims)
 
     context.world.after(

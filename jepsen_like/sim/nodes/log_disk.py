@@ -1,8 +1,9 @@
 """The production write-ahead log (WAL) and its writer on a simulated file system.
 
 This disk exposes production code to torn writes, directory entries lost in a power failure, failed
-fsyncs, full disks and bit rot. It checks the storage contract on every load: either all durable
-records are recovered in order, or the log reports corruption.
+fsyncs, full disks and damaged files. It checks the storage contract on every load: either all
+durable records are recovered in order, or the log reports corruption. In both cases, no vote or
+promise of any earlier life may be forgotten.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from typing import TYPE_CHECKING, cast
 
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.nodes.disk import DiskContents
+from jepsen_like.sim.nodes.log_damage import LogDamage
+from jepsen_like.sim.nodes.synced_votes import SyncedVotes
 from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
@@ -61,16 +64,6 @@ UNREACHABLE_SYNC_COUNT = 2**62
 
 DATA_DIRECTORY = Path("/data")
 
-TAIL_CORRUPTION_RATE = 0.5
-TAIL_CORRUPTION_BYTES = 1_500
-"""Bit rot targets a file's last ``TAIL_CORRUPTION_BYTES`` at the rate ``TAIL_CORRUPTION_RATE``.
-
-That range holds the last few batches, so the corruption tends to hit undecided slots.
-"""
-
-CORRUPTIBLE_PREFIXES = ("segment-", "snapshot-")
-"""Name prefixes of the files subject to bit rot. Other files are small and read at every start."""
-
 
 class _IdGenerator:
     """A deterministic ID generator, shared by copies of a disk so that no ID repeats."""
@@ -92,6 +85,9 @@ class LogDisk:
         voter: The owner of the directory.
         limits: Determine how much free space the node must reserve.
         changes: Whether to also reserve space for a membership change, which makes segments larger.
+
+    Attributes:
+        damage: Damages the files while the node is down.
     """
 
     def __init__(self, voter: Voter, limits: Limits, changes: bool = False) -> None:
@@ -111,7 +107,8 @@ class LogDisk:
         self._staged_records: list[Record] = []  # staged or in flight
         self._unsynced_records: list[Record] = []  # in flight at the last crash
         self._peer_reported_position = NO_LOG_END  # log position reported by a peer
-        self._is_corrupted = False  # corruption was injected
+        self._synced_votes = SyncedVotes()
+        self.damage = LogDamage(self._disk, DATA_DIRECTORY, self._identity)
         self._storage: SegmentStorage | None = None
         self._writer: LogWriter | None = None
         self._sync: _DeferredSync | None = None
@@ -133,9 +130,9 @@ class LogDisk:
             raise
         except StorageError as error:
             require(
-                self._is_corrupted,
+                self.damage.may_hide_promise,
                 10,
-                "n{}: crash reported as corrupt log: {}",
+                "n{} refuses a log whose end is intact: {}",
                 self._identity.node,
                 error,
             )
@@ -147,12 +144,16 @@ class LogDisk:
         if storage.log_end.batch == self._durable_batch:
             self._unsynced_records = []  # all are lost, even if older records are equal to them
         surviving_records = self._check_loaded_records(loaded)
+        unknown = () if loaded.damage is None else loaded.damage.unknown
+        state = replay(loaded.records, None, loaded.compacted_through, unknown)
+        loss = self._synced_votes.find_loss(state)
+        require(not loss, 10, "n{} {}", self._identity.node, loss)
+        self._synced_votes.add(loaded.records)
         self._durable_records, self._unsynced_records = list(loaded.records), []
         self._durable_batch = storage.log_end.batch
         self._sync = _DeferredSync(storage)
         # The writer uses only ``append`` and ``room_bytes`` of its storage.
         self._writer = LogWriter(cast("Storage", self._sync), self._sync)
-        unknown = () if loaded.damage is None else loaded.damage.unknown
         return DiskContents(
             self._durable_records,
             surviving_records,
@@ -166,7 +167,7 @@ class LogDisk:
         """Check the loaded records against the durable ones, and return any extra records."""
         node, damage = self._identity.node, loaded.damage
         require(
-            damage is None or self._is_corrupted,
+            damage is None or self.damage.is_damaged,
             10,
             "n{}: crash seen as corruption: {}",
             node,
@@ -272,6 +273,7 @@ class LogDisk:
             text = "n{} wrote records that did not fit on the disk: {}"
             raise Violation(0, text.format(self._identity.node, error)) from error
         self._durable_records += records
+        self._synced_votes.add(records)
         self._durable_batch = self.log_end.batch
         del self._staged_records[: len(records)]
         return records
@@ -373,33 +375,6 @@ class LogDisk:
     def set_full(self, full: bool) -> None:
         """Set whether the disk is full, which prevents files from growing."""
         self._disk.capacity = 0 if full else None
-
-    def flip_bits(self, rng: random.Random) -> int:
-        """Flip bits in the written part of a log segment or snapshot.
-
-        Returns:
-            The number of bits flipped.
-        """
-        names = [
-            name
-            for name in self._disk.names(DATA_DIRECTORY)
-            if name.startswith(CORRUPTIBLE_PREFIXES)
-        ]
-        written = [
-            DATA_DIRECTORY / name for name in names if any(self._disk.read(DATA_DIRECTORY / name))
-        ]
-        flip_count = 0
-        for _ in range(rng.choice((1, 1, 2, 3)) if written else 0):
-            path = rng.choice(written)
-            data = self._disk.read(path)
-            offsets = [offset for offset, byte in enumerate(data) if byte]
-            latest = rng.random() < TAIL_CORRUPTION_RATE
-            start = rng.choice(offsets[-TAIL_CORRUPTION_BYTES:] if latest else offsets)
-            for offset in range(start, min(start + rng.choice((1, 1, 100)), len(data))):
-                self._disk.flip(path, offset, rng.randrange(8))
-                flip_count += 1
-        self._is_corrupted = self._is_corrupted or flip_count > 0
-        return flip_count
 
     def rejects_second_process(self) -> bool:
         """Return whether the directory lock rejects a second process."""

@@ -55,7 +55,7 @@ def test_run_prints_nothing_and_restores_the_log_configuration(capfd):
 
 @pytest.mark.slow
 def test_seeds_that_reach_too_little_are_unknown():
-    done = run_profile("0:2")  # each has at most one of the five membership changes
+    done = run_profile("0:2")  # each has at most one of the six membership changes
     assert done.return_value == 2
     assert "never reached: membership" in done.output
     assert done.output.splitlines()[-1].startswith("unknown")

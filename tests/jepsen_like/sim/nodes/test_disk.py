@@ -225,7 +225,7 @@ def test_corrupt_log_is_rejected_or_recovers_its_promise() -> None:
         disk = opened_log()
         write_durably(disk, promise(1))
         disk.crash(AlwaysHighest(), power_cut=False)
-        assert disk.flip_bits(random.Random(seed)) > 0
+        assert disk.damage.apply("bit rot", random.Random(seed))
         try:
             assert replay(disk.load().records).promised == Ballot(1, 1)
         except DataDamaged:
