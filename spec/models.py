@@ -52,7 +52,8 @@ class LogModel:
 class ResultsModel:
     """A history has a letter for each of up to three slots. The third runs no user's code.
 
-    Nodes 1 to 3 vote. Nodes 3 and 4 are a write quorum of a later configuration.
+    Nodes 1 to 3 vote. Nodes 3 and 4 are a write quorum of a later configuration. Only the first
+    slot allows the fallback.
     """
 
     node, nodeset = NODES, NODESETS
@@ -69,6 +70,9 @@ class ResultsModel:
 
     def built_in(self, history: str) -> bool:
         return len(history) == 2
+
+    def allows_fallback(self, history: str) -> bool:
+        return history == ""
 
     def member(self, node: int, nodes: Nodes) -> bool:
         return node in nodes

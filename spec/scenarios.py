@@ -151,14 +151,14 @@ def confirm_split_and_choose(t: ResultsRun) -> bool:
     t.agree(0, "a", {1, 2})
     t.agree(0, "b", {3, 4})
     has_split = (0,) in t.spec.split
-    t.save_unconfirmed(0, "bb")
+    t.save_unconfirmed(0, "b", "bb", set())
     t.choose(1, "a")
     for node, vote in ((2, "a"), (3, "b")):
         t.enter_epoch(node, 0, vote, 1, vote)
     t.adopt(3, 1, "b", "a")
     t.agree(1, "ab", {2, 3})
     t.agree(1, "ab.", set())
-    return has_split and (1, "ab.") in t.spec.released and (1,) not in t.spec.exposed
+    return has_split and (1, "ab.") in t.spec.released and (1,) not in t.spec.split
 
 
 RUNS: dict[str, tuple[Any, Callable[[Any], bool]]] = {
@@ -352,6 +352,14 @@ def never_retreats(t: ResultsRun) -> None:
     t.agree(0, "a", {1, 2})
     t.adopt(2, 0, "a", "")
     t.agree(0, "b", {2, 3})
+
+
+@counterexample
+def majorities_have_no_fallback(t: ResultsRun) -> None:
+    """The voters of a later configuration contradict an absent majority of the former ones."""
+    t.agree(0, "a", {1, 2, 3, 4})
+    t.agree(0, "aa", {1, 2})
+    t.agree(0, "ab", {3, 4})
 
 
 @counterexample

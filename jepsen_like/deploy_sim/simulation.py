@@ -30,6 +30,8 @@ from paxos.core.ids import NodeId
 from paxos.core.limits import Limits
 from paxos.core.messages import Level, ReadAnswer, Reconfigure, Results, Status, TakeSnapshot
 from paxos.core.serving.confirmation.activation import AFTER_RESTART_S
+from paxos.core.serving.confirmation.former_voters import ABSENT_HEARTBEATS
+from paxos.core.serving.confirmation.gate import ISOLATION_TEXT
 from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 
 CODES = (FIRST_CODE, b"b", b"c")
@@ -53,7 +55,8 @@ REQUIRED_EVENTS: Final = (
     ),
     *("edit", "rollback", "crash", "partition", "all restart after an answer", "member replaced"),
     *("abstaining", "outvoted", "refused", "results chosen", "previous code started"),
-    *("rejoined by snapshot", "served without a minority", "read without a majority"),
+    *("rejoined by snapshot", "served without a minority", "read refused without a majority"),
+    "former voters lost",
 )
 """The events that a range of seeds must reach."""
 
@@ -111,7 +114,6 @@ class _Run:
         self._stateful = [n for n, part in enumerate(shape, 1) if part != "w"]
         self._seen = b""  # the longest text that a client has received
         self._app_requests: set[int] = set()
-        self._session_reads: set[int] = set()
         self._refused: set[int] = set()
         self._checked_count = 0  # of the replies
         self._early_slot, self._early_code = 0, FIRST_CODE  # of the last unconfirmed answer
@@ -149,11 +151,12 @@ class _Run:
             if b"disagree" in text:
                 self._note("refused", number)
                 self._refused.add(number)
-                if len(self._codes) == 1:
+                if b"former voters" in text:
+                    self._note("former voters lost", f"at node {node}")
+                elif len(self._codes) == 1:
                     raise Violation("availability", f"node {node} holds equal code: {text!r}")
-            return
-        if number in self._session_reads and number in self._cluster.isolated_reads:
-            self._note("read without a majority", f"at node {node}: {text!r}")
+            elif ISOLATION_TEXT.encode() in text:
+                self._note("read refused without a majority", f"at node {node}")
             return
         self._note("answer", f"of node {node} at slot {slot}: {text!r}")
         if not (text.startswith(self._seen) or self._seen.startswith(text)):
@@ -259,9 +262,7 @@ class _Run:
         for node in sorted(cluster.replicas.keys() & self._stateful):
             is_linearizable = node == cluster.leader and self._rng.random() < 0.3
             level = Level.LINEARIZABLE if is_linearizable else Level.SESSION
-            self._app_requests.add(number := cluster.read(node, level))
-            if not is_linearizable:
-                self._session_reads.add(number)
+            self._app_requests.add(cluster.read(node, level))
             if node not in self._watches or self._rng.random() < 0.1:  # a redirect drops a watch
                 self._watches[node] = cluster.watch(node, self._seen)
                 self._app_requests.add(self._watches[node])
@@ -366,6 +367,23 @@ class _Run:
             parts = self._rng.choice(("lvvv", "vlvv", "vvlv"))
             self._note("member replaced", parts)
             cluster.send_admin(cluster.leader, Reconfigure(1, make_configuration(parts, version=2)))
+            if self._rng.random() < 0.5:
+                self._lose_former_majority(parts.index("l") + 1)
+
+    def _lose_former_majority(self, demoted: NodeId) -> None:
+        """Stop two former voters before the new ones know the votes on their last results."""
+        cluster = self._cluster
+        cluster.loses_votes = True
+        self._write(RARE)
+        cluster.wait(2)
+        self._check_replies()
+        other = self._rng.choice([node for node in (1, 2, 3) if node != demoted])
+        for node in (demoted, other):
+            self._note("crash", node)
+            cluster.kill(node)
+        cluster.loses_votes = False
+        cluster.wait(3 * ABSENT_HEARTBEATS)
+        self._write()
 
     def _choose_results(self, is_tied: bool = False) -> bool:
         """Keep the results of some node for which no loss is announced, while nothing restarts.

@@ -6,7 +6,7 @@ and public attributes, and only choose the action and the arguments that could e
 
 - ``log`` observes ballots, votes and decisions,
 - ``reads`` observes read barriers, and
-- ``results`` observes the confirmation of results.
+- ``results`` observes the confirmation of results. ``obligations`` tells it which must wait.
 
 ``validator`` is the interface for a simulator. A run is one sample, so validation checks the code
 against the proof, but does not prove it. See docs/consensus/proof.md.

@@ -14,6 +14,7 @@ from jepsen_like.traces.witnesses import first_allowed, subsets
 from paxos.core.config import Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import AcceptedRecord, IssuedRecord, PromisedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.events import Received
 from paxos.core.ids import Slot, Voter
@@ -66,6 +67,10 @@ class LogObserver:
         """Return the configuration of a slot, which some node must know."""
         index = slot - self.model.alpha - 1
         return self.model.bootstrap if index < 0 else self._log[index][1]
+
+    def value_of(self, slot: Slot) -> Value:
+        """Return the value of a slot, which some node must have decided with all earlier ones."""
+        return self.model.values[self._log[slot - 1][0]]
 
     def on_start(self, me: Voter, replica: Replica) -> Process:
         """Observe a replica that has just recovered."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Set
+from itertools import combinations
 
 from jepsen_like.traces.witnesses import subsets
 from paxos.core.config import Configuration
@@ -20,6 +21,8 @@ class LogModel:
         ballot: The ballots that have been issued.
         last_slot: The highest slot that any node has proposed.
         quorums: The quorums of each configuration. Their methods are under test, so none is called.
+        configurations: The configuration that each number stands for.
+        values: The value that each number stands for.
     """
 
     zero = 0
@@ -30,7 +33,8 @@ class LogModel:
         self.ballot: list[Ballot] = []
         self.last_slot: Slot = 0
         self.quorums: list[QuorumSystem] = []
-        self._versions: list[int] = []
+        self.configurations: list[Configuration] = []
+        self.values: list[Value] = []
         self._owners: dict[NodeId, Voter] = {}
         self._configurations: dict[Hashable, int] = {}
         self._values: dict[Hashable, int] = {}
@@ -45,17 +49,24 @@ class LogModel:
 
     def number_configuration(self, configuration: Configuration) -> int:
         """Return the element that stands for a configuration."""
-        key = (configuration.version, configuration.quorums)
+        key = (
+            configuration.version,
+            configuration.quorums,
+            configuration.feature,
+            configuration.everyone,
+        )
         number = self._configurations.setdefault(key, len(self.quorums))
         if number == len(self.quorums):
             self.quorums.append(configuration.quorums)
-            self._versions.append(configuration.version)
+            self.configurations.append(configuration)
         return number
 
     def number_value(self, value: Value) -> int:
         """Return the element that stands for a value."""
         key = (value.stamp, value.commands, value.change, value.calendar, value.follows)
         number = self._values.setdefault(key, len(self._values))
+        if number == len(self.values):
+            self.values.append(value)
         if value.change is not None:
             self._changes[number] = self.number_configuration(value.change.configuration)
         return number
@@ -104,6 +115,12 @@ class LogModel:
             return len(quorums.voters & nodes) >= quorums.phase2
         return any(each <= nodes for each in quorums.phase2_sets)
 
+    def has_small_write_quorum(self, configuration: int) -> bool:
+        """Whether some phase-2 quorum is no majority of the voters."""
+        voters = self.quorums[configuration].voters
+        minorities = combinations(voters, len(voters) // 2)
+        return any(self.phase2(frozenset(each), configuration) for each in minorities)
+
     def is_change(self, value: int) -> bool:
         """See the specification."""
         return value in self._changes
@@ -111,5 +128,7 @@ class LogModel:
     def yields(self, latest: int, value: int, result: int) -> bool:
         """A change takes effect only if it was derived from the latest configuration."""
         requested = self._changes.get(value, latest)
-        is_derived = self._versions[requested] == self._versions[latest] + 1
+        is_derived = (
+            self.configurations[requested].version == self.configurations[latest].version + 1
+        )
         return result == (requested if is_derived else latest)

@@ -7,14 +7,17 @@ from collections.abc import Iterable, Set
 
 from jepsen_like.traces.confirmation_spec import Specification
 from jepsen_like.traces.log import LogObserver, Process
+from jepsen_like.traces.obligations import Obligations, UserCode
 from jepsen_like.traces.witnesses import first_allowed
-from paxos.core.consensus.value import Value
+from paxos.core.config import FEATURE_CONFIRMATION
 from paxos.core.effects import Effect, Reply, SaveSnapshot
-from paxos.core.events import Event, Received, Submitted
-from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
-from paxos.core.messages import NO_DIGEST, Computed, Results, StateDigest, Status, Submit
+from paxos.core.events import Event, ReadsRequested, Received, WatchRequested
+from paxos.core.ids import ClientId, Slot, Voter
+from paxos.core.messages import NO_DIGEST, Computed, Level, ReadAnswer, Results, StateDigest, Status
 from paxos.core.replica import Replica
 from paxos.core.serving.confirmation.votes import VoteRecord
+
+_COMPUTED = (Status.DONE, Status.FAILED)
 
 
 class ResultsModel:
@@ -22,17 +25,18 @@ class ResultsModel:
 
     Attributes:
         history: The parent of each history that some node has computed.
-        before_built_in: The histories whose next slot is known to run no user's code.
+        code: The users' code of the process whose step is being observed.
     """
 
     first = 0
     empty = NO_DIGEST
 
-    def __init__(self, log: LogObserver) -> None:
+    def __init__(self, log: LogObserver, obligations: Obligations) -> None:
         self._log = log
+        self._obligations = obligations
         self.node = log.model.node
         self.history: dict[StateDigest, StateDigest] = {NO_DIGEST: NO_DIGEST}
-        self.before_built_in: set[StateDigest] = set()
+        self.code = UserCode()
 
     def add_histories(self, replica: Replica) -> None:
         """Add what a replica has computed."""
@@ -58,7 +62,13 @@ class ResultsModel:
 
     def built_in(self, history: StateDigest) -> bool:
         """See the specification."""
-        return history in self.before_built_in
+        return not self._obligations.runs_user_code(self.code, history.slot + 1)
+
+    def allows_fallback(self, history: StateDigest) -> bool:
+        """See the specification."""
+        model, configuration = self._log.model, self._log.configuration_of(history.slot + 1)
+        is_old = model.configurations[configuration].feature < FEATURE_CONFIRMATION
+        return is_old or model.has_small_write_quorum(configuration)
 
     def member(self, node: Voter, nodes: Set[Voter]) -> bool:
         """See the specification."""
@@ -75,11 +85,17 @@ class ResultsModel:
 
 
 class ResultsObserver:
-    """Takes the actions of ``spec/confirmation.ivy``."""
+    """Takes the actions of ``spec/confirmation.ivy``.
+
+    Attributes:
+        next_code: The users' code of the process that starts next.
+    """
 
     def __init__(self, log: LogObserver) -> None:
         self._log = log
-        self._model = ResultsModel(log)
+        self.next_code = UserCode()
+        self._obligations = Obligations(log)
+        self._model = ResultsModel(log, self._obligations)
         self._spec = Specification(self._model)
         self._epochs = [self._model.first]
         self._records: dict[Voter, tuple[Slot, StateDigest]] = {}  # each node's epoch and vote
@@ -87,8 +103,9 @@ class ResultsObserver:
         self._through: dict[Voter, Slot] = {}
         # The votes that each process has received, by epoch and sender.
         self._votes: dict[Voter, dict[tuple[Slot, Voter], set[StateDigest]]] = {}
-        self._may_skip_votes: set[Voter] = set()  # since their start, at some time
-        self._user_commands: set[tuple[SessionId, RequestNumber]] = set()
+        self._codes: dict[Voter, UserCode] = {}
+        # Whether each read or watch of a process is of a user's machine, and not local.
+        self._is_gated: dict[Voter, dict[tuple[ClientId, int], bool]] = {}
 
     def on_start(self, process: Process) -> None:
         """Observe a replica that has just recovered."""
@@ -97,7 +114,7 @@ class ResultsObserver:
             self._records[me] = first = (self._model.first, self._model.empty)
             self._spec.record.change((), [(me, *first)])
         self._through[me], self._votes[me] = 0, defaultdict(set)
-        self._may_skip_votes.discard(me)
+        self._codes[me], self._is_gated[me] = self.next_code, {}
         self.on_step(process, None, ())
 
     def on_record(self, record: VoteRecord) -> None:
@@ -108,12 +125,16 @@ class ResultsObserver:
         """Observe a step."""
         me, replica = process.me, process.replica
         self._model.add_histories(replica)
-        if not _always_confirms(replica):
-            self._may_skip_votes.add(me)
+        code = self._model.code = self._codes[me]
         if type(event) is Received and type(event.message) is Computed:
             self._votes[me][event.message.epoch, event.sender].add(event.message.vote)
-        elif type(event) is Submitted and replica.executor.user_machines:
-            self._note_user_commands(replica, event)
+        elif type(event) is ReadsRequested:
+            for client, read in event.reads:
+                is_gated = read.machine in code.machines and read.level is not Level.LOCAL
+                self._is_gated[me][client, read.number] = is_gated
+        elif type(event) is WatchRequested:
+            is_gated = event.watch.machine in code.machines
+            self._is_gated[me][event.client, event.watch.number] = is_gated
         while self._new_records:
             self._follow_record(process, self._new_records.pop(0))
         if (through := replica.confirmation.votes.through) != self._through[me]:
@@ -124,6 +145,8 @@ class ResultsObserver:
                 self._save_snapshot(process, effect.snapshot.head.through)
             elif type(effect) is Reply and type(effect.message) is Results:
                 self._send_results(process, effect.message)
+            elif type(effect) is Reply and isinstance(effect.message, ReadAnswer):
+                self._answer_read(process, effect.client, effect.message)
 
     # --- voting and counting ---
 
@@ -182,45 +205,30 @@ class ResultsObserver:
         history = process.replica.confirmation.votes.own_digest(slot)
         first_allowed(lambda epoch: self._spec.release(epoch, history), self._epochs)
 
-    def _must_wait(self, process: Process, slot: Slot) -> bool:
-        """Whether the manual promises that the results of a slot leave only once confirmed.
-
-        A new setting takes effect at a heartbeat, so only the replica knows from which slot.
-        """
-        replica = process.replica
-        return process.me not in self._may_skip_votes or (
-            _always_confirms(replica) and slot > replica.confirmation.unchecked_through
-        )
-
     def _save_snapshot(self, process: Process, slot: Slot) -> None:
-        votes = process.replica.confirmation.votes
-        if slot <= votes.through:
-            self._release(process, slot)
-        elif self._must_wait(process, slot):
+        model, votes = self._model, process.replica.confirmation.votes
+        if slot > votes.through:  # otherwise an earlier epoch may have confirmed it
             for history in self._unconfirmed_part(votes.epoch, votes.own_digest(slot)):
-                parent = self._model.parent(history)
-                if history.slot > process.replica.executor.user_slot:
-                    self._model.before_built_in.add(parent)
+                parent = model.parent(history)
+                if not self._obligations.must_wait(history.slot, process.through):
+                    self._spec.save_unconfirmed(votes.epoch, parent, history, set())
+                elif model.built_in(parent):
                     self._spec.count(votes.epoch, parent, history, set(), None)
-            self._release(process, slot)
-        else:
-            self._spec.save_unconfirmed(votes.epoch, votes.own_digest(slot))
-
-    def _note_user_commands(self, replica: Replica, event: Submitted) -> None:
-        for submission in event.submissions:
-            for each in replica.executor.submissions_in(Value(None, submission.payload)):
-                if isinstance(each, Submit) and each.machine in replica.executor.user_machines:
-                    numbers = range(each.first, each.first + len(each.commands))
-                    self._user_commands.update((each.session, number) for number in numbers)
+                else:
+                    break
+        self._release(process, slot)
 
     def _send_results(self, process: Process, m: Results) -> None:
-        for result in m.results:
-            is_computed = (m.session, result.request) in self._user_commands and (
-                result.status in (Status.DONE, Status.FAILED)
-            )
-            if is_computed and self._must_wait(process, result.slot):
-                self._release(process, result.slot)
+        for number, status, slot, _ in m.results:
+            if status in _COMPUTED and self._obligations.is_user_command(
+                self._model.code, slot, m.session, number
+            ):
+                self._send(process, slot)
 
+    def _answer_read(self, process: Process, client: ClientId, m: ReadAnswer) -> None:
+        if m.status in _COMPUTED and self._is_gated[process.me].get((client, m.number)):
+            self._send(process, self._obligations.last_user_slot(self._model.code, m.slot))
 
-def _always_confirms(replica: Replica) -> bool:
-    return replica.confirmation.is_enabled and replica.executor.policy.always_confirms
+    def _send(self, process: Process, slot: Slot) -> None:
+        if self._obligations.must_wait(slot, process.through):
+            self._release(process, slot)

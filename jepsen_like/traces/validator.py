@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from jepsen_like.traces.log import LogObserver, Process
+from jepsen_like.traces.obligations import UserCode
 from jepsen_like.traces.reads import ReadObserver
 from jepsen_like.traces.relation import Refused
 from jepsen_like.traces.results import ResultsObserver
@@ -62,6 +63,10 @@ class TraceValidator:
     def on_durable(self, me: Voter, records: Sequence[Record]) -> None:
         """Observe records that have become durable, or are found to have survived a crash."""
         self._follow(self._log.on_durable, me, records, context="with a durable record")
+
+    def on_setup(self, code: UserCode) -> None:
+        """Note the users' code of the replica that starts next."""
+        self._results.next_code = code
 
     def on_vote_saved(self, record: VoteRecord) -> None:
         """Observe a vote on results that a replica saves during a call."""

@@ -30,6 +30,27 @@ def read_statuses(documents: Iterable[Mapping[str, Any]]) -> dict[NodeId, Confir
     return statuses
 
 
+def describe_absent_voters(document: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the problem and the next step if former voters are missing, or empty texts."""
+    statuses = read_statuses(each for each in document["nodes"] if each["part"] != "witness")
+    absent = sorted({node for each in statuses.values() for node in each.absent_voters})
+    if not (absent and all(each.refusal for each in statuses.values())):
+        return "", ""
+    problem = (
+        "a membership change has lost the majority of its former voters before they confirmed"
+        " their last results, so your state machines are held"
+    )
+    step = f"Start {_name(absent)} with its data directory, even if it was removed"
+    configuration = configuration_from_fields(document["configuration"]).configuration
+    if choices := rank_choices(configuration, read_statuses(document["nodes"])):
+        step += (
+            f". If it is gone for good, run `paxos snapshot --keep-results-of {next(iter(choices))}"
+            " --accept-loss`, which loses no command, and changes a result only if the nodes' code"
+            " differs or is not deterministic"
+        )
+    return problem, f"{step}; see docs/operate/disagreements.md."
+
+
 def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
     """Return the state of the vote on results and the next step, or empty texts if all is well."""
     nodes = document["nodes"]

@@ -15,12 +15,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
+from paxos.core import config
 from paxos.core.config import FEATURE_MEMBERSHIP, Configuration, Configurations, Part
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.runtime.network.connections import Member
 
 if TYPE_CHECKING:
     from paxos.core.consensus.records import Recovered
+
+
+_State = tuple[int, bool, tuple[config.Member, ...]]
+"""The latest version, whether it is active, and the removed voters that are still needed."""
 
 
 class PeerSet(NamedTuple):
@@ -49,6 +54,7 @@ class MembershipTracker:
 
     Attributes:
         locate: Maps a member's stored URL to the one to use; see ``Supervisor.locate``.
+        removed_voters: Those of the last poll. They change without a decision.
     """
 
     def __init__(
@@ -57,11 +63,11 @@ class MembershipTracker:
         self._me = me
         self._configurations = configurations
         self._entries = dict(entries)
-        # The latest version, and whether it is active.
-        self._last_polled_state: tuple[int, bool] | None = None
+        self._last_polled_state: _State | None = None
+        self.removed_voters: tuple[config.Member, ...] = ()
         self._urls: list[str] = []
         self._own_url = ""  # overrides this node's URL in the configurations
-        self._last_peer_set: tuple[tuple[int, bool], PeerSet] | None = None
+        self._last_peer_set: tuple[_State, PeerSet] | None = None
         self.locate: Callable[[Configuration, Voter, str], str] = lambda _latest, _voter, url: url
 
     def invalidate(self) -> None:
@@ -83,21 +89,28 @@ class MembershipTracker:
         )
         return replace(latest, members=members)
 
-    def poll_peers(self, decided_through: Slot) -> PeerSet | None:
-        """Return the peer set if it has changed since the last call, else None. Cheap."""
-        configurations = self._configurations
+    def poll_peers(
+        self, decided_through: Slot, removed: tuple[config.Member, ...]
+    ) -> PeerSet | None:
+        """Return the peer set if it has changed since the last call, else None. Cheap.
+
+        Args:
+            decided_through: The end of the replica's decided prefix.
+            removed: The removed voters that have yet to confirm their last results.
+        """
+        configurations, self.removed_voters = self._configurations, removed
         latest = configurations.latest
-        seen = (latest.version, configurations.latest_first <= decided_through + 1)
+        seen = (latest.version, configurations.latest_first <= decided_through + 1, removed)
         if seen == self._last_polled_state:
             return None
         self._last_polled_state = seen
         next_node = latest.next_node
         members = {node: each for node, each in self._entries.items() if node >= next_node}
         live = configurations.live(decided_through)
-        for configuration in (*live, self.advertised_configuration()):
-            for member in configuration.members:
-                url = member.url or self._entry_url(member.voter)
-                members[member.node] = Member(url, member.incarnation)
+        listed = (m for each in (*live, self.advertised_configuration()) for m in each.members)
+        for member in (*removed, *listed):
+            url = member.url or self._entry_url(member.voter)
+            members[member.node] = Member(url, member.incarnation)
         members = {
             node: each._replace(url=self.locate(latest, Voter(node, each.incarnation), each.url))
             for node, each in sorted(members.items())

@@ -5,7 +5,7 @@ Each breaks the promise in ``docs/reference/compatibility.md``, which lists them
 
 from typing import NamedTuple
 
-from tests.golden.release import V0_7, V0_8, V0_9, V0_10, Release
+from tests.golden.release import V0_7, V0_8, V0_9, V0_10, V1_1, Release
 
 
 class Break(NamedTuple):
@@ -78,5 +78,10 @@ BREAKS = {
         V0_10,
         "hello",
         "The library might have made that change, and a rejected command's change must not leak.",
+    ),
+    "nodes/isolated_bounded_read": Break(
+        V1_1,
+        'read with level="local"',
+        "The read would show results that the majority may contradict.",
     ),
 }

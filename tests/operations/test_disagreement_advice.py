@@ -8,8 +8,10 @@ from msgpack import packb
 from jepsen_like.deploy_sim.cluster import RARE, DeployedCluster, make_configuration
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import FEATURE, FEATURE_CONFIRMATION, Governing
+from paxos.core.messages import Reconfigure
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.operations.confirmation import check_confirmation, describe_code
+from paxos.operations.diagnostics import check_divergence
 from paxos.operations.disagreement import describe_disagreement
 from paxos.runtime.reporting.status import _confirmation_fields
 from paxos.runtime.user_code.command_errors import difference_fields
@@ -53,6 +55,22 @@ def test_any_node_may_be_kept_if_none_has_answered():
     assert disagree(cluster) is None
     assert "Restart no node yet. Run `paxos snapshot --keep-results-of 1`" in advise(cluster)
     assert "node 2, 3" in advise(cluster)
+
+
+def test_former_voters_are_started_before_the_new_ones_results_are_kept():
+    cluster = DeployedCluster(make_configuration("vvl"))
+    cluster.wait(3)
+    cluster.loses_votes = True
+    cluster.write(RARE)
+    cluster.send_admin(cluster.leader, Reconfigure(1, make_configuration("--v", version=2)))
+    cluster.wait(2)
+    cluster.kill(1), cluster.kill(2)
+    cluster.wait(30)
+    configuration = configuration_fields(Governing(1, cluster.configuration(3)))
+    found = check_divergence({"nodes": documents(cluster), "configuration": configuration})
+    assert "former voters" in found.text
+    assert found.remedy.startswith("Start node 1, 2 ")
+    assert "`paxos snapshot --keep-results-of 3 --accept-loss`" in found.remedy
 
 
 def test_only_the_node_that_has_answered_may_be_kept():

@@ -80,6 +80,26 @@ async def test_node_removed_while_down_learns_of_it_after_restart(
 
 
 @pytest.mark.slow
+async def test_removed_voter_stays_connected_until_it_has_confirmed_its_last_results(
+    memory_cluster: Any, ledger_name: str
+) -> None:
+    async with ClusterContext(memory_cluster) as years, trio.open_nursery() as nursery:
+        await years.client.transfer_leader(1)
+        await years.client.submit(ledger_name, b"before")
+        silent = [years.cluster.nodes[node].replica.confirmation.votes for node in (2, 3)]
+        for votes in silent:
+            votes._save = lambda _: False
+        with pytest.raises(paxos.OutcomeUnknown):
+            await years.client.submit(ledger_name, b"unconfirmed", timeout=1)
+        nursery.start_soon(years.change, (await years.configuration()).members[0])
+        await trio.sleep(FORGOTTEN_S)
+        assert years.cluster.nodes[1].status()["settled"] is False
+        silent[0]._save = lambda _: True
+        await wait_released(years.cluster.nodes[2])
+        await years.client.submit(ledger_name, b"after")
+
+
+@pytest.mark.slow
 async def test_removed_node_refuses_stale_reads_and_watches(
     memory_cluster: Any, ledger_name: str
 ) -> None:

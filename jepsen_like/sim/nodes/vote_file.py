@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.runs.plan import Plan
+from jepsen_like.traces.obligations import UserCode
 from jepsen_like.workload.registers import EDGE_CONFIG
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
@@ -29,6 +30,8 @@ class SimVoteFile:
         every workload wait, and some logs mix both kinds.
         """
         names = frozenset(machines) - {EDGE_CONFIG}
+        if self._invariants.traces is not None:
+            self._invariants.traces.on_setup(UserCode(names))
         return ConfirmationSetup(
             names, self._record, self._save, after_restart_s=self._after_restart_s
         )

@@ -1,4 +1,4 @@
-"""A node that has lost its majority answers stale reads, unless it doubts its results."""
+"""A node that has lost its majority refuses the reads that would show unconfirmed results."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ from itertools import combinations
 
 import pytest
 
-from jepsen_like.deploy_sim.cluster import APP, CLIENT, RARE
+from jepsen_like.deploy_sim.cluster import APP, CLIENT, STORE
 from paxos.core.events import ReadsRequested
-from paxos.core.limits import Limits
 from paxos.core.messages import FreshRead, Level, Status
 from paxos.core.serving.confirmation.gate import ISOLATION_TEXT
-from tests.core.serving.confirming_cluster import done, make_active
+from tests.core.serving.confirming_cluster import Cluster, done, make_active
 
 NOTICE_HEARTBEATS = 6
 """An election timeout, and the time for a leader to step down and say so."""
@@ -57,7 +56,7 @@ def assert_refused(cluster, numbers, *causes):
 
 @pytest.mark.parametrize("parts", ["vv", "vvv", "vvvv", "vvvvv"])
 @pytest.mark.parametrize("role", ["first", "second"])
-def test_isolated_node_answers_stale_reads_once_it_knows(parts, role):
+def test_isolated_node_refuses_unconfirmed_reads_once_it_knows(parts, role):
     cluster = make_active(parts)
     node = getattr(cluster, role)
     write_unconfirmed(cluster)
@@ -67,8 +66,36 @@ def test_isolated_node_answers_stale_reads_once_it_knows(parts, role):
     assert outcomes(cluster, early) == [None, None]
     assert cluster.replicas[node].queries.query_directly(APP, b"", "") is None
     cluster.wait(NOTICE_HEARTBEATS)
-    assert outcomes(cluster, early + stale_reads(cluster, node)) == [done(b".")] * 4
-    assert cluster.replicas[node].queries.query_directly(APP, b"", "") == done(b".")
+    assert_refused(cluster, early + stale_reads(cluster, node), f"n{node} ", 'level="local"')
+    assert cluster.replicas[node].queries.query_directly(APP, b"", "") is None
+    assert cluster.outcome(cluster.read(node, Level.LOCAL)) == done(b".")
+    assert cluster.outcome(cluster.read(node, Level.SESSION, STORE)) == done(b"")
+    assert cluster.traces.deviation is None
+
+
+def test_isolated_node_answers_stale_reads_from_confirmed_results():
+    cluster = make_active()
+    fresh_read(cluster, cluster.second, 0)
+    cluster.ask()
+    cut_off(cluster, cluster.second)
+    cluster.wait(NOTICE_HEARTBEATS)
+    assert outcomes(cluster, stale_reads(cluster, cluster.second)) == [done(b".")] * 2
+
+
+@pytest.mark.parametrize("is_deploying", [False, True])
+def test_isolated_node_without_the_policy_shows_only_what_could_leave_before(is_deploying):
+    cluster = Cluster()
+    if is_deploying:
+        cluster.deploy(cluster.third, b"a")
+        cluster.wait(3)
+    write_unconfirmed(cluster)
+    cut_off(cluster, cluster.second)
+    cluster.wait(NOTICE_HEARTBEATS)
+    reads = stale_reads(cluster, cluster.second)
+    if is_deploying:
+        assert_refused(cluster, reads)
+    else:
+        assert outcomes(cluster, reads) == [done(b".")] * 2
 
 
 def test_isolated_node_releases_no_command_watch_or_linearizable_read():
@@ -96,16 +123,6 @@ def test_isolated_node_keeps_the_staleness_bound():
     status, text = cluster.outcome(fresh_read(cluster, cluster.second, 0.2))
     assert status == Status.REFUSED
     assert b"hears no leader" in text
-
-
-def test_isolated_node_answers_although_its_gate_is_full():
-    cluster = make_active(limits=Limits(pending_bytes_max=1))
-    cluster.watch(cluster.second, b"")
-    write_unconfirmed(cluster)
-    cut_off(cluster, cluster.second)
-    cluster.wait(NOTICE_HEARTBEATS)
-    assert cluster.replicas[cluster.second].gate.is_full
-    assert outcomes(cluster, stale_reads(cluster, cluster.second)) == [done(b".")] * 2
 
 
 def test_reads_wait_again_when_the_majority_returns():
@@ -145,32 +162,4 @@ def test_restarted_node_waits_an_election_timeout_for_its_peers():
     cluster.wait(2)
     assert cluster.outcome(read) is None
     cluster.wait(3)
-    assert cluster.outcome(read) == done(b".")
-
-
-def test_isolated_node_refuses_if_a_voter_had_other_code():
-    cluster = make_active()
-    cluster.deploy(cluster.third, b"b")
-    cluster.wait(3)
-    write_unconfirmed(cluster)
-    cut_off(cluster, cluster.second)
-    early = stale_reads(cluster, cluster.second)
-    cluster.wait(NOTICE_HEARTBEATS)
-    reads = early + stale_reads(cluster, cluster.second)
-    assert_refused(cluster, reads, f"n{cluster.third} last ran other code")
-    assert cluster.replicas[cluster.second].queries.query_directly(APP, b"", "") is None
-    assert cluster.outcome(cluster.read(cluster.second, Level.LOCAL)) == done(b".")
-
-
-def test_isolated_node_remembers_a_disagreement_after_the_connections_close():
-    cluster = make_active(shows_edits=False)
-    cluster.deploy(cluster.third, b"b")
-    cluster.wait(3)
-    assert cluster.ask(RARE) == done(b"a")
-    assert cluster.standings() == ["voting", "voting", "outvoted"]
-    write_unconfirmed(cluster)
-    cut_off(cluster, cluster.second)
-    cluster.wait(NOTICE_HEARTBEATS)
-    assert_refused(cluster, stale_reads(cluster, cluster.second), "knows of a disagreement")
-    for status, _ in outcomes(cluster, [cluster.read(cluster.third, Level.LOCAL)]):
-        assert status == Status.REFUSED
+    assert_refused(cluster, [read])

@@ -12,11 +12,11 @@ from paxos.core.consensus.learner import Learner
 from paxos.core.consensus.proposer import Proposer
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ReadsRequested
-from paxos.core.messages import Accept, BarrierRequest, FreshRead, Level
+from paxos.core.messages import Accept, BarrierRequest, FreshRead, Level, TakeSnapshot
 from paxos.core.serving.confirmation import coordinator
 from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.confirmation.votes import ResultVotes
-from paxos.core.serving.policy import POLICY_MACHINE
+from paxos.core.serving.policy import POLICY_MACHINE, Policy
 from paxos.core.serving.reads.barrier import ReadBarrier
 from tests.core.serving.confirming_cluster import Cluster, done, make_active
 
@@ -145,6 +145,39 @@ def test_replica_that_ignores_the_setting_deviates(monkeypatch):
     monkeypatch.setattr(coordinator, "ALWAYS_REASON", "")
     cluster.wait(2)
     cluster.ask()
+    assert cluster.traces.deviation.rule == "confirm_before_release"
+
+
+def test_replica_that_never_takes_part_deviates(monkeypatch):
+    monkeypatch.setattr(coordinator.Confirmation, "_enable", lambda _: False)
+    cluster = Cluster(feature=FEATURE)
+    assert cluster.ask() == done(b".")
+    assert cluster.traces.deviation.rule == "confirm_before_release"
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+def test_replica_that_misreads_the_policy_deviates(is_default, monkeypatch):
+    monkeypatch.setattr(Policy, "always_confirms", False)
+    cluster = Cluster(feature=FEATURE) if is_default else make_active()
+    cluster.ask()
+    assert cluster.traces.deviation.rule == "confirm_before_release"
+
+
+@pytest.mark.parametrize("kind", ["command", "read", "watch", "snapshot"])
+def test_replica_that_takes_a_users_slot_for_a_built_in_one_deviates(kind):
+    cluster = make_active()
+    node = cluster.first if kind == "command" else cluster.second
+    replica = cluster.replicas[node]
+    replica.executor.user_machines = frozenset()
+    cluster.loses_votes = True
+    if kind == "watch":
+        cluster.watch(node, b"")
+    cluster.ask()
+    if kind == "read":
+        cluster.read(node, Level.SESSION)
+    elif kind == "snapshot":
+        cluster.kill(cluster.first), cluster.kill(cluster.third)
+        cluster.send_admin(node, TakeSnapshot(1))
     assert cluster.traces.deviation.rule == "confirm_before_release"
 
 

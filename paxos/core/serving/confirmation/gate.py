@@ -15,7 +15,7 @@ OPEN: Slot = sys.maxsize
 CLOSED: Slot = -1
 
 DISAGREEMENT_TEXT = "the replicas disagree on the result of"
-"""How a refusal begins while users' machines are held. Edges recognize it: never reword it."""
+"""A part of each refusal while users' machines are held. Edges recognize it: never reword it."""
 
 ISOLATION_TEXT = "cannot confirm its results without a majority"
 """A part of the refusal at an isolated node. Clients recognize it and retry: never reword it."""
@@ -45,7 +45,6 @@ class ResponseGate:
             inactive, and ``CLOSED`` on an outvoted node.
         refusal: Why users' machines are held, or "". No confirmation is to be expected then.
         isolation: Why no confirmation can reach this node, or "". It then holds no read.
-        allows_stale_reads: Whether it is isolated, and answers ``max_age`` and session reads.
         has_successor: Whether this node is outvoted and another can lead, so clients should retry.
         is_full: Whether the held responses have reached their limit.
         held: The responses. Treat it as read-only.
@@ -56,7 +55,7 @@ class ResponseGate:
     def __init__(self, bytes_max: int) -> None:
         self.open_through = OPEN
         self.refusal = self.isolation = ""
-        self.has_successor = self.allows_stale_reads = False
+        self.has_successor = False
         self.held: list[HeldResponse] = []
         self.history = 0
         self._bytes_max = bytes_max

@@ -177,7 +177,7 @@ class ReadBarrier:
     def _may_be_chosen(self, stuck: StuckSlot, number: int) -> bool:
         """Whether a quorum may have accepted the slot before heartbeat ``number`` was sent."""
         slot, configuration = stuck
-        # rule: skipped_slot_not_chosen
+        # rule: report_after_arrival, skipped_slot_not_chosen
         lacking = {
             voter
             for voter, (answered, missing) in self._missing_slots.items()
