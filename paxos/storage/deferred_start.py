@@ -64,6 +64,11 @@ class DeferredStartStorage(SegmentStorage):
         except StorageFull:
             self._startup_scan = scan
 
+    def _start_segment_bytes(self, used_bytes: int) -> int:
+        """Prefer deferring to a segment that is too small for the election."""
+        size = super()._start_segment_bytes(used_bytes)
+        return max(size, SEGMENT_BYTES) if self._is_deferring else size
+
     def append(self, records: Sequence[Record]) -> None:
         """See ``SegmentStorage.append``."""
         with self._startup_lock:

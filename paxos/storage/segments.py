@@ -101,6 +101,9 @@ SPARE_BYTES = 64 * 1024 * 1024
 This applies only after a write to preallocated space has failed because the disk was full.
 """
 
+_COMPACTION_SEGMENT_BYTES = 16 * BLOCK_BYTES
+"""What a start allocates if the next snapshot needs the rest: enough to record compactions."""
+
 _FIRST_SEGMENT_BYTES = 2 * BLOCK_BYTES
 """The size of the segment that ``create`` writes. It holds only batch 1."""
 
@@ -324,7 +327,12 @@ class SegmentStorage(SnapshotFilesMixin):
                 f"{self._directory}: the end of the log is corrupt, so a promise may be lost; this"
                 " node must never vote again. Replace it with a node that has a new ID"
             )
-        else:
+            return
+        try:
+            self._rewrite_last_batch(scan)
+        except StorageFull:
+            if not self.delete_older_snapshots():
+                raise
             self._rewrite_last_batch(scan)
 
     def begin(self) -> None:
@@ -432,6 +440,46 @@ class SegmentStorage(SnapshotFilesMixin):
             self._delete_obsolete_segments()
             if self._reserved_segment is None:
                 self._reserved_segment = self._preallocate()
+
+    def delete_compacted_segments(self) -> None:
+        """Do the deleting of ``reserve``, without allocating anything."""
+        with self._reserve_lock:
+            self._require_usable()
+            if self._segment is not None:  # only then is the batch that records it surely durable
+                self._delete_obsolete_segments()
+
+    @property
+    def closed_through(self) -> Slot:
+        """The slot through which a compaction frees all segments but the current one."""
+        return max((each.highest for each in self._closed_segments.copy()), default=0)
+
+    def is_space_short(self) -> bool:
+        """Return whether the next segment would take space that the next snapshot may need.
+
+        That snapshot is assumed to be as large as the latest one and the log after it.
+        """
+        if self._reserved_segment is not None:
+            return False
+        through, size = self.snapshots[-1][:2] if self.snapshots else (0, 0)
+        closed = self._closed_segments.copy()
+        size += self._offset + sum(each.size for each in closed if each.highest > through)
+        return self.space_for_snapshot() - self._segment_bytes < size
+
+    def space_for_snapshot(self) -> int:
+        """Return how large the next snapshot may be, if it takes the space of the older one."""
+        return self._snapshots.space_for_next()
+
+    def delete_older_snapshots(self) -> bool:
+        """Free space for the log; see ``SnapshotFiles.delete_older``.
+
+        Raises:
+            StorageFull: The file system needs space even for a deletion.
+            StorageFailed: The disk failed. Fatal.
+        """
+        try:
+            return self._snapshots.delete_older()
+        except OSError as error:
+            self._snapshots.raise_storage_error("deleting a snapshot", error)
 
     def _delete_obsolete_segments(self) -> None:
         while self._obsolete_segments:
@@ -545,8 +593,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._sequence = header.sequence - 1
         self._checksum = header.previous_checksum
         self._last_slot_range = (header.previous_lowest, header.previous_highest)
-        # The last batch may exceed the currently configured segment size.
-        size = max(self._segment_bytes, BLOCK_BYTES + header.span)
+        size = self._start_segment_bytes(BLOCK_BYTES + header.span)
         self._write_error = None
         if self._end_mark is None:
             self._start_end_mark(size)
@@ -556,6 +603,13 @@ class SegmentStorage(SnapshotFilesMixin):
             _PreviousSegment(segment_header.number, segment_header.id, last.offset),
         )
         self._truncate_previous_segment(last)
+
+    def _start_segment_bytes(self, used_bytes: int) -> int:
+        """Return the size of this run's first segment. The last batch may exceed the usual size."""
+        size = self._segment_bytes
+        if self.is_space_short():
+            size = min(size, used_bytes + _COMPACTION_SEGMENT_BYTES)
+        return max(size, used_bytes)
 
     def _start_end_mark(self, segment_bytes: int) -> None:
         """Create this run's end mark. Publishing the first segment makes its name durable."""

@@ -17,9 +17,11 @@ import errno
 import hashlib
 import re
 import struct
+import sys
 import threading
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn, TypeVar
@@ -187,6 +189,11 @@ def read_chunks(
         )
 
 
+def _verify_blocks(disk: ReadableDisk, directory: Path, name: SnapshotName, id_: bytes) -> None:
+    for offset in range(0, name.size, IO_CHUNK_BYTES):
+        read_range(disk, directory, name, id_, offset, IO_CHUNK_BYTES)
+
+
 class SnapshotScan(NamedTuple):
     """The snapshot files of a directory.
 
@@ -233,8 +240,7 @@ def find_snapshots(
         try:
             id_ = read_header(disk, directory, name, owner)
             if verify and not valid_snapshots:
-                for offset in range(0, name.size, IO_CHUNK_BYTES):
-                    read_range(disk, directory, name, id_, offset, IO_CHUNK_BYTES)
+                _verify_blocks(disk, directory, name, id_)
         except SnapshotCorrupt as error:
             findings.append(str(error))
             obsolete_files.add(file_name)
@@ -300,14 +306,94 @@ class SnapshotFiles:
         self.caches.follow(self._valid_snapshots[-1].name if self._valid_snapshots else None)
 
     def claim_space(self, write: Callable[[], _T]) -> _T:
-        """Make a write that is safe to repeat. If space is short, delete the caches for it."""
+        """Make a snapshot's write that is safe to repeat, and free space for it if necessary."""
         self.caches.give_way()
+        while True:
+            try:
+                return write()
+            except OSError as error:  # a quota does not show in the free space
+                if error.errno not in DISK_FULL_ERRNOS or not (
+                    self.caches.clear() or self.delete_older() or self._empty_corrupt_files()
+                ):
+                    raise
+
+    def space_for_next(self) -> int:
+        """Return how large the next snapshot's file may be, once all but the latest are deleted."""
+        latest_bytes = sum(snapshot_file_size(each.size) for each in self.names[-1:])
+        return self._free_bytes() + self.disk_bytes - latest_bytes
+
+    def _free_bytes(self) -> int:
         try:
-            return write()
-        except OSError as error:  # a quota does not show in the free space
-            if error.errno not in DISK_FULL_ERRNOS or not self.caches.clear():
-                raise
-        return write()
+            return self._disk.free_bytes(self._directory)
+        except OSError:
+            return sys.maxsize  # as with a quota, only a failed write shows that space is short
+
+    def delete_older(self) -> bool:
+        """Delete the snapshots before the latest one, and return whether there were any.
+
+        Ordinarily they stay until the next snapshot is durable, which takes the space of three.
+        Deleting them early gives up the following, none of which safety depends on:
+
+        - The fallback of ``choose_snapshot``, if the latest snapshot becomes corrupt before the
+          next one is durable. The node then keeps its votes and downloads a snapshot, or without a
+          peer reports the corruption. That is also the outcome with both snapshots, as soon as the
+          log between them is deleted. To make it unlikely, the latest one is verified first.
+        - A download of the older snapshot, which starts over with the latest one. An upload to the
+          archive keeps its file open, and finishes.
+        - The part of the replay check that precedes the latest snapshot. A start does not execute
+          those commands again, so new code cannot change their results.
+
+        A start restores the latest snapshot, and the log is never compacted beyond it. So a crash
+        may undo any of the deletions, but must not lose that snapshot's name, which a killed
+        process may have left unsynced.
+
+        Raises:
+            OSError: The disk failed.
+        """
+        with self._lock:
+            if not self._older_files():
+                return False
+            latest = self._valid_snapshots[-1]
+        try:
+            read_header(self._disk, self._directory, latest.name, self._owner)
+            _verify_blocks(self._disk, self._directory, *latest)
+        except (SnapshotCorrupt, FileNotFoundError):
+            self.mark_corrupt(latest.name)  # no effect if newer snapshots have replaced it
+            return False
+        with self._lock:
+            if self._valid_snapshots[-1:] == [latest]:
+                self._disk.sync_directory(self._directory)
+                file_names = self._older_files()
+                self._valid_snapshots = [latest]
+                for file_name in file_names:
+                    self._remove(self._directory / file_name)
+                    self._obsolete_files.discard(file_name)
+        return True  # or another thread has published a snapshot, and deleted the older one
+
+    def _older_files(self) -> list[str]:
+        """Return the files before the latest valid snapshot. The caller must hold the lock."""
+        names = [snapshot_file_name(each.name) for each in self._valid_snapshots]
+        if not names:
+            return []
+        # The names sort by slot.
+        return [*sorted(each for each in self._obsolete_files if each < names[-1]), *names[:-1]]
+
+    def _empty_corrupt_files(self) -> bool:
+        """Free the space of the corrupt snapshots that a new one is about to replace.
+
+        The names must stay, because a start falls back to an older snapshot only if it finds a
+        corrupt one. Return whether any space was freed.
+        """
+        with self._lock:
+            before = self._disk_bytes
+            latest = [snapshot_file_name(each.name) for each in self._valid_snapshots[-1:]]
+            for file_name in sorted(self._obsolete_files):
+                path = self._directory / file_name
+                with suppress(FileNotFoundError):
+                    if [file_name] > latest and (size := self._disk.size(path)):
+                        self._disk.truncate(path, 0)
+                        self._disk_bytes -= size
+            return self._disk_bytes < before
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Read part of a durable snapshot. If it is corrupt, drop it from ``names``.
@@ -374,6 +460,9 @@ class SnapshotFiles:
             temp_name = f"snapshot-{through:019d}-{self._temp_file_count}{TEMPORARY_SUFFIX}"
         temp_path = self._directory / temp_name
         try:
+            # Without this, each snapshot would briefly fill the disk for all other files.
+            if self._free_bytes() < sum(each.size for each in self.names[-1:]):
+                self.delete_older()
             file = self.claim_space(partial(self._disk.create, temp_path))
         except OSError as error:
             self.raise_storage_error("starting a snapshot", error)
