@@ -43,7 +43,8 @@ REPAIR_HINT = (
 def node_replacement_hint(node: int) -> str:
     """Return the hint for replacing a node that must not vote again."""
     return (
-        "The node must never vote again, because it may have forgotten a promise. Replace it:"
+        "The node must never vote again, because it may have forgotten a promise. For an edge or a"
+        " cluster of one, see `paxos recover --help`. Otherwise replace it:"
         f" paxos member replace {node} --url URL NEW_DIR"
     )
 
