@@ -52,6 +52,8 @@ FLAG_CONTINUATION = 1
 
 ZERO_BLOCK = bytes(BLOCK_BYTES)
 _ZERO_SECTOR = bytes(SECTOR_BYTES)
+_EMPTY_BITMAP = bytes(BITMAP_BYTES)
+_FIRST_SECTOR_BITMAP = (1).to_bytes(BITMAP_BYTES, "little")
 
 _SEGMENT_MAGIC = b"MPXS"
 _BATCH_MAGIC = b"MPXB"
@@ -263,11 +265,13 @@ def batch_segment_id(sector: bytes) -> bytes | None:
 
 def nonzero_sectors(body: bytes) -> bytes:
     """Return the bitmap of the sectors of ``body`` that are not all zero."""
+    if len(body) <= SECTOR_BYTES:
+        return _FIRST_SECTOR_BITMAP if any(body) else _EMPTY_BITMAP
     sectors = -(-len(body) // SECTOR_BYTES)
     bits = (1 << sectors) - 1
     # Records rarely contain a whole sector of zeros, so test for that before checking each sector.
     # The last sector may be shorter and needs a separate test.
-    if sectors and (_ZERO_SECTOR in body or not any(body[(sectors - 1) * SECTOR_BYTES :])):
+    if _ZERO_SECTOR in body or not any(body[(sectors - 1) * SECTOR_BYTES :]):
         for index in range(sectors):
             if is_zero(body[index * SECTOR_BYTES : (index + 1) * SECTOR_BYTES]):
                 bits &= ~(1 << index)

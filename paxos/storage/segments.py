@@ -671,8 +671,8 @@ class SegmentStorage(SnapshotFilesMixin):
     def _write(self, batch: StagedBatch) -> None:
         segment, offset = self._segment, self._offset
         assert segment is not None  # the log is loaded
-        if not self._needs_rollover and offset + padded_batch_size(batch.size) <= segment.size:
-            encoded = self._encode(batch, segment)
+        encoded = self._encode(batch, segment)
+        if not self._needs_rollover and offset + encoded.length <= segment.size:
             try:
                 segment.put(encoded.buffers, encoded.length, offset)
             except OSError as error:
@@ -723,9 +723,10 @@ class SegmentStorage(SnapshotFilesMixin):
         if batch.peers:
             assert self._segment is not None  # the batch was just written to it
             self._peer_segments |= dict.fromkeys(batch.peers, self._segment.number)
-        while self._closed_segments and self._closed_segments[0].number < encoded.oldest_segment:
-            self._obsolete_segments.append(self._closed_segments.popleft())
-        self._oldest_segment = encoded.oldest_segment  # last, for ``has_sealed_records``
+        if (oldest := encoded.oldest_segment) != self._oldest_segment:
+            while self._closed_segments and self._closed_segments[0].number < oldest:
+                self._obsolete_segments.append(self._closed_segments.popleft())
+            self._oldest_segment = oldest  # last, for ``has_sealed_records``
         if self._end_mark is not None:
             try:
                 self._end_mark.advance(self._sequence)
