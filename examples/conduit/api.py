@@ -195,9 +195,7 @@ async def publish(
     new = conduit.Publish(
         user_id, article.title, article.description, article.body, article.tagList
     )
-    # All users share the cluster's keys, so keep one user from getting another's result.
-    key = f"{user_id}/{idempotency_key}" if idempotency_key else None
-    return {"article": await db.submit(new, key=key)}
+    return {"article": await db.submit(new, key=(user_id, idempotency_key))}
 
 
 @app.get("/articles/{slug}")

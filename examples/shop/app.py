@@ -33,7 +33,7 @@ async def restock(sku: str, count: int, idempotency_key: str | None = Header(Non
 
 @app.post("/orders")
 async def buy(email: str, sku: str, idempotency_key: str | None = Header(None)):
-    return await app.state.shop.submit(Buy(email, sku), key=idempotency_key)
+    return await app.state.shop.submit(Buy(email, sku), key=(email, idempotency_key))
 
 
 @app.get("/orders")

@@ -37,7 +37,12 @@ from paxos.security.options import TlsOptions
 from statemachines import typed
 from statemachines.edge_config.decoded_entries import DecodedEntries
 from statemachines.edge_config.machine import EdgeConfig
-from statemachines.typed.interface import ERROR_CLASS_SEPARATOR, decode_request_result, read_state
+from statemachines.typed.interface import (
+    ERROR_CLASS_SEPARATOR,
+    decode_request_result,
+    display_key,
+    read_state,
+)
 
 T = TypeVar("T")
 
@@ -57,7 +62,8 @@ class LoggedCommand:
             is None if ``History.find`` has found a timer or a migration instead.
         result: What it returned, in the same form, or None if it failed.
         error: Why it failed, or None.
-        key: Its idempotency key. A repeat with the same key is listed, but changed nothing.
+        key: Its idempotency key. A repeat with the same key is listed, but changed nothing. For
+            ``key=(user, key)``, it begins with a digest of the pair.
     """
 
     slot: Slot
@@ -75,7 +81,7 @@ class LoggedCommand:
             outcome = f"-> {format_value(self.result)}"
         else:
             outcome = f"failed: {self.error}"
-        key = "" if self.key is None else f" (key {self.key!r})"
+        key = "" if self.key is None else f" (key {display_key(self.key)!r})"
         return (
             f"slot {self.slot} {self.time:%Y-%m-%dT%H:%M:%S.%fZ} {self.caller or '-'}"
             f" {self.machine}{key}: {command} {outcome}"

@@ -41,6 +41,7 @@ from statemachines.typed.requests.base import decode_request_result as decode_re
 from statemachines.typed.requests.base import parse as parse
 from statemachines.typed.requests.idempotency import KEYED_COMMAND as KEYED_COMMAND
 from statemachines.typed.requests.idempotency import KeyedCommand as KeyedCommand
+from statemachines.typed.requests.idempotency import display_key as display_key
 from statemachines.typed.requests.key_table import KeyUsage as KeyUsage
 from statemachines.typed.requests.key_table import decode_key_usage as decode_key_usage
 from statemachines.typed.requests.key_table import quota_request as quota_request

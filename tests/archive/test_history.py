@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from dataclasses import replace
 from datetime import datetime, timedelta
 from types import SimpleNamespace
 
@@ -16,6 +17,7 @@ from paxos.archive import intervals, snapshot_uploads, uploader
 from paxos.archive.format import describe_entries, encode_entries
 from paxos.input.quantities import timestamp_text
 from paxos.testing.processes import free_base_port
+from statemachines.typed.requests.idempotency import encode_key
 from tests.archive import bank
 from tests.archive.bank import Add
 from tests.archive.clusters import (
@@ -79,6 +81,7 @@ def test_commands_show_their_idempotency_keys(recorded):
     [keyed] = [each for each in paxos.open_history(recorded.archive).commands() if each.key]
     assert (keyed.key, keyed.command) == ("once", Add("cy", 1))
     assert "(key 'once')" in str(keyed)
+    assert str(replace(keyed, key=encode_key(("cy", "once")))) == str(keyed)
 
 
 def test_state_at_a_time_is_the_state_before_the_first_later_command(recorded):

@@ -15,7 +15,7 @@ from paxos.core.messages import KEEPALIVE, FreshRead, Read, ReadAnswer, Results,
 from paxos.core.state_machine import CRASH_PREFIX, request_name
 from paxos.testing.display import BytesFormatter, make_formatter
 from statemachines.edge_config import format as config
-from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand, display_key
 
 if TYPE_CHECKING:
     from jepsen_like.harness.run import Tally
@@ -85,7 +85,7 @@ def _split_key(data: bytes) -> tuple[bytes, str]:
         name, fields = msgpack.unpackb(data)
         if name == KEYED_COMMAND:
             keyed = KeyedCommand(*fields)
-            return keyed.command, f" with key {keyed.key!r}"
+            return keyed.command, f" with key {display_key(keyed.key)!r}"
     return data, ""
 
 

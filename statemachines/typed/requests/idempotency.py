@@ -6,6 +6,7 @@ a ``statemachines.typed.requests.key_table``.
 
 from __future__ import annotations
 
+import reprlib
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING
@@ -14,7 +15,8 @@ from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
 
 from paxos.errors import RequestFailed, ResultUnavailable
 from statemachines.common.fields import fail_malformed
@@ -34,6 +36,12 @@ KEY_TTL_S: Final = 24 * 3600.0
 
 KEY_TTL_S_MAX: Final = 10 * 365 * KEY_TTL_S
 KEY_CHARS_MAX: Final = 255
+
+Key: TypeAlias = str | tuple[str | int | UUID | None, str | None] | None
+"""A key, a pair of a user and that user's key, or no key."""
+
+_SCOPED_PREFIX = "\0user:"  # no HTTP header can contain a NUL
+_SCOPED_DIGEST_BYTES = 16
 
 KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
 RESULT_PURGED_PREFIX: Final = "the command with this key was applied, but its result was purged"
@@ -72,10 +80,51 @@ class KeyedCommand(NamedTuple):
         fail_malformed("invalid idempotency key")
 
 
+def encode_key(key: Key) -> str | None:
+    """Return the text under which the replicas store a key, or None if there is no key.
+
+    A user's key becomes a prefix that no plain key may have, a digest of the pair, and as much of
+    the key as fits, for people who read the log. Never change this encoding, because clients of
+    different releases retry each other's commands.
+    """
+    if not isinstance(key, tuple):
+        if key is not None and _check_key(key).startswith(_SCOPED_PREFIX):
+            raise RequestInvalid(f"a key must not start with {_SCOPED_PREFIX!r}, which is reserved")
+        return key
+    if len(key) != 2:
+        raise RequestInvalid(f"key must be a string or a pair (user, key), not {reprlib.repr(key)}")
+    user, name = key
+    if user is None and name is None:
+        return None
+    if isinstance(user, bool) or not isinstance(user, str | int | UUID):
+        raise RequestInvalid(
+            f"the user in key=(user, key) must be a str, int or UUID, not {reprlib.repr(user)};"
+            " pass the user's ID, or a session ID for an anonymous user"
+        )
+    if name is None:
+        return None
+    user_text = user if isinstance(user, str) else str(user)
+    pair = f"{len(_check_key(name))}:{name}".encode() + user_text.encode(errors="surrogatepass")
+    digest = blake2b(pair, digest_size=_SCOPED_DIGEST_BYTES).hexdigest()
+    return f"{_SCOPED_PREFIX}{digest}:{name}"[:KEY_CHARS_MAX]
+
+
+def display_key(encoded: str) -> str:
+    """Return an encoded key without the part that identifies its user."""
+    return encoded.split(":", 2)[-1] if encoded.startswith(_SCOPED_PREFIX) else encoded
+
+
+def _check_key(key: object) -> str:
+    if type(key) is str and 0 < len(key) <= KEY_CHARS_MAX and key.isascii():
+        return key
+    size = f" ({len(key):,} characters)" if isinstance(key, str) else ""
+    raise RequestInvalid(
+        f"key must be 1 to {KEY_CHARS_MAX} ASCII characters, not {reprlib.repr(key)}{size}"
+    )
+
+
 def make_key_wrapper(request: Any, key: str, ttl: float | timedelta) -> Callable[[bytes], bytes]:
-    """Return a function that adds a key to the encoded ``request``."""
-    if type(key) is not str or not 0 < len(key) <= KEY_CHARS_MAX or not key.isascii():
-        raise RequestInvalid(f"key must be 1 to {KEY_CHARS_MAX} ASCII characters, not {key!r}")
+    """Return a function that adds a key from ``encode_key`` to the encoded ``request``."""
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
     if type(seconds) not in (int, float) or not 0.001 <= seconds <= KEY_TTL_S_MAX:
         raise RequestInvalid(f"key_ttl must be from 0.001 seconds to ten years, not {ttl!r}")

@@ -21,7 +21,7 @@ def run_pytest(directory, *arguments):
 @pytest.mark.parametrize(
     ("file", "correct", "wrong", "test"),
     [
-        ("shop/app.py", "sku), key=idempotency_key", "sku)", "test_faults.py"),
+        ("shop/app.py", "sku), key=(email, idempotency_key)", "sku)", "test_faults.py"),
         pytest.param(
             "extending/register.py",
             "        request = uuid",
