@@ -15,7 +15,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from paxos.cli.config import import_csv_headers as headers
-from paxos.cli.config.import_exports import ParsedImport, text_entry
+from paxos.cli.config.import_exports import ParsedImport, format_list, text_entry
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import Put
 
@@ -27,6 +27,7 @@ TITLE_ROWS_MAX = 20
 _SEP_LINE_PATTERN = re.compile(r'\s*"?sep=([^\n])"?[,;\t ]*(?=\n|$)', re.IGNORECASE)
 _COMMENT_PATTERN = re.compile(r' *#(?:[\s#]|[^,;\t|]*$)|"# [^"]*"[,;\t|\s]*$')
 _DECIMAL_COMMA_PATTERN = re.compile(r"[-+]?\d[\d.]*,\d+")
+_RULER_PATTERN = re.compile(r"[\s|+:,;]*+[-=\u2500-\u257f][-=\s|+:,;\u2500-\u257f]*")
 
 
 class Row(NamedTuple):
@@ -44,6 +45,11 @@ class Row(NamedTuple):
     def starts_with_unquoted(self, start: str) -> bool:
         """Whether the row begins with the unquoted string ``start``."""
         return self.text.lstrip().startswith(start)
+
+    def is_padded(self, column: int) -> bool:
+        """Whether a cell begins or ends with white space that is not in quotes."""
+        cell = self.cells[column]
+        return cell != cell.strip() and '"' + cell.replace('"', '""') + '"' not in self.text
 
 
 def read_csv(text: str) -> ParsedImport:
@@ -131,6 +137,30 @@ class _Table:
         return [f"skipped {count} comment{'s' * (count > 1)}, from line {self.comment_lines[0]} on"]
 
 
+def _check_rulers(rows: Sequence[Row]) -> None:
+    """Refuse a table that is drawn for reading, as in Markdown or a SQL shell."""
+    for row in rows:
+        if _RULER_PATTERN.fullmatch(row.text):
+            raise InputInvalid(
+                f"{row.excerpt} is a ruler, as in a Markdown table; save the table as CSV, or"
+                " remove the ruler and the spaces that align the columns",
+                row.line,
+            )
+
+
+def _check_padding(rows: Sequence[Row], column: int, delimiter: str) -> list[str]:
+    """Return a warning about spaces around values. CSV keeps them, but they are hard to see."""
+    padded = [row for row in rows if row.is_padded(column)]
+    if padded and delimiter == "|":
+        raise InputInvalid(
+            f"do the spaces in {padded[0].excerpt} align the columns, or belong to the value?"
+            " Remove them, or put the value in quotes",
+            padded[0].line,
+        )
+    lines = format_list([row.line for row in padded])
+    return [f"kept the spaces around the value on line {lines}"] if padded else []
+
+
 def _find_header(text: str, delimiter: str) -> Row | None:
     # With the wrong delimiter, valid quoting can fail to parse, so errors are ignored here. Real
     # errors are reported later, when the table is parsed with the chosen delimiter.
@@ -164,19 +194,19 @@ def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
                 " this line, or move it below that one",
                 row.line,
             )
+    _check_rulers(body)
     # Concatenated exports repeat their header.
     body[1:] = [row for row in body[1:] if row.cells != header.cells]
     if table.delimiter == ",":
         for row in body:
             _check_decimal_comma(row, header.cells, columns)
-    warnings = table.warnings()
+    entries = _rows_to_entries(body, columns, len(header.cells))
+    warnings = table.warnings() + _check_padding(body, columns[1], table.delimiter)
     others = [name.strip() for index, name in enumerate(header.cells) if index not in columns]
     if any(others):
         warnings.append(f"ignored columns: {', '.join(filter(None, others))}")
     description = f"a table in CSV from line {header.line} on" if title_rows else "a table in CSV"
-    return ParsedImport(
-        description, _rows_to_entries(body, columns, len(header.cells)), "; ".join(warnings)
-    )
+    return ParsedImport(description, entries, "; ".join(warnings))
 
 
 def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int]) -> None:
@@ -214,6 +244,7 @@ def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int
 def _read_without_header(text: str, delimiters: str) -> ParsedImport:
     table = _Table(text, _detect_delimiter(text, delimiters))
     rows = list(table)
+    _check_rulers(rows)
     if not rows:
         raise InputInvalid("the document is empty")
     first = rows[0]
@@ -234,7 +265,7 @@ def _read_without_header(text: str, delimiters: str) -> ParsedImport:
         _check_keys(rows, table.delimiter)
     entries = _rows_to_entries(rows, (0, 1), 2)
     key, value = first.cells[0].strip(), first.cells[1].strip()
-    warnings = table.warnings()
+    warnings = table.warnings() + _check_padding(rows, 1, table.delimiter)
     if headers.could_be_header(key, value):
         if headers.looks_like_header(key, value, [entry.key for entry in entries[1:]]):
             raise InputInvalid(

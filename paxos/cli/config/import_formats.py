@@ -1,14 +1,13 @@
 """Format selection and parsers for ``paxos config import``.
 
 The ``--format`` option selects the format. Without it, the file extension does. If the extension is
-unknown, text that starts with ``{`` or ``[`` is parsed as JSON, and any other text is refused with
-a request for ``--format``. Exports from other tools are recognized by their structure (see
+unknown, text that starts like JSON is parsed as JSON, and any other text is refused with a request
+for ``--format``. Exports from other tools are recognized by their structure (see
 ``import_exports``).
 """
 
 from __future__ import annotations
 
-import io
 import re
 from collections.abc import Callable
 from pathlib import PurePath
@@ -17,16 +16,13 @@ from typing import Final
 from paxos.cli.config.import_csv import read_csv
 from paxos.cli.config.import_exports import (
     ParsedImport,
-    format_list,
     parse_export,
     strip_leading_slashes,
-    text_entry,
 )
 from paxos.cli.config.import_ini import read_ini
 from paxos.input.json_document import parse_exact_number, parse_json_lines
 from paxos.input.text import InputInvalid
 from paxos.input.toml_document import parse_toml, quote_datetimes
-from statemachines.edge_config.client import Put
 from statemachines.edge_config.import_export import flatten
 
 _FORMAT_BY_SUFFIX: Final = {
@@ -41,7 +37,7 @@ _FORMAT_BY_SUFFIX: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
-_match_windows_path_escape = re.compile(r'"[A-Za-z]:(?=\\)[^"]*(?<!\\)\\[abfnrtv]').match
+_starts_with_section = re.compile(r"\s*\[\[? *[^\s\[\]{},][^\[\]{},\n]*\]").match
 
 
 def read_entries(
@@ -68,6 +64,11 @@ def _detect_format(text: str, name: str) -> str:
     format_name = (
         "env" if path.name.startswith(".env") else _FORMAT_BY_SUFFIX.get(path.suffix.lower())
     )
+    if format_name is None and _starts_with_section(text):
+        raise InputInvalid(
+            "it starts with a [section], but the file name does not say which format that is; add"
+            " --format ini or --format toml"
+        )
     if format_name is None and text.lstrip()[:1] not in ("{", "[", ""):
         formats = ", ".join(FORMATS)
         raise InputInvalid(
@@ -126,54 +127,10 @@ def _parse_toml_number(text: str) -> float:
 
 def _parse_env(text: str) -> ParsedImport:
     try:
-        from dotenv.parser import parse_stream
+        from paxos.cli.config.import_env import read_env
     except ModuleNotFoundError:
         raise _missing_package_error("an .env file", "python-dotenv") from None
-    entries: dict[str, Put] = {}
-    raw_values: dict[str, str] = {}
-    for binding in parse_stream(io.StringIO(text)):
-        line = binding.original.line
-        # The parser's line number includes the blank lines before a binding; skip them.
-        source = binding.original.string
-        line += source[: len(source) - len(source.lstrip())].count("\n")
-        if binding.error or (binding.key is not None and binding.value is None):
-            raise InputInvalid(f"not NAME=VALUE: {source.strip()}", line)
-        if binding.key is None or binding.value is None:
-            continue
-        if binding.key in entries:
-            raise InputInvalid(f"duplicate key {binding.key}; remove one", line)
-        entries[binding.key] = text_entry(binding.key, binding.value)
-        raw_values[binding.key] = source.partition("=")[2].strip()
-    return ParsedImport("an .env file", list(entries.values()), _env_warning(entries, raw_values))
-
-
-def _env_warning(entries: dict[str, Put], raw_values: dict[str, str]) -> str:
-    """Name the values that other readers of the file may see differently."""
-
-    def has_variable(name: str) -> bool:
-        value = entries[name].value.decode(errors="replace")
-        # A password can contain $word, so that form counts only if it looks like a variable.
-        variable_names = re.findall(r"\$(\w+)", value)
-        return "${" in value or any(word in entries or word.isupper() for word in variable_names)
-
-    keys_with_variables = [
-        name for name, text in raw_values.items() if text[:1] != "'" and has_variable(name)
-    ]
-    keys_with_paths = [
-        name for name, text in raw_values.items() if _match_windows_path_escape(text)
-    ]
-    warnings = []
-    if keys_with_variables:
-        warnings.append(
-            f"variables are not expanded in {format_list(keys_with_variables)}; they are"
-            " stored as text"
-        )
-    if keys_with_paths:
-        warnings.append(
-            f"backslashes were read as escapes in {format_list(keys_with_paths)}; put a path"
-            " in single quotes"
-        )
-    return "; ".join(warnings)
+    return read_env(text)
 
 
 def _missing_package_error(description: str, package: str) -> InputInvalid:

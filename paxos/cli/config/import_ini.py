@@ -94,7 +94,7 @@ class _IniParser:
     def _parse_assignment(self, line: str, number: int) -> None:
         match = _match_assignment(line)
         if match is None or line.startswith("["):
-            raise InputInvalid(f"neither [section] nor NAME = VALUE: {line!r}", number)
+            raise InputInvalid(f"neither [section] nor NAME = VALUE: {line[:60]!r}", number)
         if self._section is None:
             raise InputInvalid(
                 "a line before the first [section]; are these NAME=VALUE lines? Add --format env",

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxos.cli.config.import_exports import text_entry
 from paxos.cli.config.import_formats import read_entries
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import RequestInvalid
@@ -55,7 +56,9 @@ def test_padding_and_quotes_are_stripped_from_ini_names():
         ("a.ini", "[s]\na = x ; y\n", "inline comment on line 2"),
         ("a.ini", "[s]\na =\n  b = 1\n", "line 3"),
         (".env", "A=1\nB=\"${HOST}\"\nC=$A/x\nD='${A}'\nE=pa$word\n", "not expanded in B, C;"),
-        (".env", 'DIR="C:\\new\\temp"\nTEXT="a\\nb"\n', "escapes in DIR;"),
+        (".env", 'JSON="{\\"a\\"}"\nTEXT="a\\nb"\nUSER="corp\\tom"\n', "escapes in TEXT, USER;"),
+        (".env", "A=1 # one\nB='2' # two\n", "inline comment of A;"),
+        ("a.csv", 'key,value\na,1 \nb," 2 "\n', "spaces around the value on line 2"),
     ],
 )
 def test_surprising_interpretation_produces_a_warning(name, text, remark):
@@ -224,3 +227,79 @@ def test_malformed_export_is_imported_or_rejected_without_a_crash(export):
 def test_toml_string_next_to_a_time_is_unchanged(text):
     found = values(f"a = [{json.dumps(text)}, 07:32:00.10]", "a.toml")
     assert json.loads(found["a"]) == [text, "07:32:00.10"]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        r"'\\server\new'",
+        r'"\\server\new"',
+        r'"\\server\share"',
+        r'"\\nas\tmp"',
+        r'"C:\new\temp"',
+        r'".\tools"',
+        r'"%HOME%\tmp"',
+        r'"logs\old\new"',
+        r'"app\bin"',
+        r'"pa\$word"',
+        "'C:\\dir\\'\n# the users'",
+        " #ff0000",
+        "abc #def",
+        "abc\t##def",
+        '"abc"#def',
+    ],
+)
+def test_env_value_with_two_readings_is_refused_by_name_and_line(source):
+    error = import_error(f"A=1\n\nPW={source}\nexport OTHER={source}\n", ".env")
+    assert error.startswith("line 3: ") and "PW, OTHER" in error and "quotes" in error
+    assert source.strip() not in error
+
+
+@pytest.mark.parametrize(
+    ("source", "value"),
+    [
+        (r"\\server\new", r"\\server\new"),
+        (r'"\\\\server\\new"', r"\\server\new"),
+        (r'"C:\\new"', r"C:\new"),
+        (r"'C:\new'", r"C:\new"),
+        (r'"C:\Users"', r"C:\Users"),
+        (r"'it\'s'", "it's"),
+        ("#ff0000", "#ff0000"),
+        ("abc#def", "abc#def"),
+        ("'abc #def' #ghi", "abc #def"),
+        ("abc # def", "abc"),
+        (" # none", ""),
+    ],
+)
+def test_env_value_with_one_reading_is_stored(source, value):
+    (entry,) = read_entries(f"A={source}\n", ".env").entries
+    assert entry == text_entry("A", value)
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("| key   | value |\n|-------|-------|\n| fps   | 25    |\n", 2),
+        ("key|value\n:-:|-:\nfps|25\n", 2),
+        ("| a | b |\n| --- | --- |\n| fps | 25 |\n", 2),
+        (" key | value\n-----+------\n fps | 25\n", 2),
+        ("+-----+-------+\n| key | value |\n+-----+-------+\n| fps | 25    |\n", 3),
+        ("key,value\n---,-----\nfps,25\n", 2),
+        ("key\tvalue\n===\t=====\nfps\t25\n", 2),
+        ("| key | value |\n| fps | 25    |\n", 2),
+        ("fps | 25 \nmode | on\n", 1),
+    ],
+)
+def test_table_that_is_drawn_for_reading_is_refused(text, line):
+    error = import_error(text, "a.csv")
+    assert error.startswith(f"line {line}: ") and "align the columns" in error
+
+
+@pytest.mark.parametrize("first_line", ["[camera]", '\n[remote "origin"] ; x', "[[cameras]]"])
+def test_sections_in_a_file_of_unknown_type_ask_for_the_format(first_line):
+    assert "--format ini or --format toml" in import_error(f"{first_line}\nfps = 25\n", "a.conf")
+
+
+@pytest.mark.parametrize(("name", "start"), [("a.ini", "[a]\n"), (".env", "")])
+def test_error_does_not_repeat_a_long_line(name, start):
+    assert len(import_error(start + "x" * 200_000, name)) < 200

@@ -217,6 +217,7 @@ def test_missing_parser_library_suggests_the_install_command(
     text, name, module, package, monkeypatch
 ) -> None:
     monkeypatch.delitem(sys.modules, "paxos.cli.config.import_yaml", raising=False)
+    monkeypatch.delitem(sys.modules, "paxos.cli.config.import_env", raising=False)
     monkeypatch.setitem(sys.modules, module, None)
     assert import_error(text, name).endswith(f"needs the package {package}: pip install {package}")
 
