@@ -118,7 +118,8 @@ class UploadResult:
     Attributes:
         wanted: The values that the site wrote, by key. None represents a deletion.
         revision: The cluster revision of the write, or None if the cluster's values were kept.
-        found: The cluster's values by key, or empty if the write was applied as written.
+        found: The cluster's values by key, or empty if the write was applied as written. After a
+            conflict rule has replaced the write, they include what it stored.
         kept_as: The key under which the write was saved as a conflict, or empty if it was not.
     """
 
@@ -129,8 +130,8 @@ class UploadResult:
 
     @property
     def applied(self) -> bool:
-        """Whether the cluster applied the write exactly as the site made it."""
-        return not self.found
+        """Whether the cluster stored the write, as it was or as a conflict rule replaced it."""
+        return self.revision is not None
 
 
 def value_of(operation: Put | Delete) -> Any:

@@ -157,8 +157,8 @@ def test_prefix_rule_resolves_a_write_conflict(rule: str | Rule, later: bool, va
     assert edge.value("a/1") == value
     assert conflicts(cluster) == ({b"site"} if value == b"cluster" else set())
     (judged,) = edge.judged
-    assert judged.applied == (value == b"site")
-    assert judged.found == ({} if judged.applied else {"a/1": value})
+    assert judged.applied == (value != b"cluster")
+    assert judged.found == ({} if value == b"site" else {"a/1": value})
 
 
 def test_last_writer_rule_compares_with_the_time_of_a_deletion() -> None:
