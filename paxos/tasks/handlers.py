@@ -26,6 +26,7 @@ from paxos.tasks.attempt import (
     logger,
     running_task,
 )
+from paxos.tasks.details import encode_details
 from paxos.tasks.functions import TaskFunction, check_task
 from statemachines.worker.events import Notifier
 from statemachines.worker.handlers import (
@@ -172,7 +173,8 @@ def make_handler(function: TaskFunction[..., Any], runner: Runner) -> Handler:
                 nursery.cancel_scope.cancel()
         if result is None:
             raise TaskFailed(f"it exceeded its timeout of {timeout_s:g} s")
-        work.result_details = result[1] if job.details else b""
+        # Details of the task or of its result tell the command line that the result is encoded.
+        work.result_details = result[1] or (b"" if job.details else encode_details({}))
         return result[0]
 
     return handle

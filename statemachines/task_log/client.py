@@ -354,15 +354,15 @@ class TaskLogClient:
         slot, data = await self._caller.query(requests.get_query(task_id), level)
         return responses.decode_get(data, slot)
 
-    async def get_detailed(self, task_id: str) -> TaskRead:
+    async def get_detailed(self, task_id: str, level: Level = "linearizable") -> TaskRead:
         """Like ``get``, with the fields of feature level 9."""
         try:
             query = requests.get_query(task_id, detailed=True)
-            slot, data = await self._caller.query(query, "linearizable")
+            slot, data = await self._caller.query(query, level)
         except CommandFailed as failure:
             if str(failure) != "malformed: unknown query":
                 raise
-            return await self.get(task_id)  # an earlier release, which stores no such fields
+            return await self.get(task_id, level)  # an earlier release, which stores no such fields
         return responses.decode_get(data, slot)
 
     async def page(

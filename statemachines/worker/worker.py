@@ -868,7 +868,8 @@ class TaskWorker:
                 # The handler's nursery raised other errors during cleanup. Drop those errors.
                 raise interrupts from None
             return Failed(spec.id, token, self._sanitize_reason(describe(error)), True)
-        return Done(spec.id, token, result, work.result_details)
+        accepts_details = spec.details or spec.keeps_id  # both show feature level 9
+        return Done(spec.id, token, result, work.result_details if accepts_details else b"")
 
     def _sanitize_reason(self, text: str) -> str:
         """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""

@@ -17,7 +17,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
-from paxos.cli.output import print_json, print_line, print_value, value_text, warn
+from paxos.cli.output import print_json, print_line, print_value, warn
 from paxos.cli.task.common import open_task_log, wait_until_finished
 from paxos.cli.task.document import convert_relative_times, parse_tasks
 from paxos.cli.task.fields import task_fields
@@ -29,6 +29,7 @@ from paxos.cli.task.options import (
     task_log_options,
     timestamp_callback,
 )
+from paxos.cli.task.values import is_python_task, result_text
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
@@ -306,10 +307,10 @@ def _report_finished(target: Target, task: Task, is_only_task: bool) -> None:
     elif task.state != DONE:
         warn(f"{name} is {STATE_NAMES[task.state]}{': ' if task.reason else ''}{task.reason}")
     elif task.result is not None and is_only_task:
-        print_value(task.result)
+        print_value(result_text(task).encode() if is_python_task(task) else task.result)
     elif task.result is not None:
         # Strip the result's trailing newline, because print_line adds one.
-        print_line(f"{name}: {value_text(task.result).removesuffix(chr(10))}")
+        print_line(f"{name}: {result_text(task).removesuffix(chr(10))}")
 
 
 # --- cancel and retry ----------------------------------------------------------------------------

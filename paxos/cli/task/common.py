@@ -43,7 +43,7 @@ async def wait_until_finished(log: TaskLogClient, task_id: str) -> Task:
         TaskUnknown: The task does not exist, or has finished and been discarded.
     """
     while True:
-        result = await log.get(task_id)
+        result = await log.get_detailed(task_id)
         if result.task is None:
             raise TaskUnknown(task_id)
         if is_finished(result.task):

@@ -6,9 +6,11 @@ and durations (fields ending in ``_s``) are in seconds.
 
 from __future__ import annotations
 
+import base64
 from typing import Any
 
-from paxos.cli.output import format_bytes, value_fields, value_text
+from paxos.cli.output import format_bytes, value_fields
+from paxos.cli.task.values import is_python_task, payload_text, progress_text, python_values
 from paxos.input.quantities import MICRO, amount_text, duration_text, timestamp_text
 from statemachines.task_log.format import (
     CLAIMED,
@@ -51,8 +53,12 @@ def task_fields(task: Task) -> dict[str, Any]:
     """Return the fields for ``task show``, including the payload and result."""
     fields = summary_fields(task)
     del fields["payload_bytes"], fields["result_bytes"]
-    fields |= _bytes_fields("payload", task.spec.payload)
-    return fields | _bytes_fields("result", task.result)
+    for name, data in (("payload", task.spec.payload), ("result", task.result)):
+        if data and is_python_task(task):  # MessagePack that is valid UTF-8 is still no text
+            fields[f"{name}_base64"] = base64.b64encode(data).decode()
+        else:
+            fields |= _bytes_fields(name, data)
+    return fields | (python_values(task) if is_python_task(task) else {})
 
 
 def summary_fields(task: Task) -> dict[str, Any]:
@@ -124,7 +130,7 @@ def task_note(task: Task, now: int) -> str:
         others = f" and {len(task.missing) - 1} more" if len(task.missing) > 1 else ""
         return f"after {task.missing[0]}{others}"
     if task.state == CLAIMED:
-        progress = f": {value_text(task.progress)}" if task.progress else ""
+        progress = f": {progress_text(task.progress)}" if task.progress else ""
         return f"lease {duration_text(max(0, task.until - now))}{progress}"
     if task.until:
         reason = f" ({task.reason})" if task.reason else ""
@@ -157,7 +163,7 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
         ("data", f"{format_bytes(spec.data_bytes)} on {spec.data_node}" if spec.data_node else ""),
         ("policy", POLICIES[spec.policy]),
         ("reason", task.reason),
-        ("payload", value_text(spec.payload)),
+        ("payload", payload_text(task)),
     ]
     return [(label, text) for label, text in lines if text]
 
@@ -213,7 +219,7 @@ def change_text(change: TaskChange | NodeChange) -> str:
     if change.reason:
         parts.append(f"({change.reason})")
     if change.progress:
-        parts.append(value_text(change.progress))
+        parts.append(progress_text(change.progress))
     return "  ".join(parts)
 
 

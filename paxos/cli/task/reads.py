@@ -20,7 +20,6 @@ from paxos.cli.output import (
     print_line,
     print_table,
     print_value,
-    value_text,
 )
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.styled_cell import StyledCell
@@ -39,6 +38,7 @@ from paxos.cli.task.options import (
     task_log_options,
     validate_live_options,
 )
+from paxos.cli.task.values import result_text
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEAD, DONE, STATE_NAMES, Task
@@ -174,6 +174,8 @@ async def _show_live(
 def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool) -> None:
     """Show one task.
 
+    The arguments and the result of a Python task are shown as JSON.
+
     Exits with status 1 if the task does not exist, or if --raw is given and it has no result.
     """
     if raw and target.json:
@@ -181,7 +183,7 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
 
     async def execute() -> TaskRead:
         async with open_task_log(target, machine) as log:
-            return await log.get(task_id, level)
+            return await log.get_detailed(task_id, level)
 
     result = run(execute)
     task = result.task
@@ -198,7 +200,7 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
     else:
         lines = task_lines(task, now_us())
         if task.state == DONE:
-            lines.append(("result", value_text(task.result)))
+            lines.append(("result", result_text(task)))
         width = max(len(label) for label, _ in lines)
         for label, text in lines:
             print_line(f"{label.ljust(width)}  {text}".rstrip())
