@@ -195,7 +195,7 @@ async def publish(
     new = conduit.Publish(
         user_id, article.title, article.description, article.body, article.tagList
     )
-    return {"article": await db.submit(new, key=(user_id, idempotency_key))}
+    return {"article": await db.submit(new, key=(user_id, idempotency_key or None))}
 
 
 @app.get("/articles/{slug}")
