@@ -124,6 +124,24 @@ def test_removed_voters_are_kept_until_their_votes_arrive():
     assert (former.removed, is_settled(cluster)) == ((), True)
 
 
+def test_former_voters_confirm_no_slot_of_the_new_ones():
+    cluster = make_active("vvvll")
+    leader = cluster.replicas[cluster.first]
+    before = cluster.ask_without_votes()
+    change(
+        cluster,
+        "".join("l" if n in (cluster.second, cluster.third) else "v" for n in cluster.codes),
+    )
+    cluster.settle(is_no_vote)
+    after = cluster.ask_without_votes()
+    cluster.run(0.2, is_no_vote)  # the former voters apply it too, and their earlier votes are lost
+    cluster.run(
+        0.3, lambda m: is_no_vote(m) or (m.source in (1, 2, 3) and m.target == cluster.first)
+    )
+    assert leader.confirmation.votes.through == leader.agreement.configurations.latest_first - 1
+    assert (cluster.outcome(before), cluster.outcome(after)) == (done(b"."), None)
+
+
 @pytest.mark.parametrize("parts", ["vv", "vvv"])
 def test_no_ops_of_a_change_need_no_former_voter(parts):
     cluster = make_active(parts)
