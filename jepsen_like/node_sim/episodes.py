@@ -48,7 +48,7 @@ class Episodes:
         names = {host.name for host in lagging}
         outage = Outage(lambda *link: not names.isdisjoint(link), resets=True)
         context.network.begin(outage)
-        kind = rng.choice(DAMAGE_KINDS)
+        kind = rng.choice([kind for kind in DAMAGE_KINDS if kind != "lost snapshot"])
         write = await self._wait_for_write()
         if kind in ("lost segment", "bit rot"):
             await self._wait_for_write()  # a start moves the last batch to a new segment
@@ -91,6 +91,9 @@ class Episodes:
         context.record("episode", "full disk stopped a voter", host.name)
         others = {voter for voter in configuration.voters if voter.node != host.id}
         if configuration.quorums.is_phase1(others):
+            await context.wait(
+                lambda: f"{host.name} leads with a full disk" if host.is_leader else ""
+            )
             await self._wait_for_write()
             context.record("episode", "write beside a full disk")
         if rng.random() < 0.3:

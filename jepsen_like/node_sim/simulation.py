@@ -32,7 +32,8 @@ CLIENTS: Final = ("client-1", "client-2")
 """The first uses the leader, and the second is near a node. One node has an embedded client."""
 
 COUNTED_EVENTS: Final = (
-    *("bit rot", "lost segment", "zeroed tail", "corrupt before torn", "damaged disk was decisive"),
+    *("bit rot", "lost segment", "lost snapshot", "zeroed tail", "corrupt before torn"),
+    "damaged disk was decisive",
     *("damaged node replaced", "full disk stopped a voter", "cut off in a change"),
     *("cut off before settling", "wiped at the leader's report", "wiped at its own report"),
     *("recover: SAFE", "recover inside a change"),

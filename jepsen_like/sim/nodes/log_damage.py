@@ -11,12 +11,15 @@ from paxos.storage.end_mark import EndMark
 from paxos.storage.recovery import Batch, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES, encode_batch_header
+from paxos.storage.snapshots import parse_snapshot_name
 from paxos.testing.disk import ModelDisk
 
-DamageKind = Literal["bit rot", "lost segment", "zeroed tail", "corrupt before torn"]
+DamageKind = Literal[
+    "bit rot", "lost segment", "lost snapshot", "zeroed tail", "corrupt before torn"
+]
 
 DAMAGE_KINDS: tuple[DamageKind, ...] = (
-    *("bit rot", "bit rot", "lost segment", "lost segment"),
+    *("bit rot", "bit rot", "lost segment", "lost segment", "lost snapshot", "lost snapshot"),
     *("zeroed tail", "corrupt before torn"),
 )
 """The kinds to choose from. The last two are rarer, because a node does not survive them."""
@@ -60,6 +63,8 @@ class LogDamage:
             self._disk.power_cut()
         elif kind != "bit rot" or target:
             self._write_back()
+        if kind == "lost snapshot":
+            return self._lose_latest_snapshot(rng)
         segments = find_segments(self._disk, self._directory)
         scan = scan_log(segments, self._identity, EndMark(), keep=False)
         if (last := scan.last) is None:
@@ -91,6 +96,20 @@ class LogDamage:
         for name in self._disk.names(self._directory):
             self._disk.overwrite(self._directory / name, 0, b"")
         self._disk.sync_directory(self._directory)
+
+    def _lose_latest_snapshot(self, rng: random.Random) -> bool:
+        """Corrupt or delete the latest snapshot. That loses state, but no vote."""
+        names = [name for name in self._disk.names(self._directory) if parse_snapshot_name(name)]
+        if not names:
+            return False
+        path = self._directory / max(names)
+        if rng.random() < 0.7:
+            self._disk.flip(path, rng.randrange(self._disk.size(path)), rng.randrange(8))
+        else:
+            self._disk.remove(path)
+            self._disk.sync_directory(self._directory)
+        self.is_damaged = True
+        return True
 
     def _zero_tail(self, last: Batch, offset: int, rng: random.Random) -> None:
         """Zero the newest segment from the sector of ``offset``, or from an earlier block."""

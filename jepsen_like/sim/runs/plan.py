@@ -169,7 +169,8 @@ FAULT_EFFECT_NAMES = (
     *("snapshot saved", "snapshot fetched", "member added", "member removed"),
     *("member replaced", "witness added", "quorums changed", "leader transferred"),
     *("snapshot taken", "machine wiped", "older copy", "split change"),
-    *("lost segment", "zeroed tail", "corrupt before torn", "second damaged start"),
+    *("lost segment", "lost snapshot", "zeroed tail", "corrupt before torn"),
+    "second damaged start",
 )
 """Names of the effect counters, in report order. "partition" includes one-way partitions."""
 
