@@ -9,6 +9,7 @@ from paxos.cluster import ClusterFile
 from paxos.cluster.machines import MachineInvalid
 from paxos.cluster.replay_check import (
     FindingCounts,
+    is_new_machine,
     read_accepted_findings,
 )
 from paxos.core.ids import NodeId
@@ -23,7 +24,7 @@ from paxos.replay.unfinished import log_unfinished
 from paxos.runtime.user_code.watchdog import Watchdog
 from paxos.storage.base import StorageError
 from paxos.support import simulation
-from statemachines.typed import Machine
+from statemachines.typed import Machine, State
 from statemachines.typed.interface import EXEMPTION_COMMENT, checks_determinism, index_findings
 
 
@@ -39,10 +40,34 @@ def count_findings(machine: StateMachine) -> FindingCounts | None:
 async def check_determinism(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> None:
-    """Raise ``MachineInvalid`` if the scan has a finding that the node has not run with before."""
+    """Raise ``MachineInvalid`` for a finding or a plain state that the node has not run with."""
     for name, machine in machines.items():
+        if isinstance(machine, Machine) and not machine._is_transactional:
+            await _check_state_class(cluster, node, name, machine)
         if isinstance(machine, Machine) and machine.nondeterminism:
             await _check_findings(cluster, node, name, machine)
+
+
+async def _check_state_class(
+    cluster: ClusterFile, node: NodeId, name: str, machine: Machine[Any]
+) -> None:
+    """Refuse a new state machine whose failed commands would keep their changes.
+
+    A deployed one must replay as it ran. A cluster in memory may be a test of such code.
+    """
+    state = machine.state  # that of the newest version, at which a new state machine starts
+    if isinstance(state, State) or not checks_determinism(machine) or cluster.storage == "memory":
+        return
+    has_joined = any(entry.id == node for entry in cluster.joined)
+    directory = cluster.data_directory(node)
+    if await simulation.run_in_thread(is_new_machine, directory, name, has_joined):
+        raise MachineInvalid(
+            f"the state of the new state machine {name!r} does not derive from typed.State, so a"
+            " command that fails would keep its changes. Declare it as"
+            f" `class {type(state).__name__}(typed.State)`. If another cluster runs this code, do"
+            " that in a new version. To run it unchanged, pass check_determinism=False to"
+            " typed.Machine"
+        )
 
 
 async def _check_findings(

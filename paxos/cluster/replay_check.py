@@ -102,12 +102,22 @@ def read_accepted_findings(directory: Path, machine: str, has_joined: bool) -> F
     Raises:
         StorageError: The directory cannot be read.
     """
+    findings = _read_findings(directory) if _read_schemas(directory) else {}
+    return findings.get(machine, {} if is_new_machine(directory, machine, has_joined) else None)
+
+
+def is_new_machine(directory: Path, machine: str, has_joined: bool) -> bool:
+    """Return whether a directory shows that its cluster has yet to run a state machine. Blocking.
+
+    Raises:
+        StorageError: The directory cannot be read.
+    """
     if previous := _read_schemas(directory):
-        return _read_findings(directory).get(machine, None if machine in previous else {})
+        return machine not in previous
     # This is the node's first start, its data was restored, or an early release wrote it.
     loaded = read_directory(directory).loaded
     entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
-    return None if has_joined or loaded.snapshot is not None or entries else {}
+    return not (has_joined or loaded.snapshot is not None or entries)
 
 
 def record_schemas(

@@ -59,7 +59,7 @@ def file(request, tmp_path):
 
 
 def node_with(file, *commands, name="stock"):
-    machines = {name: typed.Machine(Stock, Count, *commands)}
+    machines = {name: typed.Machine(Stock, Count, *commands, check_determinism=False)}
     return paxos.blocking.open_node(file, 1, machines=machines)
 
 

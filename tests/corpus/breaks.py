@@ -84,4 +84,7 @@ BREAKS = {
         'read with level="local"',
         "The read would show results that the majority may contradict.",
     ),
+    "types/plain_state": Break(
+        V1_1, "does not derive from typed.State", "A command that fails would keep its changes."
+    ),
 }

@@ -172,8 +172,10 @@ async def under_load(directory: Path, *, is_large: bool = False) -> AsyncIterato
     file = cluster.bootstrap_cluster(
         directory, replicas=3, machines=machines, base_port=free_base_port(3)
     )
+    # A plain state stands for a cluster of an earlier release. A new cluster would refuse it.
+    first = edited({"Discard, Stock)": f"Discard, Stock, check_determinism={is_large})"})
     for node in NODES:
-        install(file, node, with_state_class(ORIGINAL, is_large))
+        install(file, node, with_state_class(first, is_large))
 
     def command(node: int) -> list[str]:
         # Cached bytecode would hide an edit of the same size within the same second.

@@ -82,7 +82,9 @@ HISTORY = (Restock("a", 5), Reserve("a", 1), Reserve("b", 1), Reserve("a", 2))
 
 
 def machine(edit="", **versions):
-    return typed.Machine(STATE, Restock, reserve(edit), Label, Left, **versions)
+    # A plain state stands for a cluster of an earlier release. A new cluster would refuse it.
+    options = {"check_determinism": STATE is not Shop, **versions}
+    return typed.Machine(STATE, Restock, reserve(edit), Label, Left, **options)
 
 
 def edited():

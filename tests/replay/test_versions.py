@@ -133,7 +133,7 @@ def test_command_and_field_with_wire_names_can_be_renamed(tmp_path, feature):
 
 def test_replay_still_rejects_a_command_logged_before_the_schema_added_it(tmp_path):
     made = shop.create_cluster(tmp_path)
-    without_reserve = partial(typed.Machine, Shop, Restock, Left)
+    without_reserve = partial(typed.Machine, Shop, Restock, Left, check_determinism=False)
     shop.write(made, without_reserve)
     assert check_replay(made.data_directory(1), {"shop": machine}).commands == 4
     assert shop.read_stock(made, machine) == 5
@@ -142,7 +142,7 @@ def test_replay_still_rejects_a_command_logged_before_the_schema_added_it(tmp_pa
 
 def test_replay_must_not_apply_a_command_rejected_below_feature_level_6(tmp_path):
     made = shop.create_cluster(tmp_path, feature=5)
-    shop.write(made, partial(typed.Machine, Shop, Restock, Left))
+    shop.write(made, partial(typed.Machine, Shop, Restock, Left, check_determinism=False))
     with pytest.raises(MachineIncompatible, match=r"Reserve.*do not know.*`paxos snapshot`"):
         shop.read_stock(made, machine)
 
