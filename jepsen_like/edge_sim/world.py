@@ -137,7 +137,7 @@ class _StalenessChecker(EdgeStalenessTracker):
     """A staleness tracker that runs an edge's checks whenever the reported age drops."""
 
     def __init__(self, edge: Edge) -> None:
-        super().__init__("")
+        super().__init__("", wall_clock_us=lambda: 0)
         self._edge = edge
 
     def mark_synced(self, timestamp: int) -> None:

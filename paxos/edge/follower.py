@@ -390,7 +390,8 @@ class Follower:
             return (await source.read(CONFIG_MACHINE, query, max_age=max_age)).data
 
         while True:
-            requested_at, is_poll_due = elapsed_us(), trio.current_time() >= poll_at
+            requested_at, sent_at = self._staleness_tracker.begin_request(), elapsed_us()
+            is_poll_due = trio.current_time() >= poll_at
             # The rate limit applies only until the copy has caught up.
             is_unthrottled = poll_at > -math.inf
             query = changes_since_query(position.scope, self._seen_revision, self._query_format)
@@ -399,7 +400,8 @@ class Follower:
                     response = await source.read(CONFIG_MACHINE, query, max_age=max_age)
                     data = response.data
                     if response.age is not None:  # the replica responded without a new read barrier
-                        requested_at = elapsed_us() - int(response.age * 1e6)
+                        # The age includes the round trip, but no pause of this machine.
+                        requested_at += elapsed_us() - sent_at - int(response.age * 1e6)
                 elif not (data := await _watch_changes(source, query, poll_at)):
                     continue  # the watch timed out, so poll now
                 revision, items, size = await read_full_revisions(data, position.scope, read)
@@ -454,12 +456,20 @@ class Follower:
             target = (
                 _CatchUpTarget(revision, requested_at)
                 if is_caught_up
-                else target or await _fetch_catch_up_target(source, position.scope)
+                else target or await self._fetch_catch_up_target(source, position.scope)
             )
             if self._seen_revision >= target.revision:
                 self._mark_caught_up(target.requested_at)
                 max_age = POLL_MAX_AGE_S  # reads never return older data than this client has seen
                 poll_at, target = self._next_poll_time(), None
+
+    async def _fetch_catch_up_target(self, cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
+        """Fetch the cluster's current revision."""
+        requested_at = self._staleness_tracker.begin_request()
+        response = await cluster.read(
+            CONFIG_MACHINE, key_info_query(scope[0], "", 1, None), max_age=0.0
+        )
+        return _CatchUpTarget(decode_key_infos(response.data)[0], requested_at)
 
     async def _load(
         self, source: Client, target: CopyPosition, mode: int, max_age: float | None
@@ -485,7 +495,7 @@ class Follower:
     async def _verify_relay(self, cluster: Client, scope: Sequence[str]) -> None:
         """Periodically verify the relay's data against the cluster."""
         while True:
-            requested_at = elapsed_us()
+            requested_at = self._staleness_tracker.begin_request()
             try:
                 mismatch = await find_mismatch(
                     CONFIG_MACHINE,
@@ -549,15 +559,6 @@ async def _negotiate_query_format(upstream: Sequence[Client], scope: Sequence[st
                 f"the scope {prefix} needs release 0.6.0 or later: upgrade all replicas and relays"
             )
     return query_format
-
-
-async def _fetch_catch_up_target(cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
-    """Fetch the cluster's current revision."""
-    requested_at = elapsed_us()
-    response = await cluster.read(
-        CONFIG_MACHINE, key_info_query(scope[0], "", 1, None), max_age=0.0
-    )
-    return _CatchUpTarget(decode_key_infos(response.data)[0], requested_at)
 
 
 async def _close_when_idle(writer: Client) -> None:

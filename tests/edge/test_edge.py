@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -156,6 +157,29 @@ async def test_staleness_grows_offline_and_includes_the_staleness_of_the_relay(
             assert await reported_staleness(edge) >= 2
             with pytest.raises(paxos.RequestRefused, match=r"is an edge of .* copy is up to"):
                 await edge.config.get("site-7/hall/fps", max_age=1.0)
+
+
+@pytest.mark.slow
+@trio_test
+async def test_age_of_the_copy_includes_a_pause_that_only_the_wall_clock_shows(
+    tmp_path, monkeypatch
+):
+    main, time_ns = Cluster(tmp_path / "cluster"), time.time_ns
+    async with main.up(), edge_client(main.url, tmp_path / "edge"):
+        pass
+    async with edge_client(main.url, tmp_path / "edge") as edge:
+
+        async def is_fresh() -> bool:
+            return await reported_staleness(edge) < 600
+
+        async with main.up():
+            await until(is_fresh)
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 3600 * 10**9)
+        assert await reported_staleness(edge) >= 3600
+        with pytest.raises(paxos.RequestRefused, match="copy is up to 3"):
+            await edge.config.get("site-7/fps", max_age=600)
+        async with main.up():
+            await until(is_fresh)
 
 
 async def reported_staleness(edge: paxos.Client) -> float:

@@ -240,7 +240,7 @@ class Edge(MachineHost):
         """To the relay."""
         self.judged: list[UploadResult] = []
         self.errors: list[str] = []
-        self.ages = EdgeStalenessTracker("")
+        self.ages = EdgeStalenessTracker("", wall_clock_us=lambda: 0)
         self.look: Callable[[Edge], None] = lambda edge: None
         """Called whenever the copy has changed."""
         self._cluster = cluster
@@ -262,7 +262,7 @@ class Edge(MachineHost):
     async def run(self) -> None:
         """Follow the cluster, through any number of crashes."""
         while True:
-            self.ages = EdgeStalenessTracker("")
+            self.ages = EdgeStalenessTracker("", wall_clock_us=lambda: 0)
             with trio.CancelScope() as self._life:
                 await self._follower().run()
             self.process.set(False)

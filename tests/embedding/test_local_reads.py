@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import combinations
@@ -56,6 +57,16 @@ async def test_local_read_needs_no_other_task_but_is_a_trio_checkpoint() -> None
         with trio.testing.assert_checkpoints():
             answer = await node.client.read(NAME, b"", max_age=10)
         assert (answer.data, answer.age) == (b"1", pytest.approx(2, abs=0.01))
+
+
+async def test_local_read_is_refused_after_a_pause_that_only_the_wall_clock_shows(monkeypatch):
+    async with three_embedded_nodes() as ((_, node, _), cut_off):
+        await node.client.read(NAME, b"", max_age=600)
+        cut_off(node)
+        assert node.read_nowait(NAME, b"", 600, 0) is not None
+        time_ns = time.time_ns
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 3600 * 10**9)
+        assert node.read_nowait(NAME, b"", 600, 0) is None
 
 
 async def test_local_read_sees_the_clients_own_writes() -> None:

@@ -51,8 +51,8 @@ class DirectReader:
                 return None
             self._authenticated_until = now.monotonic + CERT_CHECK_INTERVAL_S
         replica = self._replica
-        slot = replica.executor.applied_through
-        age_s = replica.staleness.age(now.elapsed, slot) / 1e6
+        slot, staleness = replica.executor.applied_through, replica.reads.staleness
+        age_s = staleness.age(staleness.time(now), slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
         outcome = replica.queries.query_directly(machine, query, self._acl_name)

@@ -154,7 +154,7 @@ class ReadHandler:
     ) -> None:
         """Serve a read from the local state once that state is known to be fresh enough."""
         applied = self._executor.applied_through
-        timestamped_read = with_arrival_time(read, now)
+        timestamped_read = with_arrival_time(read, self.staleness.time(now))
         if self.staleness.is_fresh_enough(timestamped_read, applied) and read.at_least <= applied:
             self._serve_read(client, timestamped_read, out)
         elif self._clients.admit_read(client):

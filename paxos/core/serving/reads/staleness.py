@@ -7,8 +7,12 @@ state is thus at most the time since the latest such note (invariant 18).
 
 A read that needs a fresher state waits for the next request to be sent. It cannot use a request in
 flight, because the leader may have responded to that one before the read arrived. No requests are
-sent while there are no such reads. Ages are measured with a clock that includes suspended time.
-Linearizable reads (``max_age`` 0) do not depend on a clock.
+sent while there are no such reads. Linearizable reads (``max_age`` 0) do not depend on a clock.
+
+An age is the larger of the times that two clocks have counted. One is monotonic, and includes
+suspended time. The other is the wall clock, which alone shows that a virtual machine was paused. If
+the wall clock is merely set ahead, that costs one barrier. Leases must not use this rule, because
+such a step would end them early.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ class TimedRead(FreshRead):
     """A read that this node has received.
 
     Attributes:
-        arrived_at: Its arrival time, in microseconds on this node's clock.
+        arrived_at: Its arrival time, from ``StalenessTracker.time``.
         has_own_barrier: Whether it waits for a barrier that was requested after its arrival. Its
             age is then 0, even if the tracker has dropped that note at ``BARRIER_RESPONSES_MAX``.
     """
@@ -51,10 +55,10 @@ class TimedRead(FreshRead):
     has_own_barrier: bool = False
 
 
-def with_arrival_time(read: FreshRead, now: Instant) -> TimedRead:
-    """Return the read with ``now`` as its arrival time."""
+def with_arrival_time(read: FreshRead, at: int) -> TimedRead:
+    """Return the read with ``at`` as its arrival time."""
     fields = (read.number, read.level, read.machine, read.query, read.at_least, read.max_age)
-    return TimedRead(*fields, now.elapsed)
+    return TimedRead(*fields, at)
 
 
 class StalenessTracker:
@@ -79,6 +83,22 @@ class StalenessTracker:
         # Each waiting read, with the number of the first request sent after it arrived.
         self._pending_reads: list[tuple[int, ClientId, TimedRead]] = []
         self._needs_refresh = False  # the state will soon be too stale for reads like the last one
+        # What ``time`` adds to each clock, so that both agreed at the latest note.
+        self._elapsed_offset, self._wall_offset = 0, NEVER_SYNCED_US
+
+    def time(self, now: Instant) -> int:
+        """Return microseconds on whichever clock has advanced further since the latest note."""
+        return max(now.elapsed + self._elapsed_offset, now.wall + self._wall_offset)
+
+    def take_note(self, now: Instant) -> int:
+        """Return ``time``, and let both clocks count from it."""
+        note = now.elapsed + self._elapsed_offset
+        lead = now.wall + self._wall_offset - note
+        if lead > 0:
+            self._elapsed_offset += lead
+            return note + lead
+        self._wall_offset -= lead
+        return note
 
     @property
     def needs_barrier(self) -> bool:
@@ -87,15 +107,15 @@ class StalenessTracker:
 
     def has_overdue_read(self, now: Instant) -> bool:
         """Whether a read has waited for a barrier for more than an election timeout."""
-        return (
-            bool(self._pending_reads)
-            and now.elapsed - self._pending_reads[0][2].arrived_at > self._timeout_us
+        reads = self._pending_reads
+        return bool(reads) and (
+            now.elapsed + self._elapsed_offset - reads[0][2].arrived_at > self._timeout_us
         )
 
     def age(self, at: int, applied_through: Slot) -> int:
         """Return an upper bound on the state's staleness at time ``at``, in microseconds.
 
-        ``at`` is in microseconds on this node's clock.
+        ``at`` is a result of ``time``.
         """
         while self._barrier_responses and self._barrier_responses[0][0] <= applied_through:
             self._fresh_as_of = max(self._fresh_as_of, self._barrier_responses.popleft()[1])
@@ -103,7 +123,7 @@ class StalenessTracker:
 
     def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
         """Describe why the state cannot be refreshed. ``leader`` is 0 if none is known."""
-        age = self.age(now.elapsed, applied_through)
+        age = self.age(self.time(now), applied_through)
         age_text = "of unknown age" if age >= -NEVER_SYNCED_US else f"up to {age / 1e6:.1f} s old"
         leader_text = f"has no answer from leader n{leader}" if leader else "hears no leader"
         return f"{leader_text}, and its state is {age_text}"
@@ -159,7 +179,7 @@ class StalenessTracker:
         if len(self._request_times) == BARRIER_REQUESTS_MAX:
             del self._request_times[next(iter(self._request_times))]
         self._request_number += 1
-        self._request_times[self._request_number] = now.elapsed
+        self._request_times[self._request_number] = self.take_note(now)
         self._leader, self._requested_at = leader, now.monotonic
         self._needs_refresh = False
         return [Send(leader, BarrierRequest(self._request_number, promised))]

@@ -340,6 +340,38 @@ def test_staleness_includes_system_suspend_time() -> None:
     assert ages.age(Instant(1.5, 0, 65_000_000).elapsed, 1) == 60_500_000
 
 
+HOUR_US = 3600 * 10**6
+
+
+@pytest.mark.parametrize("earlier_step_us", [0, HOUR_US, -2 * HOUR_US])
+@pytest.mark.parametrize(("wall_us", "age_us"), [(HOUR_US, HOUR_US), (-HOUR_US, 10**6), (0, 10**6)])
+def test_age_is_the_larger_of_both_clocks_times_since_the_barrier(earlier_step_us, wall_us, age_us):
+    ages, wall = StalenessTracker(0), 100 * HOUR_US
+    for now in (Instant(1.0, wall - earlier_step_us), Instant(2.0, wall)):
+        (send,) = ages.request_barrier(1, B, now)
+        ages.on_response(send.message.number, 1)
+    assert ages.age(ages.time(Instant(3.0, wall + wall_us)), 1) == age_us
+
+
+@pytest.mark.parametrize("is_barrier_in_flight", [False, True])
+def test_pause_that_only_the_wall_clock_shows_costs_one_barrier(is_barrier_in_flight):
+    cluster, _, follower, _ = cluster_with_value()
+
+    def is_answered_at_once(number):
+        cluster.handle(follower, ReadsRequested([(5, fresh_read(number, max_age=10**6))]))
+        return number in [each.number for _, _, each in answers(cluster, FreshAnswer)]
+
+    assert not is_answered_at_once(1)
+    if not is_barrier_in_flight:
+        cluster.settle()
+        assert is_answered_at_once(2)
+    cluster.now = cluster.now._replace(wall=cluster.now.wall + HOUR_US)
+    cluster.settle()
+    assert not is_answered_at_once(3)
+    cluster.settle()
+    assert is_answered_at_once(4)
+
+
 def test_unsolicited_barrier_response_is_ignored() -> None:
     ages = StalenessTracker(0)
     ages.wait(5, pending_read(1))
