@@ -4,6 +4,7 @@ The replicas are the production code, on the disks and network of ``paxos.testin
 are three or five voters, some with witnesses or a small write quorum. An operator deploys up to
 three programs in any order of nodes, rolls them back, changes the members and chooses between
 results. Nodes crash between any two messages, links break, lag or reconnect, and votes get lost.
+In some seeds, a crash is a power cut, which takes the vote file back to its last fsync.
 Timers change the state without a command, snapshots are requested during disputes, and most leaders
 use thrifty replication. Clients read and watch at every node after each step. No replay check
 refuses any code, so the votes alone must keep these properties:

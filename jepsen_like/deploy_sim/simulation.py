@@ -54,6 +54,7 @@ REQUIRED_EVENTS: Final = (
         "snapshot in a dispute",
     ),
     *("edit", "rollback", "crash", "partition", "all restart after an answer", "member replaced"),
+    *("power cut", "votes forgotten"),
     *("abstaining", "outvoted", "refused", "results chosen", "previous code started"),
     *("rejoined by snapshot", "served without a minority", "read refused without a majority"),
     "former voters lost",
@@ -119,6 +120,8 @@ class _Run:
         self._early_slot, self._early_code = 0, FIRST_CODE  # of the last unconfirmed answer
         self._edited: set[NodeId] = set()  # the nodes that have run other code since then
         self._is_always = bool(seed % 2)
+        # The manual promises nothing for a hidden edit after a power failure, or without votes.
+        self._loses_power = self._is_always and shows_edits and seed % 4 == 3
         change = {"add" if self._is_always else "remove": [ALWAYS_CONFIRM]}
         cluster.write(policy_command(**change), POLICY_MACHINE)
         cluster.wait(3)
@@ -231,6 +234,7 @@ class _Run:
         self._check_activation()
         for each in cluster.statuses().values():
             self.hits[each.standing] += 1
+            self.hits["votes forgotten"] += bool(each.lost_through)
 
     def _write(self, command: bytes = b"") -> int:
         command = command or (RARE if self._rng.random() < 0.3 else COMMON)
@@ -334,6 +338,12 @@ class _Run:
         node = self._rng.choice(list(self._cluster.codes))
         self._note("crash", node)
         self._cluster.kill(node)
+        self._cut_power([node])
+
+    def _cut_power(self, nodes: list[NodeId]) -> None:
+        if self._loses_power:
+            self._note("power cut", nodes)
+            self._cluster.cut_power(*nodes)
 
     def _change_links(self) -> None:
         cluster, rng = self._cluster, self._rng
@@ -356,6 +366,8 @@ class _Run:
         for node in list(cluster.replicas):
             cluster.stop(node)
         cluster.reconnect()
+        if self._loses_power:
+            self._cut_power([node for node in cluster.codes if self._rng.random() < 0.8])
         code = self._rng.choice(self._codes)
         for node in cluster.codes:
             if node != leader:
@@ -390,7 +402,7 @@ class _Run:
 
         A node may have forgotten an answer that it sent without votes, so previous code is started
         first. No restart ends a tie between two halves, though. The operator then keeps the half
-        that has those answers.
+        that has those answers, even if a power cut has left the nodes unsure which one that is.
         """
         cluster, statuses = self._cluster, self._cluster.statuses()
         is_confirmed = self._are_answers_confirmed
@@ -403,8 +415,8 @@ class _Run:
             choice = cluster.plan(node) if is_voter and cluster.leader else None
             if (
                 choice is not None
-                and not choice.losses
-                and (is_confirmed or self._has_answers(node))
+                and all(is_tied and "has lost power" in each for each in choice.losses)
+                and ((is_confirmed and not choice.losses) or self._has_answers(node))
             ):
                 self._note("results chosen", (node, choice.kept.slot))
                 cluster.write(choice.command, POLICY_MACHINE)

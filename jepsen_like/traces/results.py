@@ -89,11 +89,14 @@ class ResultsObserver:
 
     Attributes:
         next_code: The users' code of the process that starts next.
+        forgetful_nodes: Those whose file has lost votes. The specification keeps their record.
+            It ignores their outdated votes, so it refuses a count that needs a rival among those.
     """
 
     def __init__(self, log: LogObserver) -> None:
         self._log = log
         self.next_code = UserCode()
+        self.forgetful_nodes: set[Voter] = set()
         self._obligations = Obligations(log)
         self._model = ResultsModel(log, self._obligations)
         self._spec = Specification(self._model)
@@ -162,9 +165,18 @@ class ResultsObserver:
             epoch, last = record.epoch, record.vote
         for history in self._unconfirmed_part(epoch, record.confirmed):
             self._count(process, epoch, history, last)
+        if me in self.forgetful_nodes and self._is_outdated(epoch, record.vote, last):
+            return
+        self.forgetful_nodes.discard(me)
         if record.vote != last:
             self._vote(me, epoch, last, record.vote)
         self._records[me] = (epoch, record.vote)
+
+    def _is_outdated(self, epoch: Slot, vote: StateDigest, last: StateDigest) -> bool:
+        """Whether a vote ends before the lost one, or was defeated by that one's confirmed part."""
+        steps = self._unconfirmed_part(epoch, vote)
+        confirmed_slot = last.slot - len(self._unconfirmed_part(epoch, last))
+        return vote.slot < last.slot or bool(steps and steps[0].slot <= confirmed_slot)
 
     def _unconfirmed_part(self, epoch: Slot, history: StateDigest) -> list[StateDigest]:
         """Return the prefixes of a history that are not confirmed, the shortest first."""

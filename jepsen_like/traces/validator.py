@@ -68,6 +68,10 @@ class TraceValidator:
         """Note the users' code of the replica that starts next."""
         self._results.next_code = code
 
+    def on_votes_lost(self, me: Voter) -> None:
+        """Note that a power failure has taken a node's vote file back to an earlier record."""
+        self._results.forgetful_nodes.add(me)
+
     def on_vote_saved(self, record: VoteRecord) -> None:
         """Observe a vote on results that a replica saves during a call."""
         self._results.on_record(record)

@@ -57,6 +57,11 @@ def has_same_code(remote: str, local: str) -> bool:
     return _parse(remote).get(_CODE_KEY) == _parse(local).get(_CODE_KEY, "")
 
 
+def parse_code(settings: str) -> str:
+    """Return the fingerprint of a replica's code, or "" if it has sent none."""
+    return _parse(settings).get(_CODE_KEY, "")
+
+
 def find_fatal_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     """Return the differences for which a member must be refused."""
     return [each for each in find_mismatches(remote, local) if each[0] in MUST_MATCH_KEYS]

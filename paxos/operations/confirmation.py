@@ -8,6 +8,7 @@ from typing import Any
 from paxos.client.admin.discovery import latest_configuration
 from paxos.core.consensus.quorum import has_small_write_quorum
 from paxos.core.serving.confirmation.activation import ALWAYS_REASON
+from paxos.core.serving.confirmation.power_loss import SHORT_CODE_CHARS
 from paxos.operations.preflight import PreflightResult
 
 SMALL_QUORUM_NOTE = (
@@ -15,8 +16,6 @@ SMALL_QUORUM_NOTE = (
     " smaller. `paxos policy --confirm deployments` ends that wait;"
     " see docs/operate/disagreements.md"
 )
-
-_FINGERPRINT_CHARS = 8
 
 
 def always_confirms(documents: Sequence[Mapping[str, Any]]) -> bool:
@@ -44,7 +43,7 @@ def describe_code(nodes: Sequence[Mapping[str, Any]]) -> str:
     groups: dict[str, list[str]] = {}
     for node in nodes:
         if node["confirmation"] and node["part"] != "witness":
-            code = (node["code"] or "unknown")[:_FINGERPRINT_CHARS]
+            code = (node["code"] or "unknown")[:SHORT_CODE_CHARS]
             groups.setdefault(code, []).append(str(node["node"]))
     return "; ".join(
         f"{code} on node{'s' * (len(ids) > 1)} {', '.join(ids)}" for code, ids in groups.items()

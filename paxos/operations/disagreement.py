@@ -51,6 +51,31 @@ def describe_absent_voters(document: Mapping[str, Any]) -> tuple[str, str]:
     return problem, f"{step}; see docs/operate/disagreements.md."
 
 
+def describe_lost_results(document: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the problem and the next step if a power failure has lost votes, or empty texts."""
+    statuses = read_statuses(document["nodes"])
+    lost = {node: each for node, each in statuses.items() if each.lost_code}
+    if not lost:
+        return "", ""
+    codes = sorted({each.lost_code for each in lost.values()})
+    problem = (
+        f"{_name(list(lost))} has lost results in a power failure, and runs or follows other code"
+        " now, so it abstains until it learns them"
+    )
+    step = (
+        f"Start the nodes that are down. If none is, start the previous code ({' or '.join(codes)})"
+        " on one full voter, and deploy once `paxos status --check` passes"
+    )
+    configuration = configuration_from_fields(document["configuration"]).configuration
+    if choices := rank_choices(configuration, statuses):
+        problem += ", and your state machines are held"
+        step += (
+            f". If that code is gone, run `paxos snapshot --keep-results-of {next(iter(choices))}"
+            " --accept-loss`, which loses no command, but may change the last results"
+        )
+    return problem, f"{step}; see docs/operate/disagreements.md."
+
+
 def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
     """Return the state of the vote on results and the next step, or empty texts if all is well."""
     nodes = document["nodes"]
@@ -195,8 +220,18 @@ def plan_choice(
         return None
     # No responding node has confirmed another history. An absent one may have.
     absent = [each for each in stateful if each not in statuses]
-    rivals = {each for each in configuration.voters if each.node not in chosen.supporters}
-    if absent and (is_majority(configuration, rivals) or configuration.quorums.is_phase2(rivals)):
+    # So may one that has lost power, with the help of any vote that is lost.
+    forgetful = [each for each in statuses if statuses[each].lost_through > chosen.through]
+    rivals = {
+        v for v in configuration.voters if v.node not in chosen.supporters or v.node in forgetful
+    }
+    may_confirm = is_majority(configuration, rivals) or configuration.quorums.is_phase2(rivals)
+    if may_confirm and (senders := [each for each in forgetful if each in responding]):
+        losses.append(
+            f"{_name(senders)} has lost power, and may have confirmed and returned other results"
+            f" after slot {chosen.through}"
+        )
+    if absent and may_confirm:
         losses.append(
             f"{_name(absent)} does not respond, and may have confirmed and returned other results"
             f" after slot {chosen.through}"

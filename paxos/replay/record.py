@@ -2,8 +2,8 @@
 
 The log holds commands, but not their results. This record adds each command's result and effect, so
 that changed code can be compared with the code that ran. For a state machine that reports no
-effects, it adds some digests of the state. It is not replicated and never fsynced. Any part of it
-may be missing, which only reduces what can be compared.
+effects, it adds some digests of the state. It is not replicated, and no write fsyncs it. Any part
+of it may be missing, which reduces what can be compared; see ``paxos.replay.lost_results``.
 
 A file starts with ``MAGIC``, followed by frames. A frame is a 4-byte length, a 4-byte CRC-32, and a
 msgpack array whose first item is the frame's kind:

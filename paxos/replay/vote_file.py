@@ -1,8 +1,8 @@
 """The file with a node's vote on results; see ``paxos.core.serving.confirmation.votes``.
 
 It is one record within one disk sector, which is overwritten in place. A write reaches the
-operating system before the vote leaves, so it outlasts SIGKILL. It is fsynced only at shutdown,
-because a second fsync would double the latency of a command.
+operating system before the vote leaves, so it outlasts SIGKILL. It is not fsynced for a command,
+because a second fsync would double the latency. ``paxos.replay.lost_results`` makes up for that.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from paxos.codec.newer_format import UPGRADE_ADVICE, names_newer_format
 from paxos.core.messages import NO_DIGEST, StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
+from paxos.core.serving.confirmation.power_loss import PowerLossGuard
 from paxos.core.serving.confirmation.votes import VoteRecord
 from paxos.core.state_machine import StateMachine
 from paxos.replay.command_text import command_name
@@ -50,8 +51,8 @@ class VoteFile:
 
     def __init__(self, directory: Path, identity: Identity, log: NodeLog) -> None:
         self._path = directory / VOTE_FILE_NAME
-        name = f"{identity.cluster} {identity.node} {identity.incarnation}"
-        self._owner = blake2b(name.encode(), digest_size=8).digest()
+        self._owner = hash_identity(identity)
+        self._epoch = 0  # of the last record that was read or written
         self._log = log
         self._descriptor: int | None = None
         self._has_failed = False
@@ -65,7 +66,7 @@ class VoteFile:
         if names_newer_format(data, MAGIC) and not _was_written_with_magic(data):
             raise StorageError(f"{self._path}: {UPGRADE_ADVICE}")
         body = data[: _LAYOUT.size]
-        if len(body) < _LAYOUT.size or not body.startswith(MAGIC) or data != _add_checksum(body):
+        if len(body) < _LAYOUT.size or not body.startswith(MAGIC) or data != add_checksum(body):
             self._log.warning(
                 "vote corrupt: earlier results do not bind this node",
                 code="vote_corrupt",
@@ -75,6 +76,7 @@ class VoteFile:
         _, owner, epoch, *digests, disputed_slot, answered_through = _LAYOUT.unpack(body)
         if owner != self._owner:
             return VoteRecord()
+        self._epoch = epoch
         vote, confirmed = (
             StateDigest(*d) if d[0] else NO_DIGEST for d in (digests[:2], digests[2:])
         )
@@ -83,13 +85,17 @@ class VoteFile:
     def write(self, record: VoteRecord) -> bool:
         """Replace the record. If that fails, for example on a full disk, the node must not vote."""
         epoch, vote, confirmed, *slots = record
-        data = _add_checksum(_LAYOUT.pack(MAGIC, self._owner, epoch, *vote, *confirmed, *slots))
+        data = add_checksum(_LAYOUT.pack(MAGIC, self._owner, epoch, *vote, *confirmed, *slots))
         try:
             if self._descriptor is None:
                 self._descriptor = open_descriptor(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
                 os.ftruncate(self._descriptor, len(data))
             if os.pwrite(self._descriptor, data, 0) < len(data):
                 raise OSError("the write was incomplete")
+            if epoch != self._epoch:  # rule: epochs_only_advance
+                full_fsync(self._descriptor)
+                fsync_directory(self._path.parent)
+                self._epoch = epoch
         except OSError as error:
             self._report(error)
             return False
@@ -97,16 +103,10 @@ class VoteFile:
         return True
 
     def close(self) -> None:
-        """Make the record durable."""
+        """Close the file."""
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
-            try:
-                full_fsync(descriptor)
-                fsync_directory(self._path.parent)
-            except OSError as error:
-                self._report(error)
-            finally:
-                close_descriptor(descriptor)
+            close_descriptor(descriptor)
 
     def _report(self, error: OSError) -> None:
         if not self._has_failed:
@@ -117,20 +117,27 @@ class VoteFile:
 
 
 def make_confirmation_setup(
-    machines: Mapping[str, StateMachine], file: VoteFile | None
+    machines: Mapping[str, StateMachine], file: VoteFile | None, guard: PowerLossGuard
 ) -> ConfirmationSetup:
     """Return a replica's setup. Without a file, its vote ends with the process."""
     names = frozenset(name for name, each in machines.items() if not is_built_in(each))
     if file is None:
         return ConfirmationSetup(names, name_command=command_name)
-    return ConfirmationSetup(names, file.read(), file.write, command_name)
+    return ConfirmationSetup(names, file.read(), file.write, command_name, guard=guard)
 
 
 def _was_written_with_magic(data: bytes) -> bool:
     """Whether the checksum shows that the format number has changed since."""
     rest = data[len(MAGIC) :]
-    return MAGIC + rest == _add_checksum(MAGIC + rest[:-_CHECKSUM_BYTES])
+    return MAGIC + rest == add_checksum(MAGIC + rest[:-_CHECKSUM_BYTES])
 
 
-def _add_checksum(body: bytes) -> bytes:
+def hash_identity(identity: Identity) -> bytes:
+    """Return the 8 bytes that name the owner of a record."""
+    name = f"{identity.cluster} {identity.node} {identity.incarnation}"
+    return blake2b(name.encode(), digest_size=8).digest()
+
+
+def add_checksum(body: bytes) -> bytes:
+    """Return a record with its CRC-32."""
     return body + zlib.crc32(body).to_bytes(_CHECKSUM_BYTES)

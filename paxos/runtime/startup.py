@@ -12,10 +12,13 @@ from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Instant, Voter
 from paxos.core.replica import ALL_ROLES, Replica, Role
+from paxos.core.serving.confirmation.power_loss import PowerLossGuard
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.recursion import locate_recursion_counter
 from paxos.core.serving.results import Applied
 from paxos.logging.setup import NodeLog
+from paxos.replay.lost_results import LostResults
+from paxos.replay.record import ResultsRecord
 from paxos.replay.vote_file import VoteFile, make_confirmation_setup
 from paxos.runtime.reporting.startup_progress import StartupProgress
 from paxos.runtime.setup import NodeSetup
@@ -35,15 +38,24 @@ def check_interpreter() -> None:
 
 
 def start_replica(
-    setup: NodeSetup, recovered: Recovered, part: Part, now: Instant, log: NodeLog
-) -> tuple[Replica, ResultsRecorder | None, VoteFile | None]:
+    setup: NodeSetup,
+    recovered: Recovered,
+    part: Part,
+    now: Instant,
+    log: NodeLog,
+    guard: PowerLossGuard,
+) -> tuple[Replica, ResultsRecorder | None, VoteFile | None, LostResults | None]:
     """Restore the snapshot and replay the log, and check and record the results.
 
     Returns:
-        The replica, and the files of its results and its vote, which the caller must close.
+        The replica, and the files of its results, its vote and its code, which the caller must
+            close.
     """
     me, machines = Voter(setup.identity.node, setup.identity.incarnation), setup.machines_for(part)
-    observer, recorder = None, None
+    observer, recorder, lost_results, recording = None, None, None, setup.recording
+    if setup.directory:
+        record = ResultsRecord() if recording is None else recording.record
+        lost_results = LostResults(setup.directory, setup.identity, recovered, record, log)
     if setup.recording is not None and part is not Part.WITNESS:
         # Imported lazily, because only the application's state machines have a replay check.
         from paxos.replay.recorder import ResultsRecorder
@@ -78,9 +90,14 @@ def start_replica(
         roles=frozenset({Role.ACCEPTOR}) if part is Part.WITNESS else ALL_ROLES,
         on_results=None if recorder is None else recorder.on_results,
         on_replayed=on_replayed,
-        confirmation=make_confirmation_setup(machines, vote_file),
+        confirmation=make_confirmation_setup(machines, vote_file, guard),
     )
     replica.snapshots.replay_budget.add_replay(progress.replay_s)
     if observer is not None:
         observer.finish(replica.executor, setup.configurations)
-    return replica, recorder, vote_file
+    if lost_results is not None:
+        run = 0 if recording is None else recording.run.number
+        lost_results.begin(
+            guard, replica, setup.configurations, run, is_witness=part is Part.WITNESS
+        )
+    return replica, recorder, vote_file, lost_results

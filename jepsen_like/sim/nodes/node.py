@@ -364,6 +364,8 @@ class SimNode(SimHost):
         self._is_syncing = self._sync_failure_pending = False
         self._is_disk_full_reported = False
         self._replica = None
+        if power_cut:
+            self._vote_file.lose_power(self.voter)
         surviving_records, lost = self.disk.crash(self._disk_rng, power_cut)
         if self._world.tracing:
             action = "loses power" if power_cut else "crashes"

@@ -8,6 +8,7 @@ from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.runs.plan import Plan
 from jepsen_like.traces.obligations import UserCode
 from jepsen_like.workload.registers import EDGE_CONFIG
+from paxos.core.ids import Voter
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.confirmation.votes import VoteRecord
 
@@ -21,7 +22,7 @@ class SimVoteFile:
     def __init__(self, plan: Plan, invariants: InvariantMonitor) -> None:
         self._after_restart_s = AFTER_RESTART_FACTOR * plan.timing.election_timeout_s
         self._invariants = invariants
-        self._record = VoteRecord()
+        self._record = self._synced = VoteRecord()
 
     def make_setup(self, machines: Iterable[str]) -> ConfirmationSetup:
         """Return the setup of a replica that starts with these state machines.
@@ -29,6 +30,7 @@ class SimVoteFile:
         All but the edge's configuration store count as users' machines, so that the results of
         every workload wait, and some logs mix both kinds.
         """
+        self._synced = self._record  # a start fsyncs the file
         names = frozenset(machines) - {EDGE_CONFIG}
         if self._invariants.traces is not None:
             self._invariants.traces.on_setup(UserCode(names))
@@ -36,7 +38,15 @@ class SimVoteFile:
             names, self._record, self._save, after_restart_s=self._after_restart_s
         )
 
+    def lose_power(self, me: Voter) -> None:
+        """Go back to the last fsync. The code stays the same, so the node votes again at once."""
+        if self._record != self._synced and self._invariants.traces is not None:
+            self._invariants.traces.on_votes_lost(me)
+        self._record = self._synced
+
     def _save(self, record: VoteRecord) -> bool:
+        if record.epoch != self._synced.epoch:
+            self._synced = record
         self._record = record
         if self._invariants.traces is not None:
             self._invariants.traces.on_vote_saved(record)

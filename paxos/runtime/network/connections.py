@@ -35,7 +35,7 @@ from paxos.net.handshake import Hello, Welcome
 from paxos.net.lingering import LingeringChannels
 from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
-from paxos.net.shared_settings import PYTHON_VERSION_KEY
+from paxos.net.shared_settings import PYTHON_VERSION_KEY, parse_code
 from paxos.runtime.network.admission import (
     ConnectionLimits,
     HandshakeHandler,
@@ -130,6 +130,8 @@ class PeerUp:
     """The peer's Python version if it differs from this node's, otherwise empty."""
     has_same_code: bool = field(default=False, compare=False)
     """Whether the peer is known to run this node's code; see ``code_fingerprint``."""
+    code: str = field(default="", compare=False)
+    """The fingerprint of its code, or empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -915,7 +917,9 @@ class ConnectionManager:
         mismatches = self._handshake_handler.compare_settings(connection, peer, settings)
         python = next((remote for key, remote, _ in mismatches if key == PYTHON_VERSION_KEY), "")
         is_same_code = self._handshake_handler.has_same_code(settings)
-        self.events.append(PeerUp(peer, connection.feature, python, is_same_code))
+        self.events.append(
+            PeerUp(peer, connection.feature, python, is_same_code, parse_code(settings))
+        )
         self._log.info(
             "peer connected",
             code="peer_connected",

@@ -10,7 +10,7 @@ import pytest
 from paxos.core.config import Change, Configuration
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, Record
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Voter
@@ -26,6 +26,7 @@ from paxos.runtime.disk.log_writer import (
     min_free_bytes,
     record_bytes,
 )
+from paxos.runtime.disk.slot_log_writer import SlotLogWriter
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, StorageFailed, StorageFull
 from tests.waiting import HANG_GUARD_S
 
@@ -143,6 +144,21 @@ def test_threaded_writer_group_commits_records_staged_during_a_write() -> None:
     writer.write()
     assert storage.batches == [[promised(1)], [promised(2), promised(3)]]
     writer.close()
+
+
+def test_slot_is_unsynced_while_its_value_is_staged_or_in_flight() -> None:
+    storage = ScriptedStorage()
+    thread = ObservedThreadDisk(storage)
+    writer = SlotLogWriter(storage, thread.disk)
+    storage.gate.clear()
+    writer.stage(persist(1, promised(1), AcceptedRecord(Ballot(1, 1), 7, Value(0, b""))))
+    writer.write()
+    writer.stage(persist(2, DecidedRecord(5, Value(0, b""))))
+    assert writer.unsynced_slots() == [7, 5]
+    storage.gate.set()
+    writer.close()
+    writer.write_last([])
+    assert not writer.unsynced_slots()
 
 
 def test_write_barrier_waits_for_the_preceding_write() -> None:
