@@ -54,7 +54,7 @@ class MembershipTracker:
 
     Attributes:
         locate: Maps a member's stored URL to the one to use; see ``Supervisor.locate``.
-        removed_voters: Those of the last poll. They change without a decision.
+        polled_through: The decided prefix at the last poll, or None if the next one is due.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class MembershipTracker:
         self._configurations = configurations
         self._entries = dict(entries)
         self._last_polled_state: _State | None = None
-        self.removed_voters: tuple[config.Member, ...] = ()
+        self.polled_through: Slot | None = None
         self._urls: list[str] = []
         self._own_url = ""  # overrides this node's URL in the configurations
         self._last_peer_set: tuple[_State, PeerSet] | None = None
@@ -98,7 +98,7 @@ class MembershipTracker:
             decided_through: The end of the replica's decided prefix.
             removed: The removed voters that have yet to confirm their last results.
         """
-        configurations, self.removed_voters = self._configurations, removed
+        configurations, self.polled_through = self._configurations, decided_through
         latest = configurations.latest
         seen = (latest.version, configurations.latest_first <= decided_through + 1, removed)
         if seen == self._last_polled_state:
