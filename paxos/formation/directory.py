@@ -8,6 +8,7 @@
 | ``node-N/home``     | the only URL at which the log may be opened                        |
 | ``node-N/moved-to`` | a new URL, from ``paxos member update``                            |
 | ``node-N/retired``  | why the log's cluster has stopped for good                         |
+| ``node-N/alone``    | the log was restored, and no other voter is known to store it      |
 | ``joining``         | the node has a log, and has yet to get its vote                    |
 | ``node-N.old``      | a log that must never vote again, kept for ``paxos recover``       |
 
@@ -73,6 +74,7 @@ T = TypeVar("T")
 JOINING_FILE = "joining"
 HOME_FILE = "home"
 MOVED_TO_FILE = "moved-to"
+ALONE_FILE = "alone"
 
 OLD_LOGS_MAX = 2
 """A node with this many old logs stops instead of replacing itself: its disk is probably faulty."""
@@ -155,6 +157,18 @@ class NodeDirectory:
         """Whether the node has a log, and has yet to get its vote."""
         return self.node is not None and self._files.exists(JOINING_FILE)
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether the log was restored, and no other voter is known to store it yet.
+
+        The members cannot tell: an operator may have shrunk the cluster to this node since.
+        """
+        return self.node is not None and self._files.exists(f"{self._log_name}/{ALONE_FILE}")
+
+    def mark_as_replicated(self) -> None:
+        """Record that other voters store the restored log."""
+        self._remove_if_present(f"{self._log_name}/{ALONE_FILE}")
+
     def rules(self, now: float, archive: ArchiveCheck) -> CandidateRules | DisplacedRules:
         """Return the rules of a node that may not open a log yet, without any answers."""
         arguments = (self._placement, self.me, self._boot, now)
@@ -212,6 +226,8 @@ class NodeDirectory:
             case Open(is_moving):
                 if self._must_check_peers and self._files.load().origin != self.file.origin:
                     self._files.write(FILE_NAME, dump(self.file))
+                if self._must_check_peers and self.file.origin:
+                    self._files.write(f"{self._log_name}/{ALONE_FILE}", "")
                 is_restored = self._home.is_restored and not self._must_check_peers
                 self._write_home(Home(self._placement.url, is_moving, is_restored=is_restored))
                 if self._is_move_confirmed():

@@ -2,7 +2,8 @@
 
 No rule lowers the cluster's fault tolerance. A successor takes the vote of a node that has none to
 give. Any other newcomer first serves as a learner for a while, and the voters then grow only to an
-odd number, and only while all of them are running.
+odd number, and only while all of them are running. The peers of a restored node do not wait,
+because commands wait for them.
 """
 
 from __future__ import annotations
@@ -65,6 +66,8 @@ class MemberRules(Survey[ClusterView]):
         # When this learner was first connected and caught up, or infinity. Its probation starts
         # then, and does not start again if it falls behind.
         self._serving_since = float("inf")
+        # Whether a restored node, the only voter, needs this learner's vote to accept commands.
+        self._is_awaited = False
         # This node's entry at the last decision. None while it is joining, moving or not listed.
         self._settled_member: Member | None = None
         # When it next probes the URLs that it otherwise skips; see ``AUDIT_INTERVAL_S``.
@@ -92,7 +95,9 @@ class MemberRules(Survey[ClusterView]):
 
     @property
     def _probation_s(self) -> float:
-        return PROBATION_S if self._placement.is_listed else UNLISTED_PROBATION_S
+        if not self._placement.is_listed:
+            return UNLISTED_PROBATION_S
+        return 0.0 if self._is_awaited else PROBATION_S
 
     # --- addresses --------------------------------------------------------------------------------
 
@@ -362,6 +367,17 @@ class MemberRules(Survey[ClusterView]):
         kept = replace(latest, members=tuple(each for each in moved if each.part or each.url))
         return Propose(url, plans.with_updated_members(kept, ()), "record its new URL")
 
+    def _completes_restore(self, latest: Configuration, own_view: ClusterView) -> bool:
+        """Whether the restored node is the only voter, and this node has its state."""
+        record = self._me.record
+        assert record is not None
+        return (
+            record.origin is not None
+            and len(record.founders) == 1
+            and latest.voters == (record.founders[0].voter,)
+            and own_view.applied_through > record.origin.slot
+        )
+
     def _request_vote(
         self, now: float, url: str, view: ClusterView, own_view: ClusterView, me: Member
     ) -> Step:
@@ -371,6 +387,7 @@ class MemberRules(Survey[ClusterView]):
         if own_view.applied_through + LAG_SLOTS_MAX < view.applied_through:
             return Wait(f"node {me.node} is catching up with the leader")
         self._serving_since = min(self._serving_since, now)
+        self._is_awaited = self._completes_restore(latest, own_view)
         is_eligible = self._phase(now) is Phase.ELIGIBLE
         for each in latest.members:
             if each.part is Part.VOTER and not each.url and (is_eligible or self._me.is_successor):

@@ -16,7 +16,7 @@ import paxos
 from paxos.archive.sources import list_clusters, open_catalog
 from paxos.cluster import load
 from paxos.cluster.machines import MachineInvalid
-from tests.formation.deployment import TIMEOUT_S, Deployment
+from tests.formation.deployment import NEVER_S, TIMEOUT_S, Deployment
 
 pytestmark = pytest.mark.slow
 
@@ -88,6 +88,78 @@ def test_empty_nodes_restore_once_and_the_setting_can_stay(hosts: Deployment, ar
     assert listing["cluster_id"] == third
     origins = [each["origin"] and each["origin"]["cluster_id"] for each in listing["clusters"]]
     assert origins == [None, first, second]
+
+
+def restore_with_one_peer_missing(hosts: Deployment, way: str) -> None:
+    """Restore ``a``, and stop ``c`` before it has joined. ``b`` stays a learner without it."""
+    old = start_archived(hosts)
+    hosts.run("a", "backup", hosts.root / "backup")
+    hosts.kill("abc")
+    (hosts.root / "a").rename(hosts.root / "survivor")
+    hosts.wipe("bc")
+    target = (hosts.root / "a", "--url", hosts.urls["a"])
+    if way == "setting":
+        hosts.variables["PAXOS_RESTORE"] = "latest"
+    elif way == "restore":
+        hosts.run("a", "restore", hosts.root / "backup", *target)
+    else:
+        confirmed = ("--yes-lose-data", old, "--discard-archived")
+        hosts.run("a", "recover", *target, "--from", hosts.root / "survivor", *confirmed)
+    hosts.start("ab")
+    hosts.timers["member_rules.LAG_SLOTS_MAX"] = -(10**9)  # it never counts as caught up
+    hosts.start("c")
+    del hosts.timers["member_rules.LAG_SLOTS_MAX"]
+    hosts.until(lambda: len(hosts.members("a")) == 3)
+    hosts.kill("c")
+
+
+def assert_commands_are_held(hosts: Deployment) -> None:
+    assert get(hosts, "a") == "first"
+    with paxos.blocking.open_client(hosts.urls["a"], timeout=2) as client:
+
+        def refusal() -> bool:
+            with pytest.raises(paxos.RequestRefused) as caught:
+                client.config.put("key", "on one disk")
+            return "holds commands until its peers are voters" in str(caught.value)
+
+        hosts.until(refusal)
+
+
+@pytest.mark.parametrize("way", ["setting", "restore", "recover"])
+def test_restored_cluster_holds_commands_until_its_peers_vote(
+    hosts: Deployment, archive: str, way: str
+) -> None:
+    restore_with_one_peer_missing(hosts, way)
+    assert_commands_are_held(hosts)
+    hosts.kill("a")
+    hosts.start("a")
+    assert_commands_are_held(hosts)
+    assert "holds commands" in hosts.run("a", "status")
+    hosts.timers["member_rules.PROBATION_S"] = NEVER_S
+    hosts.kill("b")
+    hosts.start("bc")
+    put(hosts, "a", "second")
+    assert hosts.voter_count("a") == 3
+    hosts.wipe("a")
+    assert get(hosts, "b") == "second"
+
+
+def test_hold_ends_with_a_shorter_peer_list_and_does_not_return_after_a_shrink(
+    hosts: Deployment, archive: str
+) -> None:
+    restore_with_one_peer_missing(hosts, "restore")
+    hosts.kill("a")
+    hosts.start("a", peers="ab")
+    put(hosts, "a", "with two peers")
+    hosts.kill("a")
+    hosts.start("ac")
+    _, ids = hosts.healthy("abc")
+    for name in "bc":
+        hosts.run("a", "member", "remove", str(ids[name]), "--timeout", "60")
+    hosts.kill("abc")
+    hosts.start("a")
+    put(hosts, "a", "alone on purpose")
+    assert hosts.voter_count("a") == 1
 
 
 def test_point_that_stays_set_is_not_restored_again(hosts: Deployment, archive: str) -> None:

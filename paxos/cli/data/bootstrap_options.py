@@ -222,7 +222,7 @@ def print_new_cluster(
             f"  2. if you set a cluster ID, change it: PAXOS_CLUSTER={file.cluster}",
             f"  3. start this node with PAXOS_DATA={data} PAXOS_URL={file.nodes[0].url}",
             "  4. start the other nodes on empty directories; this node waits for all its peers",
-            "  5. writes depend on one disk until `paxos member list` shows them as voters",
+            "  5. with three or more peers, commands wait until the others have caught up",
             "or to start it without a peer list:",
         ):
             print_line(line)

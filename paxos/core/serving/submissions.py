@@ -33,6 +33,11 @@ class SubmissionHandler:
         limits: Size and count limits.
         redirect: Redirects clients to the presumed leader.
         gate: Holds the results that wait for confirmation.
+
+    Attributes:
+        sole_copy_reason: If not empty, one disk alone may store a restored cluster, and commands
+            are rejected with this text. The host sets it at startup, and the replica clears it once
+            other voters store the log. Sessions still open and close, so that clients can read.
     """
 
     def __init__(
@@ -52,6 +57,7 @@ class SubmissionHandler:
         self._clients = clients
         self._limits = limits
         self._redirect = redirect
+        self.sole_copy_reason = ""
 
     def on_submitted(self, event: Submitted, now: Instant, out: list[Effect]) -> None:
         """Queue or reject each submission, or redirect the clients if this node does not lead."""
@@ -69,6 +75,9 @@ class SubmissionHandler:
                 limit = self._limits.submission_bytes_max
                 text = f"a submission may have {limit} bytes, not {len(payload)}"
                 out.append(Reply(client, Overloaded(session, first, 0, text)))
+                continue
+            if self.sole_copy_reason and first not in (0, CLOSE_REQUEST):
+                out.append(Reply(client, Overloaded(session, first, 100, self.sole_copy_reason)))
                 continue
             if (self._gate.refusal or self._gate.is_full) and self._turn_away(submission, out):
                 continue
