@@ -4,13 +4,13 @@ Only a majority of a slot's own voters can confirm it. They may already have ret
 so the new voters cannot take their place. Instead, a change does not let go of them too early:
 
 1. Former voters keep their connections, heartbeats and reports until those slots are confirmed.
-2. The change is settled, and a removed node may be wiped, only after that.
-3. Once most of them are no members, each node takes a snapshot, which counts as confirmed. So it
-   does not need them after a restart either, even without a record of the votes. A cluster has no
-   such record before its first user's machine, for example.
+2. Once most of them are no members, each node takes a snapshot, which counts as confirmed. So it
+   does not need them after a restart either, even without a record of the votes. A power failure
+   can lose that record, and a cluster has none before its first user's machine.
+3. The change is settled, and a removed node may be wiped, only after both.
 
-If most of them fail before the second step, users' machines are held until they return, or until an
-operator keeps one node's results.
+If most of them fail before their slots are confirmed, users' machines are held until they
+return, or until an operator keeps one node's results.
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
 
 ABSENT_HEARTBEATS = 10
 """Users' machines are held once the former voters have lacked a majority for this long."""
+
+SNAPSHOT_RETRY_HEARTBEATS = 30
+"""A snapshot that has failed, for example on a full disk, is repeated after this long."""
 
 
 class FormerVoters:
@@ -42,7 +45,7 @@ class FormerVoters:
         self.is_stalled = False
         self.absent: tuple[NodeId, ...] = ()
         self._stalled_since: int | None = None  # a number of heartbeats
-        self._snapshot_version = 0  # the latest configuration when a snapshot was last requested
+        self._retry_heartbeats = 0  # until a snapshot may be requested again
 
     def update(
         self, through: Slot, present: Set[Voter], suspended: Set[Voter], heartbeats: int
@@ -65,17 +68,24 @@ class FormerVoters:
             self.is_stalled = True
             self.absent = tuple(voter.node for voter in oldest.voters if voter not in present)
 
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether the slots since the last durable snapshot would need voters that have left."""
+        members = set(self._timeline.latest.everyone)
+        superseded = self._timeline.superseded(self._snapshots.slots[0])
+        return not all(is_majority(each, members) for each in superseded)
+
     def request_snapshot(self, through: Slot) -> None:
-        """Ask for one snapshot if the slots since the last one would need voters that have left.
+        """Ask for a snapshot if one is needed. Called at each heartbeat.
 
         Args:
             through: The last slot that this node may put into a snapshot.
         """
-        timeline, (saved, saving, captured) = self._timeline, self._snapshots.slots
-        if through < timeline.latest_first - 1 or saving or captured:
-            return
-        if self._snapshot_version < timeline.latest.version:  # a failed one is not repeated
-            self._snapshot_version = timeline.latest.version
-            members = set(timeline.latest.everyone)
-            if not all(is_majority(each, members) for each in timeline.superseded(saved)):
-                self._snapshots.request_snapshot()
+        _, saving, captured = self._snapshots.slots
+        if through < self._timeline.latest_first - 1 or not self.needs_snapshot:
+            self._retry_heartbeats = 0
+        elif self._retry_heartbeats or saving or captured:
+            self._retry_heartbeats = max(0, self._retry_heartbeats - 1)
+        else:
+            self._retry_heartbeats = SNAPSHOT_RETRY_HEARTBEATS
+            self._snapshots.request_snapshot()
