@@ -19,10 +19,10 @@ from paxos.storage.base import Identity, StorageFull
 from paxos.storage.directory import lock_directory
 from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.recovery import LogScan
-from paxos.storage.segments import SegmentStorage
+from paxos.storage.segments import SMALL_SEGMENT_BYTES, SegmentStorage
 
-SEGMENT_BYTES = 6 * 1024 * 1024
-"""An edge's segment size, for small disks: the largest submission, and a batch that may not fit."""
+SEGMENT_BYTES = SMALL_SEGMENT_BYTES
+"""An edge's segment size, for small disks."""
 
 
 def open_deferred_start_storage(directory: Path, expected: Identity) -> DeferredStartStorage:

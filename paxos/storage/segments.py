@@ -101,8 +101,11 @@ SPARE_BYTES = 64 * 1024 * 1024
 This applies only after a write to preallocated space has failed because the disk was full.
 """
 
+SMALL_SEGMENT_BYTES = 6 * 1024 * 1024
+"""The least with which a node votes: the largest submission, and a batch that may not fit."""
+
 _COMPACTION_SEGMENT_BYTES = 16 * BLOCK_BYTES
-"""What a start allocates if the next snapshot needs the rest: enough to record compactions."""
+"""A segment with which a node can only record compactions."""
 
 _FIRST_SEGMENT_BYTES = 2 * BLOCK_BYTES
 """The size of the segment that ``create`` writes. It holds only batch 1."""
@@ -231,6 +234,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._peer_records: dict[Voter, PeerLogRecord] = {}  # those records, staged ones included
         self._end_mark: EndMarkWriter | None = None  # None until the log is loaded
         self._marked_batch = 0  # according to the previous run's end mark
+        self._should_release_segments = False
         self._should_seal = False
         self._last_sealed_segment = 0
         self.sealed_through: Slot | None = None
@@ -380,6 +384,10 @@ class SegmentStorage(SnapshotFilesMixin):
             self._repeat_stale_peer_records()
             if not staged:
                 staged.append(self._empty_batch())
+        if self._should_release_segments:
+            self._should_release_segments = False
+            self._repeat_stale_peer_records()
+            staged.append(self._empty_batch())  # only a later header can declare them obsolete
         self._write_staged()
         if self._should_seal:
             self._seal_log()
@@ -391,6 +399,16 @@ class SegmentStorage(SnapshotFilesMixin):
         peers = [peer for peer, number in self._peer_segments.items() if number in stale]
         if compacted:
             self.append([self._peer_records[p] for p in peers if p in self._peer_records])
+
+    def release_compacted_segments(self) -> bool:
+        """Make the next ``sync`` free the compacted segments that peers' records still keep.
+
+        Ordinarily they go with the next compaction. Return whether there are any.
+        """
+        compacted, closed = self._durable_compaction_slot, self._closed_segments.copy()
+        if has_any := bool(compacted and closed and closed[0].highest <= compacted):
+            self._should_release_segments = True
+        return has_any
 
     def _write_staged(self) -> None:
         staged = self._staged_batches
@@ -453,16 +471,18 @@ class SegmentStorage(SnapshotFilesMixin):
         """The slot through which a compaction frees all segments but the current one."""
         return max((each.highest for each in self._closed_segments.copy()), default=0)
 
-    def is_space_short(self) -> bool:
+    def is_space_short(self, download_bytes: int = 0) -> bool:
         """Return whether the next segment would take space that the next snapshot may need.
 
-        That snapshot is assumed to be as large as the latest one and the log after it.
+        That snapshot is assumed to be as large as the latest one and the log after it. A
+        download of ``download_bytes`` needs space for itself, and for the snapshot that follows it.
         """
         if self._reserved_segment is not None:
             return False
-        through, size = self.snapshots[-1][:2] if self.snapshots else (0, 0)
+        through, latest_bytes = self.snapshots[-1][:2] if self.snapshots else (0, 0)
         closed = self._closed_segments.copy()
-        size += self._offset + sum(each.size for each in closed if each.highest > through)
+        log_bytes = self._offset + sum(each.size for each in closed if each.highest > through)
+        size = max(latest_bytes + log_bytes, 2 * download_bytes - latest_bytes)
         return self.space_for_snapshot() - self._segment_bytes < size
 
     def space_for_snapshot(self) -> int:
@@ -605,10 +625,16 @@ class SegmentStorage(SnapshotFilesMixin):
         self._truncate_previous_segment(last)
 
     def _start_segment_bytes(self, used_bytes: int) -> int:
-        """Return the size of this run's first segment. The last batch may exceed the usual size."""
+        """Return the size of this run's first segment. The last batch may exceed the usual size.
+
+        If space is short, the next snapshot gets most of it. The node should still vote if that is
+        possible, because the snapshot may have to wait for a leader that confirms its results.
+        """
         size = self._segment_bytes
         if self.is_space_short():
-            size = min(size, used_bytes + _COMPACTION_SEGMENT_BYTES)
+            size = min(size, used_bytes + SMALL_SEGMENT_BYTES)
+            if self.space_for_snapshot() - size < sum(each.size for each in self.snapshots[-1:]):
+                size = min(size, used_bytes + _COMPACTION_SEGMENT_BYTES)
         return max(size, used_bytes)
 
     def _start_end_mark(self, segment_bytes: int) -> None:
