@@ -33,7 +33,7 @@ class Log:
         configuration: A configuration that it has, once it was opened.
         is_corrupt: Whether opening it fails.
         is_copy: Whether an operator copied it.
-        is_moved: Whether an operator moved it to another disk, and has yet to confirm that.
+        has_new_files: Whether its files were copied or moved, and no operator has confirmed that.
         texts: The files next to it.
     """
 
@@ -42,7 +42,7 @@ class Log:
     configuration: Configuration | None = None
     is_corrupt: bool = False
     is_copy: bool = False
-    is_moved: bool = False
+    has_new_files: bool = False
     texts: dict[str, str] = field(default_factory=dict)
 
     @property
@@ -69,14 +69,16 @@ class Disk:
     has_used_tls: bool = False
     copies: int = 0
 
-    def copy(self) -> Disk:
-        """Return a copy, as ``cp -r`` makes it."""
+    def copy(self, *, is_snapshot: bool = False) -> Disk:
+        """Return a copy, as ``cp -r`` makes it, or a volume snapshot, which keeps the file IDs."""
         logs = {
-            name: replace(log, texts=dict(log.texts), is_copy=True)
+            name: replace(log, texts=dict(log.texts), is_copy=True, has_new_files=not is_snapshot)
             for name, log in self.logs.items()
         }
         ids = self.cluster_ids
-        return Disk(dict(self.texts), logs, set(ids), bool(ids), copies=self.copies + 1)
+        return Disk(
+            dict(self.texts), logs, set(ids), bool(ids), copies=self.copies + (not is_snapshot)
+        )
 
 
 class Mount:
@@ -165,8 +167,7 @@ class Mount:
 
     def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
         """See ``NodeFileSystem``."""
-        log = self._get_disk().logs[file.node(node).data]
-        return log.is_copy or log.is_moved
+        return self._get_disk().logs[file.node(node).data].has_new_files
 
     def _find(self, name: str) -> tuple[dict[str, str], str]:
         disk = self._get_disk()

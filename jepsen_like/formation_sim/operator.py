@@ -69,7 +69,7 @@ class Operator:
                 for host in hosts:
                     host.restart()
                     for log in host.disk.logs.values():
-                        log.is_moved = True
+                        log.has_new_files = True
             case "old backup" if len(everyone) > 2:
                 self._corrections.append(partial(hosts[0].restart, disk=hosts[0].disk.copy()))
             case "new URLs":
@@ -130,7 +130,8 @@ class Operator:
 
     def _start_staging(self) -> None:
         world = self._world
-        copies = {self._new_url(): each.disk.copy() for each in world.deployment}
+        # Only their URLs tell volume snapshots from the originals.
+        copies = {self._new_url(): each.disk.copy(is_snapshot=True) for each in world.deployment}
         for url, disk in copies.items() if len(copies) > 1 else ():
             if self._rng.random() < 0.3:
                 disk.logs = {}
@@ -188,7 +189,7 @@ class Operator:
                 self._empty(host)
         elif command := re.search(r"`paxos member update (\d+) --url (\S+)", text):
             moved = disk.logs[f"node-{command[1]}"]
-            moved.is_moved = False
+            moved.has_new_files = False
             if moved.home.url != command[2]:
                 moved.texts[MOVED_TO_FILE] = command[2]
             world.record("advice: member update", host)

@@ -73,16 +73,14 @@ def start_a_copy() -> tuple[World, Host, Host]:
     return world, original, other
 
 
-def test_copy_at_its_original_url_is_replaced_as_a_rollback() -> None:
-    world, original, other = start_a_copy()
-    # Formation has nothing to tell the two apart by.
-    assert other.disk.texts == original.disk.texts
-    assert other.disk.logs["node-2"].texts == original.disk.logs["node-2"].texts
-    original.restart(disk=other.disk)
-    world.run(original)
-    assert list(original.disk.logs) == ["node-2.old"]
+def test_file_copy_at_its_original_url_replaces_itself() -> None:
+    world, _ = form_cluster(lost_disks=1)
+    original = world.hosts[1]
+    original.restart(disk=original.disk.copy())
+    run_rounds(world)
+    assert list(original.disk.logs) == ["node-2.old", "node-4"]
     assert original.process
-    assert original.process.directory.me.is_successor
+    assert original.process.voter.node == 4
 
 
 @pytest.mark.parametrize("is_marked", [False, True], ids=["at another URL", "marked, at home"])
