@@ -124,13 +124,7 @@ def recover(
         for problem in sequel.problems:
             print_line(f"  UNCHECKED there may be later writes: {problem}")
     if recovered.has_quorum:
-        raise CommandError(
-            Exit.REFUSED,
-            "refused: a quorum of the cluster survives, so it can continue without data loss",
-            "Start these nodes; one that waits, such as at a new URL, says what to do. Then start"
-            " the lost ones with their peer list, or run `paxos member replace`. To make a separate"
-            " cluster from copies, give only one --from.",
-        )
+        raise _quorum_survives(recovered)
     if newer and not discard_archived and _replaces_cluster(spec, file, recovered):
         raise CommandError(
             Exit.REFUSED,
@@ -148,6 +142,25 @@ def recover(
         state = build_snapshot(file, recovered)
         new_cluster = spec.create(state, file, progress, carry_over=sequel.carry_over())
     print_new_cluster(new_cluster, recovered.through, as_json)
+
+
+def _quorum_survives(recovered: RecoveredState) -> CommandError:
+    """Return the refusal. A node with an old copy sends its operator here, so do not send back."""
+    if recovered.decisive_copies and len(recovered.sources) > 1:
+        return CommandError(
+            Exit.REFUSED,
+            "refused: a quorum of the cluster survives, but only if these file copies are current",
+            "If no node has run since it was copied, start these nodes; one that waits says what to"
+            " do. A backup must never vote: to recover from backups, or to make a separate cluster,"
+            " give only the directory with the latest slots as --from.",
+        )
+    return CommandError(
+        Exit.REFUSED,
+        "refused: a quorum of the cluster survives, so it can continue without data loss",
+        "Start these nodes; one that waits, such as at a new URL, says what to do. Then start the"
+        " lost ones with their peer list, or run `paxos member replace`. To make a separate cluster"
+        " from copies, give only one --from.",
+    )
 
 
 def _replaces_cluster(spec: ClusterSpec, file: ClusterFile, recovered: RecoveredState) -> bool:

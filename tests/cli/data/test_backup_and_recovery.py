@@ -113,6 +113,24 @@ def test_recover_says_safe_only_for_original_files_without_a_newer_archive(
 
 
 @pytest.mark.slow
+def test_recover_from_backups_of_a_quorum_promises_nothing_and_names_a_way_out(tmp_path) -> None:
+    with replicas(tmp_path / "c", count=2) as cluster:
+        cluster.start(1, 2)
+        assert cluster("config", "put", "k", "1").exit_code == 0
+        cluster.kill(1, 2)
+    first, second = (shutil.copytree(cluster.data(n), tmp_path / f"backup-{n}") for n in (1, 2))
+    recover = ["recover", str(tmp_path / "new"), "--replicas", "1", "--config", str(cluster.config)]
+    recover += ["--yes-lose-data", cluster.founded["cluster_id"], "--from", str(first)]
+
+    refused = paxos(*recover, "--from", str(second))
+    assert refused.exit_code == 1
+    assert "without data loss" not in refused.stderr
+    assert "only the directory with the latest slots" in " ".join(refused.stderr.split())
+    assert "without data loss" in paxos(*recover, "--from", str(cluster.data(2))).stderr
+    assert paxos(*recover).exit_code == 0
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
 def test_scrub_of_a_corrupt_log_exits_5_with_location_and_fix(storage: str, tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1, storage=storage) as cluster:
