@@ -111,11 +111,13 @@ class History:
             storage.append([PromisedRecord(self.ballot)])
             storage.sync()
         else:
-            slot = max(self.snapshot_through + 1, top + rng.choice([1, 1, 1, 0, -3]))
-            value = Value(slot, b"v" * rng.choice([100, 900, 900, 5000, 20000]))
-            storage.append([AcceptedRecord(self.ballot, slot, value)])
+            # Batches of several slots, and repeated votes, make lost slot ranges overlap and nest.
+            first = max(self.snapshot_through + 1, top + rng.choice([1, 1, 1, 0, -1, -3]))
+            slots = range(first, first + rng.choice([1, 1, 5]))
+            data = b"v" * (rng.choice([100, 900, 900, 5000, 20000]) // len(slots))
+            storage.append([AcceptedRecord(self.ballot, slot, Value(slot, data)) for slot in slots])
             storage.sync()
-            self.votes[slot] = self.ballot
+            self.votes |= dict.fromkeys(slots, self.ballot)
         self.promised = self.ballot
         storage.reserve()
 
