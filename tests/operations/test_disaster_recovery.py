@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from dataclasses import replace
+from itertools import combinations, product
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ from paxos.cluster.bootstrap import create_data_directory
 from paxos.codec.snapshot import encode
 from paxos.core.config import Change, Configuration, Member, Part
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.quorum import Quorums, QuorumSets
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.ids import Slot
@@ -33,7 +34,7 @@ from paxos.operations.disaster_recovery import (
     read_sources,
 )
 from paxos.operations.membership_plans import PlanRefused
-from paxos.storage.base import Damage
+from paxos.storage.base import Damage, Identity
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.operations.states import MACHINES, memory_urls, running, state, values, writing
 
@@ -208,6 +209,53 @@ def change_to(file: ClusterFile, *nodes: int) -> Value:
 
 def no_ops(first: Slot, last: Slot) -> dict[Slot, Value]:
     return dict.fromkeys(range(first, last + 1), NOOP)
+
+
+def quorum_systems(voters):
+    """Yield every valid pair of quorum sizes, and a grid, each with its quorums of both phases."""
+    for phase1, phase2 in product(range(1, len(voters) + 1), repeat=2):
+        if phase1 + phase2 > len(voters):
+            quorums = Quorums(frozenset(voters), phase1, phase2)
+            yield quorums, list(combinations(voters, phase1)), list(combinations(voters, phase2))
+    rows = frozenset(map(frozenset, (voters[:2], voters[2:])))
+    columns = frozenset(map(frozenset, (voters[::2], voters[1::2])))
+    yield QuorumSets(frozenset(voters), rows, columns), rows, columns
+
+
+def test_verdicts_hold_for_every_flexible_quorum_system_and_set_of_survivors(file) -> None:
+    """With majorities, the quorums of both phases are equal, which hides a mix-up of the two.
+
+    A voter with a corrupt slot can accept a new value for it, but cannot report its former vote.
+    """
+    members = tuple(Member(node, 5) for node in (4, 5, 6, 7))
+    voters = [each.voter for each in members]
+    fill(file, 1, decided(no_ops(1, file.alpha)))
+    (template,) = read_sources(file, [file.data_directory(1)])
+    open_slot = file.alpha + 1  # the first one of the new configuration
+    damage = {"intact": None, "corrupt": Damage(((open_slot, open_slot),), False, ("corrupt",))}
+    for quorums, phase1_quorums, phase2_quorums in quorum_systems(voters):
+        change = Value(None, b"", Change(Configuration(2, quorums, members, next_node=20)))
+        entries = template.entries | {1: replace(template.entries[1], value=change)}
+        for states in product(["intact", "corrupt", "lost"], repeat=len(voters)):
+            survivors = {v: s for v, s in zip(voters, states, strict=True) if s != "lost"}
+            intact = {voter for voter in survivors if survivors[voter] == "intact"}
+            if not survivors:
+                continue
+            sources = [
+                replace(
+                    template,
+                    identity=Identity(file.cluster, *voter),
+                    entries=entries,
+                    damage=damage[survivors[voter]],
+                )
+                for voter in survivors
+            ]
+            left = merge_sources(file, sources)
+            can_elect = any(map(intact.issuperset, phase1_quorums))
+            can_decide = any(map(set(survivors).issuperset, phase2_quorums))
+            is_write_hidden = any(map(intact.isdisjoint, phase2_quorums))
+            assert left.may_lose_writes == is_write_hidden, (quorums, states)
+            assert left.has_quorum == (can_elect and can_decide), (quorums, states)
 
 
 def altered(file: ClusterFile, *nodes: int, **changes: object) -> RecoveredState:
