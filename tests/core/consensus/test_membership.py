@@ -148,6 +148,36 @@ def test_change_completes_only_after_a_quorum_has_persisted_the_earlier_log() ->
     assert answer.slot == below
 
 
+@pytest.mark.parametrize("alpha", [1, 16])
+@pytest.mark.parametrize("voters", [3, 4, 5])
+def test_delayed_messages_of_earlier_changes_do_not_settle_a_removal(voters, alpha) -> None:
+    """With an alpha of 1, the slots that consecutive changes confirm differ by only one."""
+    cluster, leader = started(voters=range(1, voters + 1), alpha=alpha)
+    nodes = sorted(cluster.replicas)
+    sent: list[InFlightMessage] = []
+
+    def record(each: InFlightMessage) -> bool:
+        sent.append(each)
+        return True
+
+    request_change(cluster, member_roles(nodes))
+    cluster.run(0.2, record)
+    while len(nodes) > 2:
+        assert cluster.replicas[leader].status(cluster.now).settled
+        responses = cluster.admin_responses()
+        nodes.remove(next(node for node in nodes if node != leader))
+        wanted = request_change(cluster, member_roles(nodes))
+        cluster.run(0.1, lambda t: not isinstance(t.message, Settled))
+        assert cluster.configuration(leader) == wanted
+        assert any(isinstance(t.message, Settled) and t.source != leader for t in sent)
+        cluster.messages.extend(sent)
+        cluster.deliver()
+        assert not cluster.replicas[leader].status(cluster.now).settled
+        assert cluster.admin_responses() == responses
+        cluster.run(0.3, record)
+    assert [each.status for each in cluster.admin_responses()] == [Status.DONE] * (voters - 1)
+
+
 def test_settled_message_is_sent_only_for_durably_decided_slots() -> None:
     cluster, leader = started()
     other = next(node for node in (1, 2, 3) if node != leader)
