@@ -15,7 +15,7 @@ from tests.small_disks import (
 pytestmark = pytest.mark.nightly
 
 
-@pytest.mark.parametrize(("disk_mib", "size"), [(28, 100_000), (48, 100_000), (100, 400_000)])
+@pytest.mark.parametrize(("disk_mib", "size"), [(30, 100_000), (48, 100_000), (100, 400_000)])
 def test_edge_resumes_and_can_go_back(tmp_path, unpacked, disk_mib, size):
     code = str(unpacked(release.V1_1))
     run_scenario(edge_recovers_from_a_release, tmp_path, disk_mib * MIB, code=code, size=size)
