@@ -59,6 +59,8 @@ class ResultsModel:
     node, nodeset = NODES, NODESETS
     history = ("", "a", "b", *("".join(each) for each in product("ab", "ab", ("", "."))))
     epoch = (0, 1)
+    slot = range(4)
+    fingerprint = ("old", "new")
     configuration = ("later",)
     first, empty = 0, ""
 
@@ -67,6 +69,12 @@ class ResultsModel:
 
     def child(self, parent: str, history: str) -> bool:
         return history != "" and history[:-1] == parent
+
+    def slot_above(self, slot: int) -> range:
+        return self.slot[slot + 1 :]
+
+    def length(self, history: str) -> int:
+        return len(history)
 
     def built_in(self, history: str) -> bool:
         return len(history) == 2

@@ -105,10 +105,16 @@ class ResultsRun(Run):
     def __init__(self, make: Callable[[Any], Any], after_step: Callable[[Any], None]) -> None:
         super().__init__(make(ResultsModel()), after_step)
 
-    def agree(self, epoch: int, history: str, nodes: set[int]) -> None:
+    def vote(self, node: int, epoch: int, history: str, code: str = "old") -> None:
+        """A node logs one more slot, unless it has, and endorses a result for it."""
+        if self.spec.logged[node,] < len(history):
+            self.sync_log(node, len(history))
+        self.endorse(node, epoch, history[:-1], history, code)
+
+    def agree(self, epoch: int, history: str, nodes: set[int], code: str = "old") -> None:
         """Some nodes endorse one more slot, which confirms it, and a client gets the result."""
         for node in nodes:
-            self.endorse(node, epoch, history[:-1], history)
+            self.vote(node, epoch, history, code)
         self.count(epoch, history[:-1], history, nodes, "later")
         self.release(epoch, history)
 
@@ -147,8 +153,11 @@ def decide_and_read(t: LogRun) -> bool:
 
 
 def confirm_split_and_choose(t: ResultsRun) -> bool:
-    """A majority confirms, the fallback contradicts it, and an operator ends the disagreement."""
+    """A result outlasts a power failure, the fallback contradicts it, and an operator chooses."""
     t.agree(0, "a", {1, 2})
+    t.lose_power(2, 0, "a", "")
+    t.vote(2, 0, "a")
+    t.change_code(2, 0, "a", "new")
     t.agree(0, "b", {3, 4})
     has_split = (0,) in t.spec.split
     t.save_unconfirmed(0, "b", "bb", set())
@@ -156,7 +165,8 @@ def confirm_split_and_choose(t: ResultsRun) -> bool:
     for node, vote in ((2, "a"), (3, "b")):
         t.enter_epoch(node, 0, vote, 1, vote)
     t.adopt(3, 1, "b", "a")
-    t.agree(1, "ab", {2, 3})
+    t.change_code(3, 1, "a", "new")
+    t.agree(1, "ab", {2, 3}, "new")
     t.agree(1, "ab.", set())
     return has_split and (1, "ab.") in t.spec.released and (1,) not in t.spec.split
 
@@ -352,6 +362,66 @@ def never_retreats(t: ResultsRun) -> None:
     t.agree(0, "a", {1, 2})
     t.adopt(2, 0, "a", "")
     t.agree(0, "b", {2, 3})
+
+
+def _forget_a_result(t: ResultsRun) -> None:
+    t.agree(0, "a", {1, 2})
+    t.lose_power(2, 0, "a", "")
+    t.change_code(3, 0, "", "new")
+
+
+@counterexample
+def endorse_only_logged(t: ResultsRun) -> None:
+    t.vote(1, 0, "a")
+    t.endorse(2, 0, "", "a", "old")
+    t.count(0, "", "a", {1, 2}, "later")
+    t.release(0, "a")
+    t.lose_power(2, 0, "a", "")
+    t.agree(0, "b", {2, 3})
+
+
+@counterexample
+def recorded_code(t: ResultsRun) -> None:
+    _forget_a_result(t)
+    t.agree(0, "b", {2, 3}, "new")
+
+
+@counterexample
+def same_code_same_results(t: ResultsRun) -> None:
+    t.agree(0, "a", {1, 2})
+    t.lose_power(2, 0, "a", "")
+    t.agree(0, "b", {2, 3})
+
+
+@counterexample
+def lost_slots_keep_code(t: ResultsRun) -> None:
+    _forget_a_result(t)
+    t.change_code(2, 0, "", "new")
+    t.agree(0, "b", {2, 3}, "new")
+
+
+@counterexample
+def sync_before_new_code(t: ResultsRun) -> None:
+    t.agree(0, "a", {1, 2})
+    t.change_code(2, 0, "a", "new")
+    t.lose_power(2, 0, "a", "")
+    t.change_code(3, 0, "", "new")
+    t.agree(0, "b", {2, 3}, "new")
+
+
+@counterexample
+def lost_slots_stay_settled(t: ResultsRun) -> None:
+    """Node 2 passes its lost vote on a defeated history, and returns with other code."""
+    t.agree(0, "a", {1, 3})
+    t.adopt(2, 0, "", "a")
+    t.agree(0, "aa", {1, 2})
+    t.lose_power(2, 0, "aa", "")
+    t.vote(2, 0, "b")
+    t.vote(2, 0, "bb")
+    t.change_code(2, 0, "bb", "new")
+    t.adopt(2, 0, "bb", "a")
+    t.change_code(3, 0, "a", "new")
+    t.agree(0, "ab", {2, 3}, "new")
 
 
 @counterexample

@@ -30,6 +30,8 @@ class ResultsModel:
 
     first = 0
     empty = NO_DIGEST
+    slot = (0,)  # only the default of a node's slots; no action enumerates the sort
+    fingerprint = ("",)
 
     def __init__(self, log: LogObserver, obligations: Obligations) -> None:
         self._log = log
@@ -60,6 +62,10 @@ class ResultsModel:
             history = self.parent(history)
         return part in (history, NO_DIGEST)
 
+    def length(self, history: StateDigest) -> Slot:
+        """See the specification."""
+        return history.slot
+
     def built_in(self, history: StateDigest) -> bool:
         """See the specification."""
         return not self._obligations.runs_user_code(self.code, history.slot + 1)
@@ -89,20 +95,17 @@ class ResultsObserver:
 
     Attributes:
         next_code: The users' code of the process that starts next.
-        forgetful_nodes: Those whose file has lost votes. The specification keeps their record.
-            It ignores their outdated votes, so it refuses a count that needs a rival among those.
     """
 
     def __init__(self, log: LogObserver) -> None:
         self._log = log
         self.next_code = UserCode()
-        self.forgetful_nodes: set[Voter] = set()
         self._obligations = Obligations(log)
         self._model = ResultsModel(log, self._obligations)
         self._spec = Specification(self._model)
         self._epochs = [self._model.first]
         self._records: dict[Voter, tuple[Slot, StateDigest]] = {}  # each node's epoch and vote
-        self._new_records: list[VoteRecord] = []  # of the current step
+        self._writes: list[VoteRecord | str] = []  # the current step's records and fingerprints
         self._through: dict[Voter, Slot] = {}
         # The votes that each process has received, by epoch and sender.
         self._votes: dict[Voter, dict[tuple[Slot, Voter], set[StateDigest]]] = {}
@@ -116,13 +119,21 @@ class ResultsObserver:
         if me not in self._records:  # this node was not in the sort at the beginning
             self._records[me] = first = (self._model.first, self._model.empty)
             self._spec.record.change((), [(me, *first)])
+            self._spec.stored.change((), [(me, self._model.empty)])
         self._through[me], self._votes[me] = 0, defaultdict(set)
         self._codes[me], self._is_gated[me] = self.next_code, {}
         self.on_step(process, None, ())
 
-    def on_record(self, record: VoteRecord) -> None:
-        """Note a record that the replica of the current step has saved."""
-        self._new_records.append(record)
+    def on_write(self, written: VoteRecord | str) -> None:
+        """Note a record or a fingerprint that the replica of the current step has saved."""
+        self._writes.append(written)
+
+    def on_power_lost(self, me: Voter, record: VoteRecord) -> None:
+        """Observe a power failure, which leaves ``record`` in a node's vote file."""
+        if me in self._records:
+            epoch, last = self._records[me]
+            self._spec.lose_power(me, epoch, last, record.vote)
+            self._records[me] = (epoch, record.vote)
 
     def on_step(self, process: Process, event: Event | None, effects: Iterable[Effect]) -> None:
         """Observe a step."""
@@ -138,8 +149,11 @@ class ResultsObserver:
         elif type(event) is WatchRequested:
             is_gated = event.watch.machine in code.machines
             self._is_gated[me][event.client, event.watch.number] = is_gated
-        while self._new_records:
-            self._follow_record(process, self._new_records.pop(0))
+        while self._writes:
+            if isinstance(written := self._writes.pop(0), str):
+                self._spec.change_code(me, *self._records[me], written)
+            else:
+                self._follow_record(process, written)
         if (through := replica.confirmation.votes.through) != self._through[me]:
             self._through[me] = through
             self._release(process, through)
@@ -165,18 +179,9 @@ class ResultsObserver:
             epoch, last = record.epoch, record.vote
         for history in self._unconfirmed_part(epoch, record.confirmed):
             self._count(process, epoch, history, last)
-        if me in self.forgetful_nodes and self._is_outdated(epoch, record.vote, last):
-            return
-        self.forgetful_nodes.discard(me)
         if record.vote != last:
             self._vote(me, epoch, last, record.vote)
         self._records[me] = (epoch, record.vote)
-
-    def _is_outdated(self, epoch: Slot, vote: StateDigest, last: StateDigest) -> bool:
-        """Whether a vote ends before the lost one, or was defeated by that one's confirmed part."""
-        steps = self._unconfirmed_part(epoch, vote)
-        confirmed_slot = last.slot - len(self._unconfirmed_part(epoch, last))
-        return vote.slot < last.slot or bool(steps and steps[0].slot <= confirmed_slot)
 
     def _unconfirmed_part(self, epoch: Slot, history: StateDigest) -> list[StateDigest]:
         """Return the prefixes of a history that are not confirmed, the shortest first."""
@@ -207,8 +212,11 @@ class ResultsObserver:
             steps = [each for each in steps if each.slot > last.slot] or steps
         else:
             self._spec.adopt(me, epoch, last, confirmed)
+        if steps and vote.slot > self._spec.logged.get((me,), 0):  # the least that the vote needs
+            self._spec.sync_log(me, vote.slot)
+        code = self._spec.voted_code.get((me,), "")
         for history in steps:
-            self._spec.endorse(me, epoch, model.parent(history), history)
+            self._spec.endorse(me, epoch, model.parent(history), history, code)
 
     # --- releasing ---
 

@@ -68,13 +68,17 @@ class TraceValidator:
         """Note the users' code of the replica that starts next."""
         self._results.next_code = code
 
-    def on_votes_lost(self, me: Voter) -> None:
-        """Note that a power failure has taken a node's vote file back to an earlier record."""
-        self._results.forgetful_nodes.add(me)
+    def on_power_lost(self, me: Voter, record: VoteRecord) -> None:
+        """Observe a power failure, which takes a node's vote file back to ``record``."""
+        self._follow(self._results.on_power_lost, me, record, context="in a power failure")
+
+    def on_code_changed(self, fingerprint: str) -> None:
+        """Observe that a replica names the code of its next votes during a call."""
+        self._results.on_write(fingerprint)
 
     def on_vote_saved(self, record: VoteRecord) -> None:
         """Observe a vote on results that a replica saves during a call."""
-        self._results.on_record(record)
+        self._results.on_write(record)
 
     def _follow(
         self, observe: Callable[..., None], me: Voter, *arguments: object, context: object

@@ -33,7 +33,7 @@ STOPPED = "stopped"
 """Takes the place of the boot ID once a node has stopped, and has made its results durable."""
 
 # The magic, a hash of the node's identity, and the fields of ``CodeRecord``. A CRC-32 follows.
-_LAYOUT = struct.Struct(f">{len(MAGIC)}s8s64p64pQ?QQ")
+_LAYOUT = struct.Struct(f">{len(MAGIC)}s8s64p64pQ?QQQ?")
 
 
 class CodeRecord(NamedTuple):
@@ -46,6 +46,9 @@ class CodeRecord(NamedTuple):
         has_timers: Whether that code has timers, which can compute results in any slot.
         run: The number of the last run in the results record, or 0.
         previous_run: That of the run before, which is the last one if a power failure lost ``run``.
+        logged_through: The end of the log at the last power failure, or 0.
+        is_foreign: Whether ``code`` is not the node's own, as when it echoes a peer. The results
+            record then does not tell what the node has voted for.
     """
 
     boot: str
@@ -54,6 +57,8 @@ class CodeRecord(NamedTuple):
     has_timers: bool
     run: int
     previous_run: int
+    logged_through: Slot = 0
+    is_foreign: bool = False
 
 
 class CodeFile:

@@ -9,6 +9,7 @@ have received that result, so the node must not let other code compute it:
 - A cluster of one has nobody to ask, so it refuses to start.
 
 A node that has stopped, or whose record covers its log, has lost nothing and starts with any code.
+The exception is a node that was echoing other code, because its record has only its own results.
 """
 
 from __future__ import annotations
@@ -93,13 +94,21 @@ class LostResults:
         """
         previous, executor, confirmation = self._previous, replica.executor, replica.confirmation
         had_timers = previous is not None and previous.has_timers
-        lost = self._end if is_witness else self._find_last_unknown_slot(executor, had_timers)
+        has_echoed = is_witness or (previous is not None and previous.is_foreign)
+        lost = self._end if has_echoed else self._find_last_unknown_slot(executor, had_timers)
         self._unrecorded = []
 
         def write(code: str) -> bool:
             has_timers = executor.has_user_timers or (had_timers and guard.lost_through > 0)
             record = CodeRecord(
-                read_boot_id(), code, guard.lost_through, has_timers, run, self._previous_run
+                read_boot_id(),
+                code,
+                guard.lost_through,
+                has_timers,
+                run,
+                self._previous_run,
+                guard.logged_through,
+                is_foreign=code != guard.code,
             )
             if is_written := self._file.write(record):
                 self._current = record
@@ -112,6 +121,7 @@ class LostResults:
                 raise MachineIncompatible(self._describe_refusal(previous.code, guard.code, lost))
             lost = 0  # nobody votes below the feature level of confirmation
         guard.change_code, guard.lost_through = write, lost
+        guard.logged_through = max(self._end, previous.logged_through) if previous else 0
         guard.voted_code = previous.code if previous is not None and lost else None
         if previous is not None and confirmation.votes.has_lost_votes:
             self._log.warning(

@@ -393,6 +393,31 @@ def test_witness_remembers_whose_results_it_has_echoed(tmp_path, hosts):
     run_async(partial(run, machine, [1, 3], check_result))
 
 
+@pytest.mark.parametrize("has_echoed", [False, True])
+def test_results_record_does_not_stand_for_an_echo_of_other_code(tmp_path, hosts, has_echoed):
+    made = hosts.create_cluster(tmp_path, replicas=3)
+
+    async def write():
+        async with shop.running(made) as nodes:
+            if has_echoed:  # the file stays as a lagging voter leaves it when it echoes the leader
+                guard = nodes[2]._replica.confirmation._guard
+                assert guard.change_code("the leader's")
+            await shop.submit(nodes)
+            for node in nodes:
+                await node.wait_status(lambda s: s.confirmation.through >= s.applied_through)
+
+    async def restart():
+        async with shop.running(made, nodes=[3]) as (node,):
+            confirmation = node._replica.confirmation
+            assert confirmation.votes.has_lost_votes == has_echoed
+            assert confirmation._guard.logged_through > 0
+
+    run_async(write)
+    hosts.cut_power(keeps=[RESULTS_FILE_NAME])
+    run_async(restart)
+    run_async(restart)
+
+
 def test_corrupt_file_is_reported_and_another_identity_is_ignored(tmp_path):
     def open_file(incarnation=1):
         return CodeFile(tmp_path, Identity("ab", 1, incarnation), log)

@@ -40,8 +40,8 @@ class SimVoteFile:
 
     def lose_power(self, me: Voter) -> None:
         """Go back to the last fsync. The code stays the same, so the node votes again at once."""
-        if self._record != self._synced and self._invariants.traces is not None:
-            self._invariants.traces.on_votes_lost(me)
+        if self._invariants.traces is not None:
+            self._invariants.traces.on_power_lost(me, self._synced)
         self._record = self._synced
 
     def _save(self, record: VoteRecord) -> bool:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from jepsen_like.deploy_sim.cluster import RARE, STORE
-from paxos.core.messages import Status
+from paxos.core.messages import NO_DIGEST, StateDigest, Status
+from paxos.core.serving.confirmation.power_loss import PowerLossGuard
+from paxos.core.serving.confirmation.votes import ResultVotes, VoteRecord
 from tests.core.serving.confirming_cluster import done, make_active
 
 
@@ -148,3 +152,32 @@ def test_node_that_cannot_record_its_code_does_not_vote():
     guard.change_code = change_code
     cluster.wait(2)
     assert cluster.outcome(number) == done(b".")
+
+
+def make_votes(guard, results):
+    """Return the votes of a node that has lost all of them, and has computed ``results`` again."""
+    executor = SimpleNamespace(applied_through=len(results), results_digest_at=results.get)
+    return ResultVotes(None, None, executor, VoteRecord(), lambda _: True, guard)
+
+
+@pytest.mark.parametrize("bound", ["lost_through", "logged_through"])
+def test_outvoted_node_does_not_return_to_a_slot_whose_vote_it_may_have_lost(bound):
+    """It may have echoed the confirmed history's slot 2, which its own results say nothing of."""
+    votes = make_votes(PowerLossGuard("a", "a", **{bound: 2}), {1: b"1", 2: b"12", 3: b"123"})
+    votes.cast()
+    votes.on_confirmed(0, confirmed := StateDigest(1, b"x"))
+    votes.compare_applied()
+    votes.echo(StateDigest(2, b"xz"), "b", confirmed)
+    assert votes.vote == StateDigest(3, b"123")
+    votes.on_confirmed(0, confirmed := StateDigest(2, b"xy"))
+    votes.compare_applied()
+    assert votes.vote == confirmed
+
+
+def test_node_with_recorded_results_echoes_other_code_only_once_it_has_voted_for_them():
+    votes = make_votes(PowerLossGuard("b", None, logged_through=1), {1: b"1"})
+    votes.echo(StateDigest(1, b"x"), "c", NO_DIGEST)
+    assert votes.vote == NO_DIGEST
+    votes.cast()
+    votes.echo(echoed := StateDigest(2, b"1y"), "c", StateDigest(1, b"1"))
+    assert votes.vote == echoed

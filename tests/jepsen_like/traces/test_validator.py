@@ -15,6 +15,7 @@ from paxos.core.events import ReadsRequested
 from paxos.core.messages import Accept, BarrierRequest, FreshRead, Level, TakeSnapshot
 from paxos.core.serving.confirmation import coordinator
 from paxos.core.serving.confirmation.gate import ResponseGate
+from paxos.core.serving.confirmation.power_loss import PowerLossGuard
 from paxos.core.serving.confirmation.votes import ResultVotes
 from paxos.core.serving.policy import POLICY_MACHINE, Policy
 from paxos.core.serving.reads.barrier import ReadBarrier
@@ -208,3 +209,17 @@ def test_relation_keeps_its_indexes_current():
     assert list(relation.select((0,), 1)) == [(1, "b"), (1, "c")]
     assert list(relation.select((1,), "a")) == [(2, "a")]
     assert relation == {(1, "b"), (1, "c"), (2, "a")}
+
+
+@pytest.mark.parametrize(
+    ("shows_edits", "rule"), [(True, "lost_slots_keep_code"), (False, "same_code_same_results")]
+)
+def test_rival_of_a_vote_that_a_power_failure_has_lost_deviates(monkeypatch, shows_edits, rule):
+    cluster = make_active(shows_edits=shows_edits)
+    assert cluster.ask(RARE) == done(b"a")
+    cluster.cut_power(*cluster.codes)
+    monkeypatch.setattr(PowerLossGuard, "forbids", lambda *_: False)
+    for node in list(cluster.codes):
+        cluster.deploy(node, b"b")
+    cluster.wait(20)
+    assert rule in str(cluster.traces.deviation)

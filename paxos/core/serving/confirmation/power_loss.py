@@ -12,8 +12,8 @@ node's vote has reached that slot, it votes only for what the same code computes
 may have voted for before. For example, a node that returns with new code abstains until it learns
 a confirmed digest, or echoes a peer that still runs the previous code.
 
-In ``spec/confirmation.ivy``, the node's ``record`` simply stays. A repeated vote is no step there:
-it is a part of the lost vote, or else of a history that was defeated, which no majority confirms.
+That vote must not go back into those slots. The node may have echoed the confirmed history there,
+and have passed them on a defeated one of its own. Other code could then replace the lost echo.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ class PowerLossGuard:
             or None if the host has recorded none.
         lost_through: Votes for the slots up to this one may have been lost, and so may the fact
             that they were confirmed.
+        logged_through: The end of the log at that power failure. The slots after ``lost_through``
+            have recorded results, but those bind only this node's own code and history.
         change_code: Makes the saved votes durable, and then records another ``voted_code``. Returns
             whether that has succeeded.
         peer_code: Returns the fingerprint of a connected peer.
@@ -46,17 +48,27 @@ class PowerLossGuard:
     code: str = ""
     voted_code: str | None = ""
     lost_through: Slot = 0
+    logged_through: Slot = 0
     change_code: Callable[[str], bool] = lambda _: True
     peer_code: Callable[[NodeId], str] = lambda _: ""
     unsynced_slots: Callable[[], Collection[Slot]] = tuple
 
     def forbids(self, code: str, voted_through: Slot) -> bool:
         """Whether the results of ``code`` after ``voted_through`` may contradict a lost vote."""
-        # rule: recorded_endorsements
-        return voted_through < self.lost_through and code != self.voted_code
+        # rule: lost_slots_keep_code, same_code_same_results
+        return code != self.voted_code and (
+            voted_through < self.lost_through
+            or (code != self.code and voted_through < self.logged_through)
+        )
+
+    def allows_retreat(self, slot: Slot) -> bool:
+        """Whether a vote for a defeated history may go back to the confirmed one at ``slot``."""
+        # rule: lost_slots_stay_settled
+        return slot >= max(self.lost_through, self.logged_through)
 
     def switch_to(self, code: str, voted_through: Slot) -> bool:
         """Prepare a vote for the results of other code. Return whether it may be cast."""
+        # rule: sync_before_new_code
         if self.forbids(code, voted_through) or not self.change_code(code):
             return False
         self.voted_code = code
