@@ -51,6 +51,7 @@ class NodeSetup:
         recording: Where to record results for the replay check, if at all.
         on_loaded: Called once the log is loaded, before any state machine is changed.
         directory: Where to record the vote on results, if the node has a data directory.
+        fingerprint: That of ``machines``, from before any trial replay. By default it is computed.
         node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
 
@@ -70,6 +71,7 @@ class NodeSetup:
     recording: RecordingConfig | None = None
     on_loaded: Callable[[], None] = lambda: None
     directory: Path | None = None
+    fingerprint: str | None = None
     node_status: Callable[..., Awaitable[dict[str, Any]]] = field(kw_only=True)
 
     def machines_for(self, part: Part) -> Mapping[str, StateMachine]:

@@ -23,8 +23,21 @@ from paxos.runtime.user_code.standby import Standby
 from paxos.runtime.user_code.watchdog import Activity, Watchdog
 
 
+def try_fingerprint(machines: Mapping[str, StateMachine], log: NodeLog) -> str:
+    """Return the fingerprint of state machines that have not run yet, or "" if that fails."""
+    try:
+        return fingerprint_code(machines)
+    except Exception as error:  # noqa: BLE001 - without one, only the leader answers writes
+        log.warning(
+            "the code has no fingerprint",
+            code="code_fingerprint_failed",
+            why=summarize_error(error),
+        )
+        return ""
+
+
 class UserCodeMonitor:
-    """Watches the state machines of one node. Create it while they are in their initial state.
+    """Watches the state machines of one node.
 
     Attributes:
         fingerprint: The fingerprint of their code, or empty.
@@ -34,7 +47,7 @@ class UserCodeMonitor:
 
     def __init__(
         self,
-        machines: Mapping[str, StateMachine],
+        fingerprint: str,
         timing: Timing,
         log: NodeLog,
         get_now: Callable[[], Instant],
@@ -45,15 +58,7 @@ class UserCodeMonitor:
         self._heartbeat_interval_s = timing.heartbeat_interval_s
         self._heartbeat_due_at = get_now().monotonic
         self._standby: Standby | None = None
-        try:
-            self.fingerprint = fingerprint_code(machines)
-        except Exception as error:  # noqa: BLE001 - without one, only the leader answers writes
-            self.fingerprint = ""
-            self._log.warning(
-                "the code has no fingerprint",
-                code="code_fingerprint_failed",
-                why=summarize_error(error),
-            )
+        self.fingerprint = fingerprint
         self.stalls = StallMonitor(log, timing)
         self.watchdog = Watchdog(log, self._get_activity, get_slot)
 
