@@ -51,6 +51,7 @@ from paxos.storage import segment_format as layout
 from paxos.storage import segments
 from paxos.storage.base import Identity, StorageError
 from paxos.storage.batch_body import frame_record, read_records
+from paxos.storage.end_mark import EndMark
 from paxos.storage.recovery import Segment, scan_log
 from paxos.tasks.schedule import Schedule, to_recurrence
 from paxos.testing.disk import ModelDisk
@@ -170,6 +171,7 @@ def _log(data: bytes) -> None:
             for number, each in enumerate(changed, 1)
         ],
         ME,
+        EndMark(len(data) % 8),
     )
 
 
