@@ -37,7 +37,7 @@ _FORMAT_BY_SUFFIX: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
-_starts_with_section = re.compile(r"\s*\[\[? *[^\s\[\]{},][^\[\]{},\n]*\]").match
+_starts_with_section = re.compile(r"\s*\[\[? *[^\s\[\]{},][^\[\]{},\n]*\](?!\]?\s*\Z)").match
 
 
 def read_entries(
