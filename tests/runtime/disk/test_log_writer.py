@@ -26,7 +26,6 @@ from paxos.runtime.disk.log_writer import (
     min_free_bytes,
     record_bytes,
 )
-from paxos.runtime.disk.slot_log_writer import SlotLogWriter
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, StorageFailed, StorageFull
 from tests.waiting import HANG_GUARD_S
 
@@ -149,7 +148,7 @@ def test_threaded_writer_group_commits_records_staged_during_a_write() -> None:
 def test_slot_is_unsynced_while_its_value_is_staged_or_in_flight() -> None:
     storage = ScriptedStorage()
     thread = ObservedThreadDisk(storage)
-    writer = SlotLogWriter(storage, thread.disk)
+    writer = LogWriter(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1, promised(1), AcceptedRecord(Ballot(1, 1), 7, Value(0, b""))))
     writer.write()
