@@ -115,7 +115,7 @@ class ResultsRecorder:
         self.has_unwritten_results = False
         self._last_digest_slot = base
         self._started_at: float | None = None
-        self._next_flush_at = self._next_digest_at = 0.0
+        self._next_flush_at = self._next_idle_check_at = self._next_digest_at = 0.0
         self._last_flush_failed = False
 
     def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
@@ -152,8 +152,12 @@ class ResultsRecorder:
 
     def tick(self, replica: Replica, now: float) -> None:
         """Write what is due. Call this between event loop iterations, with monotonic seconds."""
-        if now < self._next_flush_at:
+        if now < self._next_flush_at or (
+            now < self._next_idle_check_at
+            and replica.executor.applied_through == self._flushed_through
+        ):
             return
+        self._next_idle_check_at = now + FLUSH_INTERVAL_S
         if self._started_at is None:
             self._started_at = now
         if (

@@ -53,6 +53,11 @@ class EncodedBatch(NamedTuple):
     oldest_segment: int
 
 
+_PADDING_BYTES = SECTOR_BYTES + BLOCK_BYTES
+"""The most that a batch's header and alignment add to its body."""
+_TWO_PADDINGS_BYTES = 2 * _PADDING_BYTES
+
+
 def usable_bytes(remaining_bytes: int, reserved_bytes: int, capacity: int) -> int:
     """Return how many bytes of records are guaranteed to fit, in one batch or several.
 
@@ -65,14 +70,10 @@ def usable_bytes(remaining_bytes: int, reserved_bytes: int, capacity: int) -> in
     # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
     # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
     # segment may stay unused.
-    padding = SECTOR_BYTES + BLOCK_BYTES
-    wasted_bytes = capacity + padding if reserved_bytes else 0
-    multi_batch_bytes = (
-        (remaining_bytes + reserved_bytes - wasted_bytes - 2 * padding)
-        * capacity
-        // (capacity + 2 * padding)
-    )
-    return max(0, single_batch_bytes, multi_batch_bytes)
+    total_bytes = remaining_bytes - _TWO_PADDINGS_BYTES
+    if reserved_bytes:
+        total_bytes += reserved_bytes - capacity - _PADDING_BYTES
+    return max(0, single_batch_bytes, total_bytes * capacity // (capacity + _TWO_PADDINGS_BYTES))
 
 
 def batch_slot_range(batch: Batch) -> tuple[Slot, Slot]:

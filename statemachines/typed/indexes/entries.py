@@ -73,7 +73,10 @@ def entry_end(key: Any, index: StoredIndex) -> bytes:
     """Return the part of an entry that follows the attributes."""
     form = index.key_form
     # In a union, keys of two classes can have one sort key. Their encodings then order them.
-    is_simple = form.serializer.schema in ("str", "int") and is_simple_key(key)
-    if is_simple and len(order := sort_key(key)) < 256:
-        return order + len(order).to_bytes()
+    if (
+        form.serializer.schema in ("str", "int")
+        and is_simple_key(key)
+        and (size := len(order := sort_key(key))) < 256
+    ):
+        return order + size.to_bytes()
     return index.spec.sort_key(key) + make_end(to_bytes(form.pack_key(key)))

@@ -52,12 +52,14 @@ class FormerVoters:
     ) -> None:
         """Derive the attributes from the last confirmed slot, and from who can vote."""
         superseded, latest = self._timeline.superseded(through), self._timeline.latest
+        if not superseded:
+            self.removed, self._stalled_since, self.is_stalled, self.absent = (), None, False, ()
+            return
         voters = {m.node: m for each in superseded for m in each.members if m.part}
         self.removed = tuple(voters[node] for node in sorted(voters.keys() - latest.nodes))
         oldest = self._timeline.at(through + 1)
         if (
-            not superseded
-            or allows_fallback(oldest)
+            allows_fallback(oldest)
             or is_majority(oldest, present - suspended)
             or not latest.quorums.is_phase2(present)
         ):
