@@ -350,6 +350,17 @@ def test_survivor_that_a_peer_has_seen_further_does_not_count(tmp_path, storage,
     assert (left.may_lose_writes, left.has_quorum) == (position != "same", position == "same")
 
 
+def test_rollback_counts_even_if_the_survivor_has_harmless_damage(file) -> None:
+    for node in (1, 2):
+        later = PeerLogRecord(file.configurations().latest.voters[0], LogEnd(99, bytes(16)))
+        fill(file, node, [*decided(values(3)), *[later] * (node == 2)])
+    with min(file.data_directory(1).glob("segment-*.log")).open("r+b") as segment:
+        segment.write(b"rot")
+    left = recover_from(file, 1, 2)
+    assert not left.sources[0].damage.hides_promise
+    assert left.may_lose_writes
+
+
 def test_empty_duplicate_or_foreign_directories_are_rejected(
     file: ClusterFile, tmp_path: Path
 ) -> None:
