@@ -1,7 +1,7 @@
 """The end mark: a small file that says how far the log reached, and where it was written.
 
 The log alone cannot show that its end is missing. Zeroed sectors look like a write that a crash
-interrupted, and an older copy looks like the log at an earlier time. The mark has two fields:
+interrupted, and an older copy looks like the log at an earlier time. The mark has three fields:
 
 - **The number of the last durable batch.** It is overwritten after each batch has become durable.
   It is thus a lower bound however stale it is, and needs no fsync. A log that ends before it has
@@ -9,18 +9,21 @@ interrupted, and an older copy looks like the log at an earlier time. The mark h
 - **The mark's own file ID,** which no file copy keeps. Every start and every clean stop writes a
   new file. So even a tool that skips unchanged files, or overwrites them in place, leaves a mark
   whose ID is not its own.
+- **The path of the log's directory,** at which a copy may find its original.
 
-The functions of this module propagate ``OSError``. The file has 36 bytes, within one sector, so an
-update is atomic. Integers are big-endian::
+The functions of this module propagate ``OSError``. The file is one sector, so an update is atomic.
+Integers are big-endian::
 
-    batch, batch XOR the start of the owner's digest, inode number, inode generation, CRC-32
+    batch, batch XOR the start of the owner's digest, inode number, inode generation,
+    path padded with zeros (empty if it does not fit), CRC-32
 
-The CRC covers the owner's digest and the two fields before it. A log without a mark is valid: it
-may be on its way to its host, or from a release before 2.0.
+The CRC covers the owner's digest, the file ID and the path. A log has no mark before its first
+start, or if it is from a release before 2.0. Its segment headers say whether it must have one.
 """
 
 from __future__ import annotations
 
+import os
 import struct
 import zlib
 from pathlib import Path
@@ -36,14 +39,19 @@ from paxos.storage.disk import (
     RealDisk,
     flush_and_fsync,
 )
-from paxos.storage.segment_format import owner_digest
+from paxos.storage.segment_format import SECTOR_BYTES, owner_digest
 
 END_MARK_NAME = "log-end"
 
 _ANY_FILE = FileId(0, 0)
 """The ID in the mark of a log that may be moved freely, because it has never voted."""
 
+_NO_FILE = FileId(0, 1)
+"""The ID in the mark of a log whose copy has taken its place. No file has inode number 0."""
+
 _PAIR = struct.Struct(">QQ")
+_CHECKSUM_BYTES = 4
+_PATH_BYTES = SECTOR_BYTES - 2 * _PAIR.size - _CHECKSUM_BYTES
 
 
 class EndMark(NamedTuple):
@@ -51,7 +59,9 @@ class EndMark(NamedTuple):
 
     batch: int = 0
     file_id: FileId = _ANY_FILE
+    path: bytes = b""
     is_corrupt: bool = False
+    is_missing: bool = False
 
 
 def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
@@ -59,9 +69,11 @@ def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
     try:
         data = disk.read(directory / END_MARK_NAME)
     except (FileNotFoundError, NotADirectoryError):
-        return EndMark()
-    if len(data) >= 2 * _PAIR.size:
-        mark = EndMark(_PAIR.unpack_from(data)[0], FileId(*_PAIR.unpack_from(data, _PAIR.size)))
+        return EndMark(is_missing=True)
+    if len(data) == SECTOR_BYTES:
+        file_id = FileId(*_PAIR.unpack_from(data, _PAIR.size))
+        path = data[2 * _PAIR.size : -_CHECKSUM_BYTES].rstrip(b"\0")
+        mark = EndMark(_PAIR.unpack_from(data)[0], file_id, path)
         if data == _encode(mark, owner):
             return mark
     return EndMark(is_corrupt=True)
@@ -83,7 +95,8 @@ class EndMarkWriter:
             disk.remove(temp_path)
         self._file = disk.create(temp_path)
         try:
-            _write_from(self._file, _encode(EndMark(batch, disk.file_id(temp_path)), owner), 0)
+            mark = EndMark(batch, disk.file_id(temp_path), os.fsencode(directory.absolute()))
+            _write_from(self._file, _encode(mark, owner), 0)
             self._file.sync()
             disk.rename(temp_path, directory / END_MARK_NAME)
         except OSError:
@@ -103,14 +116,32 @@ class EndMarkWriter:
 
 def is_file_copy(directory: Path, identity: Identity) -> bool:
     """Whether a log consists of other files than those that its node last wrote."""
-    disk = RealDisk()
-    recorded = read_end_mark(disk, directory, owner_digest(identity)).file_id
+    recorded = _read(directory, identity).file_id
     if recorded == _ANY_FILE:
         return False
-    actual = disk.file_id(directory / END_MARK_NAME)
+    actual = RealDisk().file_id(directory / END_MARK_NAME)
     # A kernel or a mount may begin or cease to report generations.
     generations = {recorded.generation, actual.generation} - {0}
     return recorded.inode != actual.inode or len(generations) > 1
+
+
+def find_original(directory: Path, identity: Identity) -> Path | None:
+    """Return the directory that a copy was made of, if it is still here and could vote."""
+    path = _read(directory, identity).path
+    original = Path(os.fsdecode(path))
+    if path and _read(original, identity).file_id != _ANY_FILE:
+        return None if is_file_copy(original, identity) else original
+    return None
+
+
+def is_current_copy(directory: Path, original: Path, identity: Identity) -> bool:
+    """Whether the original has neither started nor written since the copy was made."""
+    return _read(directory, identity) == _read(original, identity)
+
+
+def retire_original(directory: Path, identity: Identity) -> None:
+    """Make a log count as a copy, because another one is about to vote in its place."""
+    _replace_file_id(directory, identity, _NO_FILE)
 
 
 def accept_file_copy(directory: Path, identity: Identity) -> None:
@@ -131,12 +162,15 @@ def allow_any_location(directory: Path, identity: Identity) -> None:
         _replace_file_id(directory, identity, _ANY_FILE)
 
 
+def _read(directory: Path, identity: Identity) -> EndMark:
+    return read_end_mark(RealDisk(), directory, owner_digest(identity))
+
+
 def _replace_file_id(directory: Path, identity: Identity, file_id: FileId) -> None:
-    owner = owner_digest(identity)
-    mark = read_end_mark(RealDisk(), directory, owner)
+    mark = _read(directory, identity)._replace(file_id=file_id)
     # In place, because the node may run as another user than this process.
     with (directory / END_MARK_NAME).open("r+b") as file:
-        file.write(_encode(mark._replace(file_id=file_id), owner))
+        file.write(_encode(mark, owner_digest(identity)))
         flush_and_fsync(file)
 
 
@@ -145,9 +179,10 @@ def _key(owner: bytes) -> int:
 
 
 def _encode(mark: EndMark, owner: bytes) -> bytes:
-    file_id = _PAIR.pack(*mark.file_id)
-    checksum = zlib.crc32(owner + file_id).to_bytes(4)
-    return _PAIR.pack(mark.batch, mark.batch ^ _key(owner)) + file_id + checksum
+    path = mark.path if len(mark.path) <= _PATH_BYTES else b""
+    location = _PAIR.pack(*mark.file_id) + path.ljust(_PATH_BYTES, b"\0")
+    checksum = zlib.crc32(owner + location).to_bytes(_CHECKSUM_BYTES)
+    return _PAIR.pack(mark.batch, mark.batch ^ _key(owner)) + location + checksum
 
 
 def _write_from(file: File, data: bytes, offset: int) -> None:

@@ -13,7 +13,8 @@ records. Invariant: a slot whose record is lost is *unknown*, never empty.
 - An invalid last batch is torn only if it looks like an interrupted write: either its header sector
   is all zeros, or its header is valid and a sector marked as nonzero is all zeros. Any other
   invalid last batch is corruption that may have destroyed a promise. So is a log that ends before
-  its end mark, because the mark names a batch only once that batch is durable.
+  its end mark, because the mark names a batch only once that batch is durable, and a log that has
+  lost its mark, because nothing then shows that its end is whole.
 - Each run of the process starts by rewriting the previous run's last batch. If that copy is invalid
   but the original is valid, nothing is lost.
 - An unknown slot is restored by a later record for it, either decided or accepted again.
@@ -224,6 +225,12 @@ def scan_log(
     if headers:
         scan.last_header = headers[-1]
     chain.finish(end_mark.batch)
+    if end_mark.is_corrupt or (
+        end_mark.is_missing and any(each and each.has_end_mark for each in headers)
+    ):
+        state = "corrupt" if end_mark.is_corrupt else "missing"
+        scan.findings.append(f"{END_MARK_NAME}: the file is {state}, so the log's end is unknown")
+        chain.lose_tail(SLOT_UNBOUNDED)
     if not scan.findings:
         # A compacted segment may be corrupt. Its reconstructed header names no predecessor, so
         # the positions in earlier segments would look like those of another copy of the log.
@@ -237,8 +244,6 @@ def scan_log(
             for each in scan.segments
             if each.first_sequence
         )
-    if end_mark.is_corrupt:
-        scan.findings.append(f"{END_MARK_NAME}: the file is corrupt; the next start replaces it")
     return scan
 
 
@@ -565,11 +570,11 @@ class _BatchChainValidator:
         if durable > end or (is_torn and header is not None and durable == end):
             problem = f"the end of the log is missing, although batch {durable} was durable"
             scan.findings += [*map(str, invalid), f"{END_MARK_NAME}: {problem}"]
-            self._lose_tail(SLOT_UNBOUNDED)
+            self.lose_tail(SLOT_UNBOUNDED)
         elif invalid and not is_torn:
             scan.findings += map(str, invalid)
             # The lost batch cannot contain a slot above its header's highest slot.
-            self._lose_tail(SLOT_UNBOUNDED if header is None else header.highest)
+            self.lose_tail(SLOT_UNBOUNDED if header is None else header.highest)
         elif self._has_gap_after_last and header is not None:
             newest = scan.segments[-1]
             scan.torn_after_gap = Batch(
@@ -579,13 +584,14 @@ class _BatchChainValidator:
             scan.last is not None and scan.last.number != scan.segments[-1].number
         ):
             # The newest data does not continue the log. That finding is already recorded.
-            self._lose_tail(SLOT_UNBOUNDED)
+            self.lose_tail(SLOT_UNBOUNDED)
         if is_torn and not scan.is_tail_corrupt:
             scan.torn.append(f"{invalid[0]}: torn write, discarded")
         if scan.oldest_segment > 1:
             scan.deleted_through = min(self._min_compacted_slot, scan.compacted_through)
 
-    def _lose_tail(self, highest_slot: Slot) -> None:
+    def lose_tail(self, highest_slot: Slot) -> None:
+        """Record that the last batches may be lost, with any slot up to ``highest_slot``."""
         self._result.is_tail_corrupt = True
         self._result.contents.mark_slots_lost(1, highest_slot)
 

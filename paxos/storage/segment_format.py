@@ -5,7 +5,8 @@ has a one-sector (512-byte) header followed by the body. Disks write a sector at
 header is never torn. The fields are::
 
     segment header   magic, checksum, format, number, random ID, size, the previous segment's
-                     number, random ID and end, and a digest of the identity that owns the log
+                     number, random ID and end, a digest of the identity that owns the log, and
+                     whether the log has an end mark
     batch header     magic, checksum, format, flags, body length, the segment's random ID, sequence
                      number, the body's checksum, the previous batch's checksum, the lowest and
                      highest slot of the previous batch, the highest slot ever, the promised ballot,
@@ -58,7 +59,7 @@ _FIRST_SECTOR_BITMAP = (1).to_bytes(BITMAP_BYTES, "little")
 _SEGMENT_MAGIC = b"MPXS"
 _BATCH_MAGIC = b"MPXB"
 _CHECKSUM_STRUCT = struct.Struct(">I")
-_SEGMENT_HEADER = struct.Struct(">HQ16sQQ16sQ16s")
+_SEGMENT_HEADER = struct.Struct(">HQ16sQQ16sQ16s?")
 _BATCH_HEADER = struct.Struct(">HHI16sQIIQQQQQQQQ400s")
 HEADER_FIELDS_OFFSET = len(_BATCH_MAGIC) + _CHECKSUM_STRUCT.size
 """The offset of a header's fields, after the magic and the checksum."""
@@ -83,6 +84,8 @@ class SegmentHeader:
         previous_id: The previous segment's ID.
         previous_end_offset: The previous segment's end offset. Data at or after it is ignored.
         owner: The digest of the identity that owns the log.
+        has_end_mark: Whether the log had an end mark when this segment began. The field takes a
+            byte that is padding in releases before 2.0, so they read and write the same format.
     """
 
     number: int
@@ -92,6 +95,7 @@ class SegmentHeader:
     previous_id: bytes
     previous_end_offset: int
     owner: bytes
+    has_end_mark: bool = False
 
 
 class BatchHeader(NamedTuple):
@@ -184,6 +188,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         header.previous_id,
         header.previous_end_offset,
         header.owner,
+        header.has_end_mark,
     )
     return encode_header_block(_SEGMENT_MAGIC, fields)
 

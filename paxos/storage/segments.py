@@ -638,10 +638,11 @@ class SegmentStorage(SnapshotFilesMixin):
         return max(size, used_bytes)
 
     def _start_end_mark(self, segment_bytes: int) -> None:
-        """Create this run's end mark. Publishing the first segment makes its name durable."""
+        """Create this run's end mark, which must be durable before a segment refers to it."""
         try:
             # The last batch may be only in the page cache, so the mark does not advance yet.
             self._replace_end_mark(self._marked_batch)
+            self._disk.sync_directory(self._directory)
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 self._fail("creating the end mark", error)
@@ -764,8 +765,9 @@ class SegmentStorage(SnapshotFilesMixin):
     def _roll_segment(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
         """Roll over to a new segment that starts with ``batch``."""
         segment = self._take_reserved_segment()
+        owner, has_end_mark = owner_digest(self.identity), self._end_mark is not None
         header = SegmentHeader(
-            segment.number, segment.id, segment.size, *previous, owner_digest(self.identity)
+            segment.number, segment.id, segment.size, *previous, owner, has_end_mark
         )
         encoded = self._encode(batch, segment)
         buffers, length = encoded.buffers, encoded.length

@@ -5,8 +5,10 @@ import shlex
 import shutil
 
 import pytest
+from click.testing import CliRunner
 
 import paxos
+from paxos.cli import main
 from paxos.cli.exits import Exit
 from tests.cli.replicas import replicas
 from tests.formation.deployment import TIMEOUT_S
@@ -82,6 +84,33 @@ def test_new_disk_and_new_url_take_one_confirmation_together(hosts):
     hosts.waits("d", "belongs at")
     hosts.run("d", *advised_command(hosts.status("d")))
     assert hosts.healthy("abd")[1] == {"a": 1, "b": 2, "d": 3}
+
+
+def test_original_of_a_confirmed_copy_does_not_vote(hosts):
+    hosts.start("abc")
+    hosts.healthy("abc")
+    hosts.kill("bc")
+    config = shutil.copytree(hosts.root / "b", hosts.root / "new") / "cluster.toml"
+    hosts.run("b", "member", "update", "2", "--url", hosts.urls["b"], "--config", config)
+    hosts.kill("a")
+    hosts.start("bc")
+    hosts.waits("b", "file copy")
+
+
+def test_copy_is_not_confirmed_if_its_original_has_run_since(hosts):
+    hosts.start("abc")
+    hosts.healthy("abc")
+    hosts.kill("b")
+    config = shutil.copytree(hosts.root / "b", hosts.root / "backup") / "cluster.toml"
+    hosts.start("b")
+    hosts.healthy("abc")
+    hosts.kill("abc")
+    command = ["member", "update", "2", "--url", hosts.urls["b"], "--config", str(config)]
+    refused = CliRunner().invoke(main, command)
+    assert refused.exit_code
+    assert "outdated copy" in refused.stderr
+    hosts.start("bc")
+    put(hosts, "b", "the original still votes")
 
 
 def test_cluster_of_one_moves_without_a_confirmation(hosts):

@@ -224,9 +224,7 @@ def check_bit_flip(seed: int, name: str, offset: int, bit: int) -> None:
         return
     if name == END_MARK_NAME:
         assert report.damage == loaded.damage is not None
-        assert (loaded.damage.unknown, loaded.damage.hides_promise) == ((), False)
-        assert loaded.records == whole.records
-        assert scrub(DIRECTORY, disk=disk).is_intact
+        assert loaded.damage.hides_promise
         return
     all_of_them = batch_locations(before)
     hit = [each for each in all_of_them if each.name == name and each.start <= offset < each.stop]

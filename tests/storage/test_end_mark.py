@@ -8,6 +8,7 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import PromisedRecord
 from paxos.storage.base import Identity
 from paxos.storage.end_mark import (
+    END_MARK_NAME,
     accept_file_copy,
     allow_any_location,
     forbid_other_locations,
@@ -78,6 +79,22 @@ def test_copy_of_an_unopened_log_is_detected_if_it_was_created_on_its_host(log):
     forbid_other_locations(log, IDENTITY)
     assert not is_file_copy(log, IDENTITY)
     assert is_file_copy(shutil.copytree(log, log.with_name("copy")), IDENTITY)
+
+
+@pytest.mark.parametrize("damage", ["missing", "corrupt"])
+def test_log_without_its_mark_may_have_lost_a_promise_at_every_start(log, damage):
+    run(log)
+    if damage == "missing":
+        (log / END_MARK_NAME).unlink()
+    else:
+        (log / END_MARK_NAME).write_bytes(bytes(512))
+    for _ in range(2):
+        report = scrub(log)
+        assert report.damage.hides_promise
+        assert f"log-end: the file is {damage}" in report.findings[0]
+        storage = open_segments(log, IDENTITY)
+        assert storage.load().damage.hides_promise
+        storage.close()
 
 
 def test_zeroed_tail_of_a_stopped_log_fails_the_scrub(log):

@@ -12,12 +12,20 @@ from pathlib import Path
 from paxos.cli.admin_common import translate_admin_errors
 from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.options import Target
+from paxos.cli.output import warn
 from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
 from paxos.formation.messages import FormatInvalid, Home, decode_home
 from paxos.net.urls import address
 from paxos.operations.membership_plans import PlanRefused
+from paxos.storage.base import Identity
 from paxos.storage.disk import write_atomically
-from paxos.storage.end_mark import accept_file_copy, is_file_copy
+from paxos.storage.end_mark import (
+    accept_file_copy,
+    find_original,
+    is_current_copy,
+    is_file_copy,
+    retire_original,
+)
 from paxos.storage.lock import read_holder_pid
 
 
@@ -57,7 +65,7 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
                 * f" If the other one was the copy, delete {log / HOME_FILE}.",
             )
         if is_copy:
-            accept_file_copy(log, file.identity(node))
+            _take_place_of_original(log, file.identity(node))
         if address(url) == address(home.url):
             (log / MOVED_TO_FILE).unlink(missing_ok=True)
             return is_copy
@@ -72,6 +80,28 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
     has_leader = any(each["role"] == "leader" for each in documents.values())
     is_taken = any(address(each.url) == address(url) and each.node != node for each in responses)
     return not is_running and (is_taken or not has_leader)
+
+
+def _take_place_of_original(log: Path, identity: Identity) -> None:
+    """Let a copy vote instead of its original, which lacks every later vote."""
+    reason = ""
+    try:
+        if original := find_original(log, identity):
+            if read_holder_pid(original) or not is_current_copy(log, original, identity):
+                raise PlanRefused(
+                    f"{log} is an outdated copy of {original}, which has run since",
+                    "A copy lacks the latest votes. Stop the node, and copy its directory again.",
+                )
+            retire_original(original, identity)
+    except OSError as error:  # its disk may be failing, which is a reason to move
+        original, reason = None, f" ({error})"
+    accept_file_copy(log, identity)
+    if original is None:
+        warn(
+            f"the original of {log} cannot be retired from here{reason}",
+            "yellow",
+            "If it still exists, also below a mount point, delete it before you start the node.",
+        )
 
 
 def _read_home(path: Path) -> Home:
