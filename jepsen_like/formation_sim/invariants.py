@@ -89,7 +89,10 @@ class Invariants:
             return
         if (len(new) - 1) // 2 <= (len(old) - 1) // 2:
             raise Violation("fault tolerance", f"{len(old)} voters become {len(new)}")
-        if time_s - process.started_at < BRIEF_S:
+        # A restored cluster holds commands until its listed peers vote, so they have no probation.
+        record = process.directory.me.record
+        is_awaited = len(old) == 1 and record is not None and record.origin and not host.is_stray
+        if time_s - process.started_at < BRIEF_S and not is_awaited:
             raise Violation("fault tolerance", f"{host} has only just appeared")
         for voter in old:
             if self._connected_at.get(voter, 0) < process.answered_at[step.url]:

@@ -113,7 +113,10 @@ class DisplacedRules(Survey[None]):
             if is_checked and (is_home or self._is_recorded_here()) and self._is_replaceable():
                 return Replaced()
             if is_home or self._is_confirmed():
-                fix = "start the other nodes, and this one replaces itself"
+                step = "start the other nodes"
+                if len(self._placement.peers) == 1:
+                    step = "add the other nodes to its peer list"
+                fix = f"{step}, and this one replaces itself"
                 return Wait(describe_file_copy(self._path / FILE_NAME, self._node, url, fix))
         elif is_home:
             if is_checked or now >= self._started_at + OWN_URL_TIMEOUT_S:

@@ -367,8 +367,8 @@ class MemberRules(Survey[ClusterView]):
         kept = replace(latest, members=tuple(each for each in moved if each.part or each.url))
         return Propose(url, plans.with_updated_members(kept, ()), "record its new URL")
 
-    def _completes_restore(self, latest: Configuration, own_view: ClusterView) -> bool:
-        """Whether the restored node is the only voter, and this node has its state."""
+    def _completes_restore(self, url: str, latest: Configuration, own_view: ClusterView) -> bool:
+        """Whether the restored node is the only voter and lists this one, which has its state."""
         record = self._me.record
         assert record is not None
         return (
@@ -376,6 +376,7 @@ class MemberRules(Survey[ClusterView]):
             and len(record.founders) == 1
             and latest.voters == (record.founders[0].voter,)
             and own_view.applied_through > record.origin.slot
+            and any(map(self._placement.is_at, self._responses[address(url)].peers))
         )
 
     def _request_vote(
@@ -387,7 +388,7 @@ class MemberRules(Survey[ClusterView]):
         if own_view.applied_through + LAG_SLOTS_MAX < view.applied_through:
             return Wait(f"node {me.node} is catching up with the leader")
         self._serving_since = min(self._serving_since, now)
-        self._is_awaited = self._completes_restore(latest, own_view)
+        self._is_awaited = self._completes_restore(url, latest, own_view)
         is_eligible = self._phase(now) is Phase.ELIGIBLE
         for each in latest.members:
             if each.part is Part.VOTER and not each.url and (is_eligible or self._me.is_successor):
