@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any
@@ -52,32 +53,47 @@ class ScriptedNodes:
         self.asked: list[tuple[int, Any]] = []
         self._nursery = nursery
 
-    async def node(self, node: int, answer: Answer) -> str:
-        """Run a node; return its URL."""
-        await self._nursery.start(self._run, node, answer)
+    async def node(
+        self, node: int, answer: Answer, *, delay_s: float = 0, cluster: str = CLUSTER
+    ) -> str:
+        """Run a node that takes ``delay_s`` for each response; return its URL."""
+        await self._nursery.start(
+            self._run, Welcome(cluster, node, 1, 7, URLS, FEATURE), answer, delay_s
+        )
         return URLS[node]
 
-    async def _run(self, node: int, answer: Answer, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run(
+        self,
+        welcome: Welcome,
+        answer: Answer,
+        delay_s: float,
+        *,
+        task_status: trio.TaskStatus[None],
+    ) -> None:
         greeted: set[Channel] = set()
+        node = welcome.node
         with Poller() as bell:
             transport = transport_for(URLS[node])
             async with transport.listen(URLS[node], bell, bell.wake):
                 task_status.started()
                 while True:
-                    for channel in await bell.wait(trio.current_time() + 1_000):
+                    channels = await bell.wait(trio.current_time() + 1_000)
+                    await trio.sleep(delay_s)
+                    for channel in channels:
                         with suppress(ChannelClosed):  # it left
-                            self._answer(node, answer, channel, greeted)
+                            self._answer(welcome, answer, channel, greeted)
 
-    def _answer(self, node: int, answer: Answer, channel: Channel, greeted: set[Channel]) -> None:
+    def _answer(
+        self, welcome: Welcome, answer: Answer, channel: Channel, greeted: set[Channel]
+    ) -> None:
         for frame in channel.receive_nowait():
             if channel not in greeted:
                 greeted.add(channel)
                 said = handshake.decode_hello(frame)
-                welcome = handshake.build_welcome(said, Welcome(CLUSTER, node, 1, 7, URLS, FEATURE))
-                channel.send_nowait([handshake.encode(welcome)])
+                channel.send_nowait([handshake.encode(handshake.build_welcome(said, welcome))])
                 continue
             message = codec.decode_client(frame)
-            self.asked.append((node, message))
+            self.asked.append((welcome.node, message))
             answers = answer(message)
             if answers is None:
                 channel.close()
@@ -173,11 +189,55 @@ async def test_sent_request_that_times_out_has_unknown_outcome(within_s: float) 
 
 
 @virtual_time
-async def test_short_timeout_is_not_spent_on_a_first_node_that_hangs() -> None:
-    with Poller() as bell:
-        async with scripted() as nodes, transport_for(URLS[1]).listen(URLS[1], bell, bell.wake):
-            await nodes.node(2, lambda _: [AdminAnswer(1, Status.DONE, 7, "done")])
-            assert (await transfer(URLS[1], URLS[2], within_s=3)).slot == 7
+@pytest.mark.parametrize("within_s", [0.2, 1, 3, 60])
+async def test_timeout_is_not_spent_on_first_nodes_that_hang(within_s: float) -> None:
+    async with scripted() as nodes:
+        await nodes.node(1, done, delay_s=math.inf)
+        await nodes.node(2, done, delay_s=math.inf)
+        await nodes.node(3, done)
+        start = trio.current_time()
+        assert (await transfer(*URLS.values(), within_s=within_s)).slot == 5
+        assert trio.current_time() - start < 1
+
+
+@virtual_time
+async def test_redirect_to_a_leader_that_hangs_does_not_hide_its_successor() -> None:
+    async with scripted() as nodes:
+        await nodes.node(1, redirect(2))
+        await nodes.node(2, done, delay_s=math.inf)
+        await nodes.node(3, done)
+        assert (await transfer(URLS[1], within_s=1)).slot == 5
+
+
+@virtual_time
+async def test_distant_leader_is_reached_although_a_follower_connects_sooner() -> None:
+    async with scripted() as nodes:
+        await nodes.node(1, done, delay_s=3)
+        await nodes.node(2, redirect(1))
+        assert (await transfer(URLS[1], URLS[2], within_s=10)).slot == 5
+        assert [node for node, _ in nodes.asked].count(1) == 1
+
+
+@virtual_time
+@pytest.mark.parametrize("status", [Status.DONE, Status.REFUSED])
+async def test_node_that_connects_during_a_request_is_not_asked_as_well(status: Status) -> None:
+    async with scripted() as nodes:
+        for node in (1, 2):
+            await nodes.node(node, lambda _: [AdminAnswer(1, status, 5, "")], delay_s=1)
+        with nullcontext() if status == Status.DONE else pytest.raises(AdminRefused):
+            await transfer(URLS[1], URLS[2])
+        await trio.sleep(10)
+        assert [node for node, _ in nodes.asked] == [1]
+
+
+@virtual_time
+async def test_node_of_another_cluster_that_connects_second_is_not_asked() -> None:
+    async with scripted() as nodes:
+        await nodes.node(1, redirect(0), delay_s=1)
+        await nodes.node(2, done, delay_s=1, cluster="cd" * 16)
+        with pytest.raises(paxos.OutcomeUnknown, match="of cluster"):
+            await LiveCluster([URLS[1], URLS[2]], "", 5).transfer_leader(2)
+        assert {node for node, _ in nodes.asked} == {1}
 
 
 @virtual_time

@@ -89,11 +89,15 @@ class NodeConnection:
             welcome: Welcome = handshake.decode_hello_response(await self._receive_frame())
         except (handshake.HandshakeRefused, handshake.HandshakeInvalid) as error:
             raise NodeConnectionFailed(str(error)) from error
-        if cluster and welcome.cluster != cluster:
-            raise NodeConnectionFailed(
-                f"reached a node of cluster {welcome.cluster}, not of {cluster}"
-            )
         self.welcome, self.members = welcome, welcome.members
+        self.check_cluster(cluster)
+
+    def check_cluster(self, cluster: str) -> None:
+        """Raise ``NodeConnectionFailed`` if the node is not in ``cluster``. Empty accepts any."""
+        if cluster and self.welcome.cluster != cluster:
+            raise NodeConnectionFailed(
+                f"reached a node of cluster {self.welcome.cluster}, not of {cluster}"
+            )
 
     def send(self, message: ClientMessage) -> None:
         """Send a message.

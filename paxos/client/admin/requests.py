@@ -43,21 +43,23 @@ from paxos.core.messages import (
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.net.urls import deduplicate_urls, format_url_errors, qualify_urls
 from paxos.support import simulation
+from paxos.support.exception_groups import unwrap_groups
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
 
 ATTEMPT_TIMEOUT_S = 10.0
-"""The timeout of one attempt, after which the request is retried on a new connection.
+"""The timeout for a connection, and then for a response, after which the request is retried.
 
 Without it, a suspended or partitioned node would block the request. The timeout must exceed the
 time that a leader can take to refuse a change.
 """
 
-CONNECT_TIMEOUT_MIN_S = 2.0
-"""A node gets its share of the request's timeout to accept a connection, but at least this much.
+HEAD_START_S = 0.25
+"""How long a node may take to accept a connection before the next node is tried as well.
 
-Otherwise a dead host at the first URL would use up every timeout below ``ATTEMPT_TIMEOUT_S``.
+A host without power refuses no connection, and would otherwise use up the request's timeout. The
+earlier attempt continues, because its node may be a distant leader.
 """
 
 RETRY_DELAY_S = 0.1
@@ -101,28 +103,45 @@ async def send_to_leader(
         NoReplicaReachable: The request could not be sent to any node.
         OutcomeUnknown: The request was sent, but no response arrived in time. Retry it.
     """
-    search = _LeaderSearch(endpoints)
-    share_s = timeout / max(1, len(endpoints))
-    connect_timeout_s = min(max(share_s, CONNECT_TIMEOUT_MIN_S), ATTEMPT_TIMEOUT_S)
-    with trio.move_on_after(timeout):
-        while True:
-            url = search.next_url()
-            search.on_attempt(url)
-            try:
-                started_at = trio.current_time()
-                with trio.move_on_at(started_at + connect_timeout_s) as attempt:
-                    expected = cluster or search.cluster
-                    async with connect_to_node(url, transport_for, cluster=expected) as connection:
-                        attempt.deadline = started_at + ATTEMPT_TIMEOUT_S
-                        done = await _try_node(url, connection, request, search)
-                    if done is not None:
-                        return done
-                if attempt.cancelled_caught:
-                    search.on_failure(url, f"no answer within {attempt.deadline - started_at:g} s")
-            except NodeConnectionFailed as error:
-                search.on_failure(url, error.reason)
-            if search.hint is None:
-                await trio.sleep(RETRY_DELAY_S)
+    search = _LeaderSearch(endpoints, cluster)
+    head_start_s = min(HEAD_START_S, timeout / max(1, len(endpoints)))
+    attempt_ended: dict[str, trio.Event] = {}
+    request_lock = trio.Lock()  # connections open concurrently, but requests go one at a time
+    answer: AdminAnswer | None = None
+
+    async def attempt(url: str) -> None:
+        nonlocal answer
+        try:
+            with trio.move_on_after(ATTEMPT_TIMEOUT_S) as scope:
+                context = connect_to_node(url, transport_for, cluster=search.cluster)
+                async with context as connection, request_lock:
+                    scope.deadline = trio.current_time() + ATTEMPT_TIMEOUT_S
+                    answer = await _try_node(url, connection, request, search)
+                    if answer is not None:
+                        nursery.cancel_scope.cancel()
+            if scope.cancelled_caught:
+                search.on_failure(url, f"no answer within {ATTEMPT_TIMEOUT_S:g} s")
+        except NodeConnectionFailed as error:
+            search.on_failure(url, error.reason)
+        attempt_ended[url].set()
+
+    with unwrap_groups(), trio.move_on_after(timeout):
+        async with trio.open_nursery() as nursery:
+            while True:
+                async with request_lock:
+                    url = search.next_url()
+                if url not in attempt_ended or attempt_ended[url].is_set():
+                    attempt_ended[url] = trio.Event()
+                    search.on_attempt(url)
+                    nursery.start_soon(attempt, url)
+                with trio.move_on_after(head_start_s):
+                    await attempt_ended[url].wait()
+                    if search.hint is None:
+                        await trio.sleep(RETRY_DELAY_S)
+    if answer is not None:
+        if answer.status != Status.DONE:
+            raise AdminRefused(answer.text)
+        return AdminDone(answer.slot, answer.text)
     if search.was_sent:
         raise OutcomeUnknown(f"no answer within {timeout:g} s: {search.error_summary()}")
     raise NoReplicaReachable(f"no node answered within {timeout:g} s: {search.error_summary()}")
@@ -133,9 +152,10 @@ async def _try_node(
     connection: NodeConnection,
     request: Reconfigure | TransferLeader,
     search: _LeaderSearch,
-) -> AdminDone | None:
+) -> AdminAnswer | None:
     """Send the request to one node. Return None if that node is not the leader."""
     # In another namespace, a member's short name can lead to another cluster.
+    connection.check_cluster(search.cluster)  # it may have been unknown during the handshake
     search.cluster = connection.welcome.cluster
     member_urls = connection.members.values()
     search.add_urls((*qualify_urls(url, member_urls).values(), *member_urls))
@@ -144,9 +164,7 @@ async def _try_node(
     while True:
         response = await connection.receive()
         if isinstance(response, AdminAnswer):
-            if response.status == Status.DONE:
-                return AdminDone(response.slot, response.text)
-            raise AdminRefused(response.text)
+            return response
         if isinstance(response, Redirect):
             search.on_redirect(url, connection.members.get(response.leader))
             return None
@@ -155,15 +173,15 @@ async def _try_node(
 class _LeaderSearch:
     """The state of the search for the leader, which selects the next node to try."""
 
-    def __init__(self, endpoints: Sequence[str]) -> None:
+    def __init__(self, endpoints: Sequence[str], cluster: str) -> None:
         self._urls = deduplicate_urls(endpoints)
         self._position = -1
         self._visited_urls: set[str] = set()  # redirects since the last pause, to avoid loops
         self._errors: dict[str, str] = {}
         self.hint: str | None = None
         """The leader's URL according to the last redirect."""
-        self.cluster = ""
-        """The ID of the cluster that responded first."""
+        self.cluster = cluster
+        """The expected cluster ID, or else that of the cluster that responded first."""
         self.was_sent = False
         """Whether the request was sent at least once."""
 
