@@ -77,7 +77,11 @@ class Episodes:
         await trio.sleep(0.3)  # a leader that takes the slot for empty fills it now
 
     async def fill_disk_until_voting_stops(self, configuration: Configuration) -> None:
-        """Use up a node's reserved space. It must say so, keep running, and resume by itself."""
+        """Use up a node's reserved space. It must say so, keep running, and resume by itself.
+
+        A crash that waits for a disk operation may still hit the node. It cannot start without
+        space for a segment, and must then name the full disk in its error.
+        """
         context, rng, workload = self._context, self._rng, self._workload
         leaders = [host for host in self._hosts.active if host.is_leader]
         host = rng.choice(leaders if leaders and rng.random() < 0.5 else self._hosts.active)

@@ -71,6 +71,7 @@ class Host:
         self._log: CheckedLog | None = None
         self._pending_damage: tuple[DamageKind, bytes] | None = None
         self._refusals = 0
+        self._lacks_space_to_start = False
         self._is_held_down = False
         self._disk.random_bytes = stream(self._context.seed, "file IDs", node).randbytes
         self._disk.copies_on_write = self._rng.random() < 0.3
@@ -95,8 +96,10 @@ class Host:
 
     @property
     def reports_full_disk(self) -> bool:
-        """Whether the node runs, and its status says that its disk is full."""
-        return self.node is not None and self.node.status()["disk_full"] is True
+        """Whether its status says that its disk is full, or its last start has failed for that."""
+        if self.node is None:
+            return self._lacks_space_to_start
+        return self.node.status()["disk_full"] is True
 
     def knows(self, configuration: Configuration) -> bool:
         """Return whether the node runs, and this is its latest decided configuration."""
@@ -140,6 +143,7 @@ class Host:
                 ):
                     raise
                 self._context.record(self.name, f"stopped by {type(error).__name__}", error)
+                self._lacks_space_to_start = type(error) is StorageFull
                 self._refusals += type(error) is DataDamaged
                 self.is_lost = self._refusals >= 2
         if not process.is_dead:
@@ -149,7 +153,7 @@ class Host:
         machines = {MACHINE_NAME: partial(self._hosts.make_machine, self.name)}
         async with paxos.open_node(machines=machines) as node:
             if not process.is_dead:
-                self.node = cast("Node", node)
+                self.node, self._lacks_space_to_start = cast("Node", node), False
                 self.checker.check_recovered(self.node.replica)
                 process.start_soon(partial(self._report_release, self.node))
                 await self._hosts.run_application(self, process, self.node.client)

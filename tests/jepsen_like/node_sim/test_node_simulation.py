@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 import structlog
 from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import simulate_command
+from jepsen_like.node_sim import context, hosts, nemesis, plan
 from jepsen_like.node_sim.simulation import simulate
 
 PRINT_TRACES = """
@@ -59,6 +61,26 @@ def test_seeds_that_reach_too_little_are_unknown():
     assert done.return_value == 2
     assert "never reached: membership" in done.output
     assert done.output.splitlines()[-1].startswith("unknown")
+
+
+@pytest.mark.slow
+def test_node_that_crashes_on_a_filled_disk_may_refuse_to_start_until_there_is_space(monkeypatch):
+    usual = replace(plan.generate_plan(0), change="none", disk_fault="lasting full disk")
+    fill_disk = hosts.Host.fill_disk
+
+    def fill_disk_and_crash(host, free_bytes):
+        fill_disk(host, free_bytes)
+        host.crash("kill", 0.05)
+
+    async def inject_no_faults(_):
+        pass
+
+    monkeypatch.setattr(context, "generate_plan", lambda _: usual)
+    monkeypatch.setattr(nemesis.Nemesis, "run", inject_no_faults)
+    monkeypatch.setattr(hosts.Host, "fill_disk", fill_disk_and_crash)
+    outcome = simulate(0)
+    assert not outcome.name, outcome
+    assert outcome.hits["stopped by StorageFull"]
 
 
 @pytest.mark.nightly
