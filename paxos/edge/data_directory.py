@@ -12,6 +12,7 @@ from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.storage import open_storage
 from paxos.core.errors import ConfigurationInvalid
+from paxos.edge import upstream_view
 from paxos.edge.disk_budget import DISK_BYTES_MIN
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.fleet.key_layout import site_from_scope
@@ -53,11 +54,27 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
         except OSError as error:
             raise StorageError(f"{data}: cannot be created: {error.strerror or error}") from error
     cluster = cluster_file.load(data / FILE_NAME)
-    if cluster.machines.get(CONFIG_MACHINE) != EDGE_MACHINE_CLASS:
+    if not is_edge(cluster):
         raise ConfigurationInvalid(
             f"{data} holds a replica of a cluster, not an edge: use another directory"
         )
     return cluster
+
+
+def is_edge(cluster: ClusterFile) -> bool:
+    """Return whether a cluster file is an edge's."""
+    return cluster.machines.get(CONFIG_MACHINE) == EDGE_MACHINE_CLASS
+
+
+def copy_site_files(old: Path, new: Path) -> None:
+    """Give a recovered directory the site's name and the view of the upstream.
+
+    Raises:
+        OSError: A file that exists could not be copied.
+    """
+    for name in (upstream_view.FILE_NAME, SITE_FILE_NAME, SCOPE_FILE_NAME):
+        if (old / name).exists():
+            write_atomically(new / name, [(old / name).read_bytes()], mode=None)
 
 
 def _require_space(data: Path) -> None:

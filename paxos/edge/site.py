@@ -318,7 +318,7 @@ class _Edge:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
         position = self._copy_status().position
-        self.view.fall_back_to(position.cluster_id)
+        await self.view.fall_back_to(position.cluster_id)
         has_copy = set(normalize_scope(position.scope)) == set(settings.scope)
         if not has_copy:
             async with self.view.open_client():

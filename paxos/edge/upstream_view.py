@@ -7,6 +7,8 @@ parts of an edge therefore move together to new hosts, and to a restored cluster
 An edge follows the first cluster that it meets, and then only that cluster or a successor, whatever
 its URLs are. A staging cluster, or an empty one that formed because a volume was missing, would
 replace the copy and take the pending writes. Only deleting the stored view makes it choose again.
+A directory that never had a view, such as one that was rebuilt from a backup or from its log alone,
+follows the cluster that its copy came from.
 """
 
 from __future__ import annotations
@@ -31,6 +33,9 @@ from paxos.net.succession import Succession, read_succession
 from paxos.storage.disk import write_atomically
 
 FILE_NAME: Final = "upstream.json"
+
+MARKER_FILE_NAME: Final = "upstream.stored"
+"""An empty file that is created after the view. It tells a deleted view from one never stored."""
 
 SURVEY_TIMEOUT_S: Final = 5.0
 STRAGGLER_TIMEOUT_S: Final = 0.5
@@ -62,10 +67,12 @@ class UpstreamView:
     def __init__(self, routes: UpstreamRoutes, data: Path, log: NodeLog) -> None:
         self._routes = routes
         self._path = data / FILE_NAME
+        self._marker_path = data / MARKER_FILE_NAME
         self._log = log
         self.cluster = Succession((routes.pinned_cluster,))
         self.objection = ""
-        self._is_unreadable = False  # the file exists, but does not say which cluster this is
+        self._is_lost = False  # the file is unreadable, or this directory never had one
+        self._has_marker = False
         self._members: tuple[str, ...] = ()
         self._reachable: tuple[str, ...] = ()  # where the cluster has last responded
         self._fallback: tuple[str, ...] = ()  # the members, while no URL responds at all
@@ -272,6 +279,7 @@ class UpstreamView:
     def load(self) -> None:
         """Read the stored view, without its members if the upstream has changed. Blocking."""
         try:
+            self._has_marker = self._marker_path.exists()
             stored = json.loads(self._path.read_bytes())
             line, created_at, members = stored["line"], stored["created_at"], stored["members"]
             if not (line and _is_texts(line) and _is_texts(members) and type(created_at) is int):
@@ -280,9 +288,9 @@ class UpstreamView:
                 self._members, self._stored = tuple(members), stored
             self.cluster = Succession(tuple(line), created_at)
         except FileNotFoundError:
-            pass  # the edge is new, or the operator lets it choose a cluster again
+            self._is_lost = not self._has_marker  # otherwise the operator has deleted it
         except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:
-            self._is_unreadable = True
+            self._is_lost = True
             self._log.warning(
                 "stored members unreadable: this edge dials only its configured upstream",
                 code="stored_members_unreadable",
@@ -290,13 +298,17 @@ class UpstreamView:
                 why=repr(error),
             )
 
-    def fall_back_to(self, copied_cluster: str) -> None:
-        """Follow the cluster that the edge's copy came from, if the stored view was unreadable."""
-        if self._is_unreadable and copied_cluster:
+    async def fall_back_to(self, copied_cluster: str) -> None:
+        """Follow the cluster that the edge's copy came from, if the stored view is lost."""
+        if not copied_cluster:
+            return
+        if self._is_lost:
             self.cluster = Succession((copied_cluster,))
+        if not self._has_marker:
+            await self._store()  # so that the operator can delete the view
 
     async def _store(self) -> None:
-        if (fields := self._fields()) == self._stored:
+        if (fields := self._fields()) == self._stored and self._has_marker:
             return
         try:
             await trio.to_thread.run_sync(self._write, json.dumps(fields))
@@ -314,6 +326,9 @@ class UpstreamView:
 
     def _write(self, text: str) -> None:
         write_atomically(self._path, [text.encode()], mode=None)
+        if not self._has_marker:
+            write_atomically(self._marker_path, [], mode=None)
+            self._has_marker = True
 
 
 def _is_texts(value: object) -> bool:

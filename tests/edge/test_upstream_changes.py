@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import socket
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -16,12 +17,13 @@ from paxos import typed
 from paxos.client import reachability
 from paxos.client.client import Client
 from paxos.edge import follower, reporting, sender, stalls, upstream_view
+from paxos.edge.data_directory import EDGE_MACHINE_CLASS
 from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.reporting import Reporter
 from paxos.edge.site import open_edge
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import find_routes
-from paxos.edge.upstream_view import FILE_NAME, UpstreamView
+from paxos.edge.upstream_view import FILE_NAME, MARKER_FILE_NAME, UpstreamView
 from paxos.logging.setup import logger
 from paxos.operations.diagnostics import check_edge
 from paxos.testing.processes import free_base_port
@@ -406,11 +408,56 @@ async def test_restarted_edge_ignores_an_unrelated_cluster(tmp_path, change):
         await assert_work_arrives(edge, node)
 
 
+async def run_command(*arguments):
+    result = await trio.to_thread.run_sync(run_paxos, *map(str, arguments))
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
 @pytest.mark.slow
 @trio_test
-async def test_edge_follows_another_cluster_once_its_stored_view_is_deleted(tmp_path):
+@pytest.mark.usefixtures("quick_denials")
+@pytest.mark.parametrize("way", ["recover", "restore", "copy of the log"])
+async def test_rebuilt_edge_ignores_an_unrelated_cluster(tmp_path, way):
+    cloud, old, new, backup = Cloud(tmp_path), tmp_path / "site", tmp_path / "new", tmp_path / "b"
+    async with cloud.up() as node:
+        await node.client.config.put("site/code", "ours")
+        async with cloud.edge():
+            pass
+    async with cloud.edge() as edge:
+        await run_command("backup", backup, "--endpoints", edge.url)
+        if way == "recover":
+            await edge.client.config.put("site/lost", "destroyed")
+        edge_id = edge.status()["cluster_id"]
+    if way == "copy of the log":
+        shutil.copytree(old, new, ignore=shutil.ignore_patterns("upstream.*"))
+    else:
+        command = ["restore", backup, new, "--machine", f"config={EDGE_MACHINE_CLASS}"]
+        if way == "recover":
+            for segment in old.rglob("segment-*.log"):
+                segment.write_bytes(segment.read_bytes().replace(b"destroyed", b"DESTROYED"))
+            command = ["recover", new, "--from", old, "--yes-lose-data", edge_id]
+        output = await run_command(*command, "--replicas", 1)
+        assert f"start `paxos edge` with --data {new}" in output
+        assert "paxos serve" not in output
+    for name in (FILE_NAME, "site.json") if way == "recover" else ():
+        assert (new / name).read_bytes() == (old / name).read_bytes()
+    async with cloud.edge("new"):
+        pass  # a start without any cluster must not make the edge forget its own
+    async with cloud.up(data="staging") as stranger, cloud.edge("new") as edge:
+        await assert_stranger_is_ignored(edge, stranger)
+    async with cloud.up() as node, cloud.edge("new") as edge:
+        await assert_work_arrives(edge, node)
+
+
+@pytest.mark.slow
+@trio_test
+@pytest.mark.parametrize("absent", [[], [MARKER_FILE_NAME], [MARKER_FILE_NAME, FILE_NAME]], ids=len)
+async def test_edge_follows_another_cluster_once_its_stored_view_is_deleted(tmp_path, absent):
     cloud = Cloud(tmp_path)
     await cloud.create_edge()
+    for name in absent:  # as in the directory of an earlier release
+        (tmp_path / "site" / name).unlink()
     async with cloud.edge() as edge:
         await edge.client.config.put("site/reading", 17)
     (tmp_path / "site" / FILE_NAME).unlink()

@@ -184,6 +184,8 @@ def print_new_cluster(
     cluster: BootstrapResult, last_slot: int, as_json: bool, **more_fields: str
 ) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
+    from paxos.edge.data_directory import is_edge
+
     file, acl, origin = cluster.file, cluster.acl, cluster.file.origin
     assert origin is not None
     if as_json:
@@ -203,6 +205,12 @@ def print_new_cluster(
         if cluster.protection_notes:
             fields["protection"] = cluster.protection_notes
         print_json(fields | more_fields | {"nodes": nodes} | rights)
+        return
+    if is_edge(file):
+        data = shlex.quote(str(file.path.parent))
+        print_line(f"created an edge's directory in {data}; it continues after slot {last_slot}")
+        print_line(f"start `paxos edge` with --data {data}, and with its other options as before")
+        print_line("it follows the same cluster as before; never start the old directory again")
         return
     print_line(
         f"created cluster {file.cluster} in {file.path}; it continues after slot {last_slot}"

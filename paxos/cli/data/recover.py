@@ -29,6 +29,7 @@ from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.codec.newer_format import NewerFormat
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.edge.data_directory import copy_site_files, is_edge
 from paxos.net.status import format_nodes
 from paxos.net.urls import address
 from paxos.operations.disaster_recovery import (
@@ -141,11 +142,22 @@ def recover(
     ):
         state = build_snapshot(file, recovered)
         new_cluster = spec.create(state, file, progress, carry_over=sequel.carry_over())
+    if is_edge(file):
+        try:
+            copy_site_files(file.path.parent, spec.directory)
+        except OSError as error:
+            warn(f"{error}: start the edge with its --site, and with a current --upstream")
     print_new_cluster(new_cluster, recovered.through, as_json)
 
 
 def _quorum_survives(recovered: RecoveredState) -> CommandError:
     """Return the refusal. A node with an old copy sends its operator here, so do not send back."""
+    if is_edge(recovered.file):
+        return CommandError(
+            Exit.REFUSED,
+            "refused: this edge's log is intact, so it can continue without data loss",
+            "Start `paxos edge` on this directory.",
+        )
     if recovered.decisive_copies and len(recovered.sources) > 1:
         return CommandError(
             Exit.REFUSED,
