@@ -201,7 +201,8 @@ class Resynchronizer:
             mode: The resynchronization mode; see ``switch_state_commands``.
             query_format: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
-            check_source: Called after the download. If it raises, the copy stays as it is.
+            check_source: Called after each batch of values, and after the download. If it raises,
+                the copy stays as it is, and no later attempt uses the unchecked values.
         """
         if self._fetch_origin != (origin := (target.cluster_id, max_age is None, query_format)):
             self._fetched_items, self._fetch_origin = {}, origin
@@ -212,7 +213,7 @@ class Resynchronizer:
         source.through = await source.revision()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source.watch)
-            items = await self._fetch_differences(source, target.scope, local_keys)
+            items = await self._fetch_differences(source, target.scope, local_keys, check_source)
             nursery.cancel_scope.cancel()
         await source.catch_up()
         items |= source.changes
@@ -242,7 +243,11 @@ class Resynchronizer:
         return await _list_all_keys(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
     async def _fetch_differences(
-        self, source: _ResyncSource, scope: Sequence[str], local_keys: Mapping[str, KeyInfo]
+        self,
+        source: _ResyncSource,
+        scope: Sequence[str],
+        local_keys: Mapping[str, KeyInfo],
+        check_source: Callable[[], Awaitable[None]],
     ) -> dict[str, Item]:
         """Return the versions that the copy lacks, and a deletion for each key that is gone."""
         rate = self._rate_limiter.rate
@@ -257,6 +262,7 @@ class Resynchronizer:
         }
         for keys in split_batches(sizes, rate):
             values, size = await source.values(keys)
+            await check_source()  # another cluster can have the same key at the same revision
             fetched_items.update((item[KEY], item) for item in values)
             await self._rate_limiter.consume(size)
         # A key that was deleted after it was listed is among the source's changes.
