@@ -52,16 +52,28 @@ def intended_reuse(headers: Headers) -> Reuse:
 def forbid_reuse(headers: Headers) -> Headers:
     """Return headers with which only a browser stores the response, and revalidates it each time.
 
-    Without them, a cache may guess a lifetime, for example from ``Last-Modified``.
+    Without them, a cache may guess a lifetime, for example from ``Last-Modified``. A proxy's own
+    header stays, in its strictest form, because that proxy may ignore ``Cache-Control``.
     """
     kept, policy = [], b"private, no-cache"
     for name, value in headers:
         if name.lower() == _CACHE_CONTROL:
             for each in _parse_directives(value):
                 policy += b", " + each if each in (b"no-store", b"no-transform") else b""
-        elif not name.lower().endswith(_POLICY_SUFFIXES):
+        elif name.lower() == _NGINX_EXPIRES:
+            kept.append((name, b"0"))
+        elif name.lower().endswith(_POLICY_SUFFIXES):
+            kept.append((name, _forbid_storing(value)))
+        else:
             kept.append((name, value))
     return [*kept, (_CACHE_CONTROL, policy)]
+
+
+def _forbid_storing(policy: bytes) -> bytes:
+    """Replace the directives about reuse. Others stay, such as ``content="ESI/1.0"``."""
+    replaced = {b"", b"public", b"no-store", *_LIFETIMES}
+    others = (each for each in policy.split(b",") if replaced.isdisjoint(_parse_directives(each)))
+    return b", ".join((b"no-store", *map(bytes.strip, others)))
 
 
 def _parse_directives(policy: bytes) -> dict[bytes, bytes]:

@@ -232,7 +232,21 @@ def test_get_that_writes_gets_a_bookmark_and_loses_its_lifetime(call, client, fi
     assert headers["paxos-bookmark"].endswith(f"-{client.seen_through}")
     assert re.match(r"paxos-0w", headers["set-cookie"])
     assert headers["cache-control"].startswith("private, no-cache")
-    assert set(headers) <= {"paxos-bookmark", "set-cookie", "cache-control", "expires"}
+    others = set(headers) - {"paxos-bookmark", "set-cookie", "cache-control", "expires"}
+    assert {headers[name] for name in others} <= {"no-store", "0"}
+
+
+@pytest.mark.parametrize(
+    ("name", "policy", "expected"),
+    [
+        ("X-Accel-Expires", "0", "0"),
+        ("CDN-Cache-Control", "no-store", "no-store"),
+        ("CDN-Cache-Control", "Public, max-age=0", "no-store"),
+        ("Surrogate-Control", 'content="ESI/1.0", max-age=0', 'no-store, content="ESI/1.0"'),
+    ],
+)
+def test_header_that_keeps_a_page_out_of_a_proxy_is_not_removed(call, name, policy, expected):
+    assert call(fields={name: policy})[name] == expected
 
 
 def test_post_gets_a_bookmark_and_keeps_its_headers(call):
