@@ -21,6 +21,9 @@ _match_quoted = re.compile(r"""\s*(['"])((?:\\.|(?!\1)[^\\])*)\1(#?)""", re.DOTA
 _find_escapes = re.compile(r"\\(.)", re.DOTALL).findall
 _find_comment = re.compile(r"\s#+(.?)").search
 _starts_like_path = re.compile(r"([A-Za-z]:|\.\.?|%\w+%|\\)\\(?!\\)").match
+_is_exported = re.compile(r"\s*export[ \t]+[^\s=]").match
+_find_shell_syntax = re.compile(r"""[\s;\\'"]""").search
+_find_foreign_syntax = re.compile(r"^;|^//|[+:?]$").search  # a comment, or an operator of make
 _DECODED_ESCAPES = frozenset("\\'\"abfnrtv")
 _COMMON_ESCAPES = frozenset("\\'\"nrt")
 
@@ -39,9 +42,13 @@ class _Finding(Enum):
         "the # in {} could start a comment or be part of the value; put the whole value in quotes,"
         " or a space before and after #"
     )
+    UNCLEAR_SHELL_SYNTAX = (
+        "a shell gives the spaces, semicolons, backslashes or quotes in {} another meaning; put the"
+        " whole value in single quotes, and each variable on its own line"
+    )
 
 
-_ERRORS = (_Finding.UNCLEAR_BACKSLASH, _Finding.UNCLEAR_COMMENT)
+_ERRORS = (_Finding.UNCLEAR_BACKSLASH, _Finding.UNCLEAR_COMMENT, _Finding.UNCLEAR_SHELL_SYNTAX)
 
 
 def read_env(text: str) -> ParsedImport:
@@ -51,25 +58,27 @@ def read_env(text: str) -> ParsedImport:
         InputInvalid: A line is invalid or ambiguous, or a name is a duplicate.
     """
     values: dict[str, str] = {}
-    sources: dict[str, tuple[int, str]] = {}  # the line, and the text after "="
+    sources: dict[str, tuple[int, str]] = {}  # the line, and the text of the binding
     for binding in parse_stream(io.StringIO(text)):
         # The parser's line number includes the blank lines before a binding; skip them.
         source = binding.original.string
         line = binding.original.line + source[: len(source) - len(source.lstrip())].count("\n")
-        if binding.error or (binding.key is not None and binding.value is None):
+        if binding.error or (
+            binding.key is not None and (binding.value is None or _find_foreign_syntax(binding.key))
+        ):
             raise InputInvalid(f"not NAME=VALUE: {source.strip().partition('=')[0][:60]}", line)
         if binding.key is None or binding.value is None:
             continue
         if binding.key in values:
             raise InputInvalid(f"duplicate key {binding.key}; remove one", line)
-        source = source.partition("=")[2]
         # Some releases of python-dotenv take the comment in "NAME= # text" for the value.
-        values[binding.key] = "" if re.match(r"[ \t]+#", source) else binding.value
+        values[binding.key] = "" if re.match(r"[^=]*=[ \t]+#", source) else binding.value
         sources[binding.key] = line, source
 
     names: defaultdict[_Finding, list[str]] = defaultdict(list)
-    for name, (_, source) in sources.items():
-        if finding := _check_syntax(source):
+    for name, (_, binding_text) in sources.items():
+        source = binding_text.partition("=")[2]
+        if finding := _check_syntax(source, values[name], bool(_is_exported(binding_text))):
             names[finding].append(name)
         if not source.lstrip().startswith("'") and _has_variable(values[name], values):
             names[_Finding.VARIABLE].append(name)
@@ -81,15 +90,19 @@ def read_env(text: str) -> ParsedImport:
     return ParsedImport("an .env file", entries, "; ".join(messages.values()))
 
 
-def _check_syntax(source: str) -> _Finding | None:
+def _check_syntax(source: str, value: str, is_exported: bool) -> _Finding | None:
     if quoted := _match_quoted(source):
         quote, content, adjacent_comment = quoted.groups()
         if adjacent_comment:
             return _Finding.UNCLEAR_COMMENT
         return _check_double_quoted(content) if quote == '"' else _check_single_quoted(content)
-    if comment := _find_comment(source):
-        return _Finding.UNCLEAR_COMMENT if comment[1].strip() else _Finding.COMMENT
-    return None
+    comment = _find_comment(source)
+    if comment and comment[1].strip():
+        return _Finding.UNCLEAR_COMMENT
+    # A line with "export" is meant for a shell too. Backticks are quotes in the dotenv of Node.js.
+    if value.startswith("`") or (is_exported and _find_shell_syntax(value)):
+        return _Finding.UNCLEAR_SHELL_SYNTAX
+    return _Finding.COMMENT if comment else None
 
 
 def _check_single_quoted(content: str) -> _Finding | None:
@@ -113,4 +126,4 @@ def _check_double_quoted(content: str) -> _Finding | None:
 def _has_variable(value: str, values: dict[str, str]) -> bool:
     # A password can contain $word, so that form counts only if it looks like a variable.
     words = re.findall(r"\$(\w+)", value)
-    return "${" in value or any(word in values or word.isupper() for word in words)
+    return "${" in value or "$(" in value or any(word in values or word.isupper() for word in words)

@@ -57,6 +57,7 @@ def test_padding_and_quotes_are_stripped_from_ini_names():
         ("a.ini", "[s]\na =\n  b = 1\n", "line 3"),
         (".env", "A=1\nB=\"${HOST}\"\nC=$A/x\nD='${A}'\nE=pa$word\n", "not expanded in B, C;"),
         (".env", 'JSON="{\\"a\\"}"\nTEXT="a\\nb"\nUSER="corp\\tom"\n', "escapes in TEXT, USER;"),
+        (".env", "A=$(hostname)\nB='$(hostname)'\n", "not expanded in A;"),
         (".env", "A=1 # one\nB='2' # two\n", "inline comment of A;"),
         ("a.csv", 'key,value\na,1 \nb," 2 "\n', "spaces around the value on line 2"),
     ],
@@ -247,12 +248,28 @@ def test_toml_string_next_to_a_time_is_unchanged(text):
         "abc #def",
         "abc\t##def",
         '"abc"#def',
+        "`abc`",
     ],
 )
 def test_env_value_with_two_readings_is_refused_by_name_and_line(source):
     error = import_error(f"A=1\n\nPW={source}\nexport OTHER={source}\n", ".env")
     assert error.startswith("line 3: ") and "PW, OTHER" in error and "quotes" in error
     assert source.strip() not in error
+
+
+@pytest.mark.parametrize(
+    "source", ["1;", "1; export B=2", "1 B=2", r"pa\!ss", r"my\ dir", '-Dname="a b"', "it''s"]
+)
+def test_exported_env_value_that_a_shell_reads_differently_is_refused(source):
+    error = import_error(f"export A=1 # one\n\n  export PW={source}\n", ".env")
+    assert error.startswith("line 3: a shell") and " PW " in error and source not in error
+    (entry,) = read_entries(f"PW={source}\n", ".env").entries
+    assert entry == text_entry("PW", source)
+
+
+@pytest.mark.parametrize("line", [";B=2", "//B=2", "B+=2", "B:=2", "B?=2"])
+def test_env_comment_or_operator_of_another_format_is_not_part_of_a_name(line):
+    assert import_error(f"Log:Level=1\n{line}\n", ".env").startswith("line 2: not NAME=VALUE")
 
 
 @pytest.mark.parametrize(
