@@ -60,10 +60,9 @@ def read_entries(
 
 def _detect_format(text: str, name: str) -> str:
     path = PurePath(name.removesuffix(".gz"))
-    # ".env" and ".env.local" cannot be recognized by their extension.
-    format_name = (
-        "env" if path.name.startswith(".env") else _FORMAT_BY_SUFFIX.get(path.suffix.lower())
-    )
+    format_name = _FORMAT_BY_SUFFIX.get(path.suffix.lower())
+    if format_name is None and path.name.startswith(".env"):  # ".env" or ".env.local"
+        format_name = "env"
     if format_name is None and _starts_with_section(text):
         raise InputInvalid(
             "it starts with a [section], but the file name does not say which format that is; add"

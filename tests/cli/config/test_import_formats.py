@@ -164,6 +164,14 @@ def test_exponential_and_recursive_yaml_aliases_are_rejected(monkeypatch) -> Non
     assert "refers to a node that contains it" in import_error("a: &a [*a]", "a.yaml")
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [(".env.toml", "a = [1, 2]"), (".env.yaml", "a: [1, 2]"), (".environment.csv", "a,/x?b=c")],
+)
+def test_known_extension_selects_the_format_of_a_name_that_starts_with_env(name, text) -> None:
+    assert read(text, name) == read(text, name.removeprefix("."))
+
+
 def test_toml_ini_env_and_csv_parse_to_the_expected_keys() -> None:
     assert read("n = 1_000.50\nat = 07:32:00\n[s]\nb = true", "a.toml")[1] == {
         "n": ("json", b"1000.50"),
