@@ -25,6 +25,10 @@ class StoreFailed(PaxosError):
     """The edge could not write to its own log, typically because its disk is full."""
 
 
+class UpstreamUnrelated(RequestRefused):
+    """Only a cluster that the edge does not follow responds at its upstream URLs."""
+
+
 RECOVERABLE_ERRORS: Final = (
     RequestRefused,
     OutcomeUnknown,
@@ -41,6 +45,7 @@ class FailureCause(StrEnum):
     """Why a request failed. The values appear in an edge's status and metrics."""
 
     UNREACHABLE = "unreachable"
+    UNRELATED = "unrelated"
     CERTIFICATE = "certificate"
     DENIED = "denied"
     QUOTA = "quota"
@@ -54,6 +59,8 @@ def classify_error(error: BaseException) -> FailureCause:
     match error:
         case StoreFailed():
             return FailureCause.DISK
+        case UpstreamUnrelated():
+            return FailureCause.UNRELATED
         case CredentialsInvalid():
             return FailureCause.CERTIFICATE
         case NoReplicaReachable() if "certificate" in error.reason:

@@ -23,7 +23,13 @@ from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.digest_check import find_mismatch, is_complete
-from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, apply_locally, classify_error
+from paxos.edge.failures import (
+    RECOVERABLE_ERRORS,
+    FailureCause,
+    UpstreamUnrelated,
+    apply_locally,
+    classify_error,
+)
 from paxos.edge.formats import detect_query_format, read_full_revisions
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
@@ -215,7 +221,7 @@ class Follower:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
                 objection = self._view.objection if self._view else ""
                 if objection and classify_error(error) is FailureCause.UNREACHABLE:
-                    error = RequestRefused(objection)
+                    error = UpstreamUnrelated(objection)
                     # The network works, and a handshake costs less than a connected edge's poll.
                     self._backoff_s = min(self._backoff_s, POLL_INTERVAL_S)
                 self._uplink.record_failure(error, advice)

@@ -17,6 +17,10 @@ _REPLICATION_EVENTS: Final = {
     FailureCause.UNREACHABLE: _LogEvent(
         "cluster not reached: this edge goes on by itself", code="cluster_unreachable"
     ),
+    FailureCause.UNRELATED: _LogEvent(
+        "only an unrelated cluster responds: this edge goes on by itself",
+        code="cluster_unreachable",
+    ),
     FailureCause.CERTIFICATE: _LogEvent(
         "certificate unusable: this edge cannot connect to the cluster", code="certificate_unusable"
     ),

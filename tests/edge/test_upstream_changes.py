@@ -349,6 +349,8 @@ async def has_value(node, key, value):
 async def assert_stranger_is_ignored(edge, stranger):
     """Give the edge each kind of work, none of which may reach the stranger."""
     await until(lambda: "unrelated cluster" in problems(edge))
+    assert edge.status()["edge"]["trouble"]["cause"] == "unrelated"
+    assert not any("network" in each.remedy for each in check_edge(edge.status()["edge"]))
     await edge.client.config.put("site/reading", 17)
     await shop_at(edge).send(Sell("sent"))
     with pytest.raises(paxos.RequestRefused, match=r"unrelated cluster .* delete .*upstream\.json"):
