@@ -173,23 +173,26 @@ def test_learner_gets_a_vote_only_if_the_cluster_then_tolerates_more(
 
 
 @pytest.mark.parametrize(
-    ("peers", "voters", "restored_slot", "is_promoted"),
+    ("peers", "leaders_peers", "voters", "restored_slot", "is_promoted"),
     [
-        ("ade", "a", 8, True),
-        ("ade", "a", 9, False),  # it may lack the restored state
-        ("ade", "a", None, False),
-        ("ae", "a", 8, False),
-        ("bde", "b", 8, False),
-        ("abcde", "abc", 8, False),
+        ("ade", "ade", "a", 8, True),
+        ("ade", "ade", "a", 9, False),  # it may lack the restored state
+        ("ade", "ade", "a", None, False),
+        ("ade", "abe", "a", 8, False),
+        ("ae", "ae", "a", 8, False),
+        ("bde", "bde", "b", 8, False),
+        ("abcde", "abcde", "abc", 8, False),
     ],
 )
-def test_peer_of_a_restored_node_votes_without_probation(peers, voters, restored_slot, is_promoted):
+def test_peer_of_a_restored_node_votes_without_probation(
+    peers, leaders_peers, voters, restored_slot, is_promoted
+):
     origin = restored_slot and Origin("d" * 32, restored_slot, (), True, 0, (), "d" * 32)
     record, latest = replace(RECORD, origin=origin), configuration(voters, "de")
     me, leader = Candidate(node("d"), record), voters[0]
     rules = MemberRules(placement("d", peers), me, BOOT, 0.0, is_joining=True, is_moving=False)
     views = {name: replace(view(name, latest), leader=node(leader)) for name in leader + "de"}
-    answer(rules, leader, views[leader])
+    answer(rules, leader, views[leader], peers=tuple(map(url, leaders_peers)))
     answer(rules, "e", views["e"], phase=Phase.ELIGIBLE)
     step = rules.decide(0.0, views["d"])
     assert len(step.configuration.voters) == 3 if is_promoted else "has run for" in step.reason

@@ -75,7 +75,8 @@ def start_a_copy() -> tuple[World, Host, Host]:
 
 @pytest.mark.parametrize("seed", [10094, 20116])
 def test_seeds_of_a_prompt_promotion_and_of_a_copy_that_lists_only_itself(seed: int) -> None:
-    assert simulate(seed).violation is None
+    outcome = simulate(seed)
+    assert not outcome.name, outcome.text
 
 
 def test_file_copy_at_its_original_url_replaces_itself() -> None:
