@@ -1,13 +1,13 @@
 # Development tasks. `make help` lists them, and each target installs what it needs.
 #
 # The virtual environment in .venv is created once and reused. Nothing outside the tree is
-# changed. PYTHON may name an interpreter: make test PYTHON=/opt/python3.13/bin/python3
+# changed. PYTHON may name an interpreter: make test PYTHON=/opt/python3.15/bin/python3
 
 VENV := .venv
 PY := $(VENV)/bin/python
-# The first of these that is 3.11 or newer.
-CANDIDATES := python3 python3.15 python3.14 python3.13 python3.12 python3.11
-NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 11))
+# The first of these that is 3.14 or newer.
+CANDIDATES := python$(shell cat .python-version) python3 python3.15
+NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 14))
 PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
@@ -166,10 +166,10 @@ clean:  ## Remove all build output and the virtual environment.
 
 $(VENV)/.made:
 	@test -n '$(PYTHON)' || { \
-		echo 'make: no Python 3.11 or newer found (tried: $(CANDIDATES)).' >&2; \
+		echo 'make: no Python 3.14 or newer found (tried: $(CANDIDATES)).' >&2; \
 		echo '      Install one, or name it: make $(MAKECMDGOALS) PYTHON=/path/to/python3' >&2; exit 1; }
 	@$(PYTHON) -c '$(NEW_ENOUGH)' || { \
-		echo 'make: PYTHON=$(PYTHON) is not Python 3.11 or newer.' >&2; exit 1; }
+		echo 'make: PYTHON=$(PYTHON) is not Python 3.14 or newer.' >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 		echo 'make: $(PYTHON) lacks venv; on Debian: apt install python3-venv' >&2; exit 1; }
 	$(PYTHON) -m venv $(VENV)

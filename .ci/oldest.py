@@ -3,7 +3,7 @@
 Usage: python .ci/oldest.py >constraints.txt
        pip install --constraint constraints.txt --editable '.[test,etcd,formats,secure]'
 
-It needs nothing but Python 3.11, and pyproject.toml stays the only list. A dependency whose lower
+It needs nothing but Python, and pyproject.toml stays the only list. A dependency whose lower
 bound cannot be read is refused: it would be tried at its newest release, and nobody would notice.
 """
 

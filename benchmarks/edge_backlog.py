@@ -120,7 +120,7 @@ class Link:
                 both.start_soon(self.down.carry, replica, edge)
                 await self.up.carry(edge, replica)
                 both.cancel_scope.cancel()
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the edge was killed
 
 

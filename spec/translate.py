@@ -277,9 +277,8 @@ class Translator:
             "        self._model = model",
         ]
         for name in sorted(self._needed):
-            lines.append(
-                f"        self.{name} = {'Relation()' if self._is_relation[name] else '{}'}"
-            )
+            value = " = Relation()" if self._is_relation[name] else ": dict[Any, Any] = {}"
+            lines.append(f"        self.{name}{value}")
         lines.append("        self.init()")
         for label, action in self._module.actions.items():
             name = label.partition("[")[0]

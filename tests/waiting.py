@@ -19,7 +19,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from time import monotonic, sleep
-from typing import TypeVar
 
 import sniffio
 import trio
@@ -31,12 +30,11 @@ HANG_GUARD_S = 120.0
 PAUSE_FIRST_S = 0.001
 PAUSE_MAX_S = 0.05
 
-T = TypeVar("T")
 Description = str | Callable[[], object]
 """What is awaited. A callable is called only on failure, so it can collect logs."""
 
 
-def wait_until(condition: Callable[[], T | None], what: Description = "") -> T:
+def wait_until[T](condition: Callable[[], T | None], what: Description = "") -> T:
     """Call ``condition`` until it returns a truthy value, and return that value.
 
     The hang guard cannot interrupt a call, so a condition that blocks needs its own timeout.
@@ -53,7 +51,7 @@ def wait_until(condition: Callable[[], T | None], what: Description = "") -> T:
     return value
 
 
-async def until(
+async def until[T](
     condition: Callable[[], Awaitable[T | None] | T | None], what: Description = ""
 ) -> T:
     """Call a sync or async ``condition`` until its value is truthy, and return that value.
@@ -91,7 +89,7 @@ def _async_library() -> str | None:
         return None
 
 
-async def _poll(
+async def _poll[T](
     condition: Callable[[], Awaitable[T | None] | T | None],
     pause: Callable[[float], Awaitable[None]],
 ) -> T:

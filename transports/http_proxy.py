@@ -175,7 +175,7 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address)
         headers.append(("Proxy-Authorization", f"Basic {proxy.basic_auth}"))
     try:
         request = h11.Request(method="CONNECT", target=str(target), headers=headers)
-    except (h11.LocalProtocolError, UnicodeEncodeError):
+    except h11.LocalProtocolError, UnicodeEncodeError:
         raise _TunnelError("invalid host name; write non-ASCII names as xn--...") from None
     try:
         target.host.encode("idna")  # no resolver has validated it, and TLS would raise this error

@@ -298,7 +298,7 @@ class MemoryTransport:
     @contextlib.asynccontextmanager
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         requested_name = _parse_name(url)
         await trio.lowlevel.checkpoint()
         name = self._network.bind(requested_name, Listener(poller, accept, self._frame_bytes_max))

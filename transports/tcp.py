@@ -241,7 +241,7 @@ class TcpTransport:
     @contextlib.asynccontextmanager
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
 
         def on_accept(sock: socket.socket) -> None:

@@ -52,7 +52,7 @@ class UnixTransport:
     @contextlib.asynccontextmanager
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         def on_accept(sock: socket.socket) -> None:
             accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
 

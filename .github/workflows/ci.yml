@@ -16,16 +16,11 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { os: ubuntu-24.04, python: "3.11", command: .ci/run }
+          - { os: ubuntu-24.04, python: "3.14", command: .ci/run }
           # .ci/run goes on without Python 3.10, but this job does not.
           - { os: ubuntu-24.04, python: "3.10", command: make proof }
-          # The oldest dependencies and the earlier releases predate the newest Python.
-          - { os: ubuntu-24.04, python: "3.12", command: make test interpreter demo }
-          - { os: ubuntu-24.04, python: "3.13", command: make test interpreter demo }
-          - { os: ubuntu-24.04, python: "3.14", command: make test interpreter demo }
-          - { os: ubuntu-24.04, python: "3.15", command: make test interpreter demo }
           # Many other slow tests need Linux, for example for /proc and /dev/full.
-          - { os: macos-15, python: "3.14", command: make test interpreter demo }
+          - { os: macos-15, python: "3.15", command: make test interpreter demo }
     steps:
       - uses: actions/checkout@v4
         with:

@@ -18,7 +18,7 @@ jobs:
           fetch-depth: 0 # the wheels of earlier releases are built from their commits
       - uses: ./.github/actions/set-up
         with:
-          python: "3.11"
+          python: "3.14"
       - run: .ci/run nightly
         env:
           WORKERS: "4"

@@ -1,7 +1,7 @@
 # Image with one replica and the paxos command. Build it from the repository root:
 #
 #   docker build -t multipaxos:2.0.0 -f examples/deploy/Dockerfile .
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 COPY pyproject.toml hatch_build.py README.md LICENSE /source/
 COPY paxos /source/paxos
 COPY transports /source/transports
@@ -9,7 +9,7 @@ COPY statemachines /source/statemachines
 COPY jepsen_like /source/jepsen_like
 RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir "/source[metrics,s3,secure]"
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY --from=build /opt/paxos /opt/paxos
 ENV PATH=/opt/paxos/bin:$PATH
 ENV PAXOS_DATA=/data PAXOS_LISTEN=tcp://[::]:7001 PAXOS_HTTP=[::]:9101

@@ -312,7 +312,7 @@ class _SiteProgram:
             if len(command.padding) < self.edge.queue_bytes_max:
                 raise
             record("command exceeds the queue")
-        except (OutcomeUnknown, RequestRefused):
+        except OutcomeUnknown, RequestRefused:
             record("send timed out")
         else:
             record("command sent", number=receipt.number, behavior=command.behavior)

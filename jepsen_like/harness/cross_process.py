@@ -100,7 +100,7 @@ def locate_factory(factory: Callable[[], object]) -> FactoryLocation:
     attribute = getattr(factory, "__qualname__", "<locals>")
     try:
         path = inspect.getfile(sys.modules[module or ""])
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         path = ""
     if not path or "<" in attribute:
         raise SubprocessLoadError(

@@ -69,7 +69,7 @@ def _failure_types() -> tuple[type[BaseException], ...]:
 def _parameter_annotation(predicate: Holds) -> object:
     try:
         return next(iter(inspect.signature(predicate).parameters.values())).annotation
-    except (StopIteration, TypeError, ValueError):  # a builtin, or no parameter
+    except StopIteration, TypeError, ValueError:  # a builtin, or no parameter
         return None
 
 

@@ -120,7 +120,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 # An old-style hook wrapper: the new style makes every test run fail with pluggy before 1.2.
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call() -> Generator[None, Any, None]:
+def pytest_runtest_call() -> Generator[None, Any]:
     """Show the warnings of a cluster test after the test function has returned."""
     module = sys.modules.get("jepsen_like.harness.cluster_warnings")
     with nullcontext() if module is None else module.defer_warnings():
@@ -130,7 +130,7 @@ def pytest_runtest_call() -> Generator[None, Any, None]:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, Any, None]:
+) -> Generator[None, Any]:
     """Show the failure report without a traceback, or attach statistics if the test passed."""
     outcome = yield
     test = _get_cluster_test(item)

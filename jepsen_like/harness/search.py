@@ -183,7 +183,7 @@ def search(
     test = hypothesis.given(strategy)(run_example)
     try:
         _apply_settings(test, options.budget.examples or examples, options)()
-    except (_ViolationFoundError, _SearchTimeoutError):
+    except _ViolationFoundError, _SearchTimeoutError:
         pass  # the result is recorded in the _Search object
     if state.best is not None:
         state.shrink(sources)

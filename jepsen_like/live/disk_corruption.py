@@ -232,6 +232,6 @@ def _is_intact(file: Path) -> bool:
     try:
         for _ in read_snapshot_file(file.parent, name):
             pass
-    except (SnapshotCorrupt, DataDamaged, LookupError):
+    except SnapshotCorrupt, DataDamaged, LookupError:
         return False  # corrupt, or unverifiable without the identity file
     return True

@@ -234,7 +234,7 @@ class _LinkListener:
                     _Flow(self._forward_link, downstream, upstream),
                     _Flow(self._reverse_link, upstream, downstream),
                 )
-            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            except OSError, trio.BrokenResourceError, trio.ClosedResourceError:
                 # One end is gone. The other gets a reset below, as it would without a proxy.
                 pass
             finally:
@@ -254,7 +254,7 @@ async def _run_flows(*flows: _Flow) -> None:
         async with trio.open_nursery() as nursery:
             for flow in flows:
                 nursery.start_soon(flow.run)
-    except* (trio.BrokenResourceError, trio.ClosedResourceError):
+    except* trio.BrokenResourceError, trio.ClosedResourceError:
         # A failure in either direction ends both.
         pass
 

@@ -23,13 +23,13 @@ class Specification:
         self.confirmed = Relation()
         self.endorsed = Relation()
         self.has_run = Relation()
-        self.logged = {}
-        self.lost = {}
+        self.logged: dict[Any, Any] = {}
+        self.lost: dict[Any, Any] = {}
         self.record = Relation()
         self.result = Relation()
-        self.settled = {}
+        self.settled: dict[Any, Any] = {}
         self.stored = Relation()
-        self.voted_code = {}
+        self.voted_code: dict[Any, Any] = {}
         self.init()
 
     def init(self) -> None:
@@ -150,4 +150,4 @@ class Specification:
         self.lost.update([((n,), model.length(model.empty))])
         self.settled.update([((n,), model.length(model.empty))])
 
-# checksum: 74e8b986e427c060
+# checksum: 45bfc4a4d18b359c

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import combinations
-from typing import TypeVar
 
 from jepsen_like.traces.relation import Refused
 from paxos.core.ids import Voter
 
-T = TypeVar("T")
 
-
-def first_allowed(step: Callable[[T], object], candidates: Iterable[T]) -> T:
+def first_allowed[T](step: Callable[[T], object], candidates: Iterable[T]) -> T:
     """Take a step with the first candidate that the specification allows, and return that one.
 
     Raises:

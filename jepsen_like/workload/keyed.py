@@ -98,7 +98,7 @@ def unpack(data: bytes) -> tuple[str, str, Any]:
     """
     try:
         fields = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, list) or len(fields) != 3:
         raise CommandFailed("not [operation, key, value] in JSON")

@@ -142,7 +142,7 @@ def _encode_request(f: str, key: str | None, value: Any) -> Request:
 def _decode_reply(f: str, value: Any, response: bytes) -> Reply:
     try:
         result = decode_request_result(Read("") if f == "read" else Write("", 0), response)
-    except (Mismatch, ValueError):
+    except Mismatch, ValueError:
         raise InvalidResponse(f"{f} returned {response!r}") from None
     return Reply(True, result if f == "read" else value)
 

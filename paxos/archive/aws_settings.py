@@ -64,7 +64,7 @@ def read_profile() -> dict[str, Any]:
         parser = configparser.RawConfigParser(strict=False)
         try:
             parser.read(path)
-        except (configparser.Error, UnicodeError):  # its message may quote a secret
+        except configparser.Error, UnicodeError:  # its message may quote a secret
             raise ArchiveUnreachable(f"{path} is not a valid AWS configuration file") from None
         for section in filter(parser.has_section, sections):
             found |= parser[section]

@@ -126,5 +126,5 @@ def _decode_rings(text: str) -> dict[tuple[str, str], tuple[bool, list[int]]]:
             (location, place): (bool(is_holder), list(map(int, keys)))
             for location, place, is_holder, keys in json.loads(text)
         }
-    except (TypeError, ValueError, OverflowError, RecursionError):
+    except TypeError, ValueError, OverflowError, RecursionError:
         return {}  # the node needs the key from a peer or an operator, as a copy does

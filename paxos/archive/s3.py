@@ -119,7 +119,7 @@ class S3Store:
     def _translate_errors(self, *, is_read: bool = False) -> Iterator[None]:
         try:
             yield
-        except (KeyboardInterrupt, SystemExit, GeneratorExit, ArchiveUnreachable):
+        except KeyboardInterrupt, SystemExit, GeneratorExit, ArchiveUnreachable:
             raise
         except BaseException as error:  # a Rust panic, as for a malformed endpoint, is no Exception
             if (
@@ -301,7 +301,7 @@ class S3Store:
         for _ in range(2):  # one stray error must not let a put bypass its condition
             try:
                 client.put(key, data, mode=condition)
-            except (AlreadyExistsError, PreconditionError):
+            except AlreadyExistsError, PreconditionError:
                 return False
             except Exception as error:
                 text = str(error)

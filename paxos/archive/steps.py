@@ -16,13 +16,13 @@ Steps = Generator[Callable[[], Any], Any, T]
 """Yields calls, receives the result or exception of each, and returns a ``T``."""
 
 
-def call(function: Callable[..., T], *arguments: object) -> Steps[T]:
+def call[T](function: Callable[..., T], *arguments: object) -> Steps[T]:
     """Have the caller run a blocking function. ``yield from`` gives its result."""
     result: T = yield partial(function, *arguments)
     return result
 
 
-def run(steps: Steps[T]) -> T:
+def run[T](steps: Steps[T]) -> T:
     """Run all steps in this thread."""
     resume: Callable[[], Callable[[], Any]] = partial(steps.send, None)
     while True:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
@@ -23,10 +22,8 @@ from paxos.operations.membership_plans import DirectoryTaken, PlanRefused
 from paxos.storage.base import StorageError
 from paxos.support.exception_groups import unwrap_groups
 
-T = TypeVar("T")
 
-
-def run_admin_operation(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
+def run_admin_operation[T](target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
     """Run an administrative operation on the target's cluster.
 
     Raises:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 import trio
@@ -39,7 +39,6 @@ from statemachines.common.requests import AnswerInvalid, RequestInvalid
 if TYPE_CHECKING:
     from paxos.operations.status import NodeResponse
 
-T = TypeVar("T")
 
 DENIAL_HINT = (
     "A node responded, but the connection was denied. Check the certificate or token, and that the"
@@ -47,7 +46,7 @@ DENIAL_HINT = (
 )
 
 
-def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
+def run[T](command: Callable[..., Awaitable[T]], *args: Any) -> T:
     """Run a command's async part to completion.
 
     Raises:

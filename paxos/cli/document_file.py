@@ -6,15 +6,13 @@ The caller supplies the parser. Errors become a ``CommandError`` that names the 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.input.text import read_text
 
-T = TypeVar("T")
 
-
-def read_document(file: BinaryIO, read: Callable[[str], T]) -> T:
+def read_document[T](file: BinaryIO, read: Callable[[str], T]) -> T:
     """Read a file as text and return the result of parsing it with ``read``.
 
     Args:

@@ -196,7 +196,7 @@ def _parse_machine(text: str) -> tuple[str, str]:
     return name, location
 
 
-def json_option(command: F) -> F:
+def json_option[F: Callable[..., Any]](command: F) -> F:
     """Add ``--json`` to a command."""
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(
         command

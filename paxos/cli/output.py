@@ -187,7 +187,7 @@ def _wrap(prefix: str, text: str) -> list[str]:
     """Word-wrap text to the terminal width. A command in backticks stays on one line."""
     try:
         columns = os.get_terminal_size(sys.stderr.fileno()).columns
-    except (AttributeError, OSError, ValueError):  # closed, or no terminal
+    except AttributeError, OSError, ValueError:  # closed, or no terminal
         columns = 0
     if not columns:
         return [f"{prefix} {text}"]

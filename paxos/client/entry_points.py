@@ -5,18 +5,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
-from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
+from typing import Any, NoReturn
 
 from paxos.support.refusals import ShortRefusals
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _entered_contexts: set[object] = set()
 """A startup hook may enter a context and drop it. Collecting its generator would stop the node."""
 
 
-def async_entry_point(
+def async_entry_point[**P, T](
     function: Callable[P, AsyncIterator[T]],
 ) -> Callable[P, AbstractAsyncContextManager[T, None]]:
     """Like ``asynccontextmanager``, but any use other than ``async with`` names the right call."""
@@ -29,7 +26,7 @@ def async_entry_point(
     return call
 
 
-class _AsyncOnlyContext(Generic[T]):
+class _AsyncOnlyContext[T]:
     def __init__(self, context_manager: AbstractAsyncContextManager[T], name: str) -> None:
         self._context_manager = context_manager
         self._usage_hint = (

@@ -69,7 +69,7 @@ async def execute_or_undo(
     except OutcomeUnknown:
         note_unknown_outcome()
         raise
-    except (Exception, GeneratorExit):
+    except Exception, GeneratorExit:
         raise  # there is nothing to undo, or this coroutine may not await
     except BaseException:
         note_unknown_outcome()

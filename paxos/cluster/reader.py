@@ -263,7 +263,7 @@ def _parse_text(value: object) -> str:
     return value
 
 
-def _parse_list(check: Callable[[object], T], value: object) -> tuple[T, ...]:
+def _parse_list[T](check: Callable[[object], T], value: object) -> tuple[T, ...]:
     if not isinstance(value, list):
         raise ValueError("it must be a list")
     return tuple(map(check, value))

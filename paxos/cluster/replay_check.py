@@ -247,7 +247,7 @@ def _read_record(directory: Path) -> CommandSchemas | None:
     path = directory / SCHEMAS_FILE_NAME
     try:
         schemas: CommandSchemas = json.loads(path.read_bytes().strip() or b"{}")
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None  # without a usable record the check is stricter, and the file is rewritten
     except OSError as error:
         raise StorageError(f"{path}: cannot be read: {error.strerror or error}") from error

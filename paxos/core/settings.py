@@ -7,14 +7,12 @@ manual are all derived from that declaration.
 from __future__ import annotations
 
 from dataclasses import field
-from typing import Literal, TypeVar
-
-T = TypeVar("T")
+from typing import Literal
 
 SettingKind = Literal["count", "bytes", "seconds", "address", "networks", "origins", "proxy"]
 
 
-def setting(
+def setting[T](
     default: T,
     kind: SettingKind | tuple[str, ...],
     comment: str,

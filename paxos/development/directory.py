@@ -81,7 +81,7 @@ class DevelopmentDirectory:
         with self._wrap_errors():
             try:
                 return (self.path / place / STATE_FILE).read_bytes()
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return None
 
     def stamp(self) -> None:

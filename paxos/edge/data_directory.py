@@ -113,7 +113,7 @@ def read_site_name(data: Path) -> str | None:
         try:
             stored = json.loads((data / name).read_bytes())
             return str(stored["site"]) if name == SITE_FILE_NAME else site_from_scope(stored)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except (ValueError, LookupError, TypeError) as error:
             raise ConfigurationInvalid(

@@ -157,7 +157,7 @@ async def _pipe_bytes(
     try:
         async for data in source:
             await sink.send_all(data)
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         pass  # one side has disconnected
     cancel_scope.cancel()
 

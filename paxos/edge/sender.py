@@ -267,7 +267,7 @@ class Sender:
         self._batch_size.record_round_trip(trio.current_time() - started_at)
         try:
             return marks.decode_mark(response.data)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return _describe_unsupported(self._machine, "")
 
     async def _raise_if_replicas_disagree(self) -> None:

@@ -168,7 +168,7 @@ class UpstreamView:
         async with self._routes.relay() as relay:
             try:
                 _, data = await relay.read(*MEMBERS_QUERY, level="local", timeout=RELAY_TIMEOUT_S)
-            except (RequestRefused, CommandFailed):
+            except RequestRefused, CommandFailed:
                 return []  # it is down, or its release lacks this query
         # A relay is not trusted, so it must not lead the edge from TLS to plaintext.
         schemes = tuple(f"{url.partition(':')[0]}://" for url in self._routes.urls)

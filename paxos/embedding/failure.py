@@ -65,7 +65,7 @@ def _exit_process(reason: str, log: Callable[[], None]) -> NoReturn:
             thread = threading.Thread(target=step, name="paxos exit", daemon=True)
             try:
                 thread.start()
-            except (RuntimeError, MemoryError):  # no memory is left for a thread
+            except RuntimeError, MemoryError:  # no memory is left for a thread
                 step()
             else:
                 thread.join(EXIT_TIMEOUT_S)

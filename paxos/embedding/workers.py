@@ -151,7 +151,7 @@ class WorkerFiles:
             name = _member_name(member)
             try:
                 theirs = json.loads((self._directory / name).read_bytes())
-            except (FileNotFoundError, ValueError):
+            except FileNotFoundError, ValueError:
                 continue  # it has left, is about to write, or has found the disk full
             keys = sorted(k for k in {*digests, *theirs} if digests.get(k) != theirs.get(k))
             if keys and self._is_held(name):

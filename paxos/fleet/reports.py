@@ -102,7 +102,7 @@ class EdgeReport:
                 fields.get("any_key") is True,
                 Backlog.from_json(fields["backlog"]) if "backlog" in fields else Backlog(),
             )
-        except (KeyError, TypeError, ValueError, OverflowError):
+        except KeyError, TypeError, ValueError, OverflowError:
             return None
 
 
@@ -152,7 +152,7 @@ def _optional_float(number: Any) -> float | None:
 def _decode_fields(value: bytes) -> dict[str, Any]:
     try:
         document = json.loads(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return document if isinstance(document, dict) else {}
 
@@ -167,6 +167,6 @@ def _normalize(value: object) -> object:
     if isinstance(value, str):
         try:
             return json.loads(value)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return value
     return value

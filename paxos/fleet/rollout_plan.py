@@ -86,7 +86,7 @@ class Plan:
             for each in ("put", "delete", "sites", "stages"):
                 fields[each] = tuple(fields[each])
             return cls(**fields)
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             raise make_corrupt_rollout_error(name) from None
 
     def deletes_key(self, key: str) -> bool:
@@ -123,7 +123,7 @@ class State:
         """Decode a stored state. Raise ``CommandFailed`` if it is malformed."""
         try:
             state = cls(**json.loads(item.value))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise make_corrupt_rollout_error(name) from None
         if state.phase not in get_args(Phase):
             raise make_corrupt_rollout_error(name)

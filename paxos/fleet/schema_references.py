@@ -74,7 +74,7 @@ def _is_meta_schema_ref(reference: str) -> bool:
 def _resolve_reference(resolver: Any, reference: Any) -> Any:
     try:
         return resolver.lookup(reference)
-    except (Unresolvable, ValueError, TypeError, AttributeError):  # a pointer into a non-object
+    except Unresolvable, ValueError, TypeError, AttributeError:  # a pointer into a non-object
         raise ValueError(unresolved_ref_message(reference)) from None
 
 

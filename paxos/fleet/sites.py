@@ -11,7 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol
 
 from paxos.core.client.events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
@@ -36,8 +36,6 @@ from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.protocols import RecipeClient
-
-T = TypeVar("T")
 
 State = Literal["bad", "held", "lags", "offline", "rejected", "drifts", "changing", "fine"]
 """The status of a site. If several apply, the first in this list is used.
@@ -141,7 +139,7 @@ class _StoredReport:
     written_at: float
 
 
-async def _run_inline(function: Callable[..., T], *arguments: Any) -> T:
+async def _run_inline[T](function: Callable[..., T], *arguments: Any) -> T:
     return function(*arguments)
 
 

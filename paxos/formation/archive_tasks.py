@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -26,8 +25,6 @@ from paxos.logging.setup import logger
 from paxos.operations.bootstrap import BootstrapPlan, create_restored_log
 from paxos.runtime.disk.heap import trim_heap
 
-T = TypeVar("T")
-
 CHECK_INTERVAL_S = 2.0
 """The pause between an empty node's listings of its archive."""
 
@@ -35,7 +32,7 @@ RETRY_INTERVAL_S = 5.0
 """The least pause after a restore has failed. A long attempt is followed by an equal pause."""
 
 
-async def _in_thread(function: Callable[[], T]) -> T:
+async def _in_thread[T](function: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(function, abandon_on_cancel=True)
 
 

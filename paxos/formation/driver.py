@@ -11,8 +11,9 @@ from paxos.connect import TransportFor
 from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.formation import probes
+from paxos.formation.messages import ClusterView
 from paxos.formation.steps import Propose, Step, Wait
-from paxos.formation.survey import Survey, View
+from paxos.formation.survey import Survey
 from paxos.logging.setup import logger
 from paxos.support.exception_groups import unwrap_groups
 
@@ -43,7 +44,7 @@ class FormationDriver:
         self._last_logged = ("", 0.0)  # the last reason in the log, and when it was written
         self.reason = "looking for its peers"
 
-    async def next_step(
+    async def next_step[View: ClusterView | None](
         self,
         rules: Survey[View],
         cluster: str,

@@ -106,7 +106,7 @@ class _RealFileSystem:
         with wrap_storage_errors(self._directory / name):
             try:
                 (self._directory / name).stat()
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return False
         return True
 
@@ -179,7 +179,7 @@ def read_configuration(file: ClusterFile, node: NodeId) -> Configuration | None:
         if not (sources[0].entries or sources[0].snapshot):
             return file.configurations().latest
         return merge_sources(file, sources).active_configurations[-1]
-    except (PlanRefused, DataDamaged):  # opening the log reports the problem
+    except PlanRefused, DataDamaged:  # opening the log reports the problem
         return None
 
 

@@ -12,15 +12,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from enum import StrEnum
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos.cluster.lineage import Lineage, Origin
 from paxos.codec.configuration_json import configuration_fields, configuration_from_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, Slot
-
-T = TypeVar("T")
 
 SettingValue = int | float | str
 
@@ -387,7 +385,7 @@ def _decode_view(fields: Any) -> ClusterView:
     )
 
 
-def _validate_field(value: object, kind: type[T]) -> T:
+def _validate_field[T](value: object, kind: type[T]) -> T:
     if not isinstance(value, kind) or type(value) is not kind:
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     if isinstance(value, str) and not value.isprintable():

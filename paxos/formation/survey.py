@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from paxos.core.config import Configuration, Member, Part
 from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
@@ -32,12 +31,11 @@ CALLERS_MAX = 32
 
 _NO_ANSWER_YET = "no answer yet"
 
-View = TypeVar("View", bound=ClusterView | None)
-"""A node's own view of its cluster: a ``ClusterView`` while its log is open, and None before."""
 
-
-class Survey(ABC, Generic[View]):
+class Survey[View: ClusterView | None](ABC):
     """The answers to a node's probes, and the probes that it has received.
+
+    ``View`` is the node's own view of its cluster, which is None until its log is open.
 
     Args:
         placement: The node's URL and peers.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import PERMISSION_DENIED
@@ -28,7 +27,7 @@ from statemachines.edge_config.kv.types import (
     TxnResult,
 )
 
-HeaderFactory: TypeAlias = Callable[[int], Message]
+type HeaderFactory = Callable[[int], Message]
 """Builds the ``ResponseHeader`` for a revision."""
 
 # The field that holds the operand, by compare target.

@@ -199,7 +199,7 @@ class _LockService:
                         await caller.kv.txn(entry.cleanup_txn())
                     except ConnectionDenied:
                         raise
-                    except (RequestRefused, OutcomeUnknown):
+                    except RequestRefused, OutcomeUnknown:
                         await trio.sleep(RETRY_DELAY_S)
                     else:
                         return

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import trio
 
@@ -39,8 +39,6 @@ RETRY_DELAY_S: Final = 0.25
 
 READ_DENIED_ERRORS: Final = (RequestForbidden, OutOfScope)
 """The errors for a range that the caller may not read, or that an edge does not replicate."""
-
-T = TypeVar("T")
 
 
 class Subscriber(Protocol):
@@ -236,12 +234,12 @@ async def fetch_changes(
     return await retry_read(lambda: kv.changes(*keys, after, wait=False, brief=omit_large_values))
 
 
-async def retry_read(read: Callable[[], Awaitable[T]]) -> T:
+async def retry_read[T](read: Callable[[], Awaitable[T]]) -> T:
     """Repeat a read until a replica serves it. As in etcd, a watch survives any outage."""
     while True:
         try:
             return await read()
         except ConnectionDenied:
             raise
-        except (RequestRefused, FutureRevision):  # a replaced edge can be behind its predecessor
+        except RequestRefused, FutureRevision:  # a replaced edge can be behind its predecessor
             await trio.sleep(RETRY_DELAY_S)

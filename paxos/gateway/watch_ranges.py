@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 UNBOUNDED_END: Final = b"\0"
 """The ``end`` of a range that has no upper bound. It is also the lowest key."""
 
 PREFIX_DEPTH_MAX: Final = 16
 """The number of parent prefixes that are considered, since each may cost a query."""
-
-T = TypeVar("T")
 
 
 class KeyRange(NamedTuple):
@@ -53,7 +51,7 @@ class KeyRange(NamedTuple):
                 return
 
 
-class RangeIndex(Generic[T]):
+class RangeIndex[T]:
     """Items by key range. A lookup does not visit single keys or prefixes that do not match."""
 
     def __init__(self) -> None:

@@ -90,7 +90,7 @@ def _format_array(data: bytes) -> str:
             return ""
     except OutOfData:
         formatted.append("...")  # the data was truncated
-    except (UnpackException, ValueError, RecursionError):
+    except UnpackException, ValueError, RecursionError:
         return ""
     return f"[{', '.join(formatted)}]"
 

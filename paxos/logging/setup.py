@@ -138,7 +138,7 @@ class NodeLog:
                 )
                 self._lost_lines = 0
             log(event, **fields)
-        except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error
+        except OSError, ValueError:  # full disk, broken pipe, closed file or encoding error
             self._lost_lines += 1
 
 

@@ -178,7 +178,7 @@ class Dashboard:
             except RequestFailed as error:  # no permission, or an edge that has only some keys
                 text, _, remedy = str(error).partition("; ")
                 diagnostics.append(Diagnostic(f"{name} is not shown: {text}", remedy))
-            except (NoReplicaReachable, RequestRefused):
+            except NoReplicaReachable, RequestRefused:
                 pass  # the replica is still downloading its state
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
 

@@ -8,12 +8,8 @@ name by which connections are grouped.
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-Holder = TypeVar("Holder")
-
-
-class ConnectionQuota(Generic[Holder]):
+class ConnectionQuota[Holder]:
     """A fixed number of connection slots.
 
     Args:

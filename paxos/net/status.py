@@ -30,7 +30,7 @@ def parse_members(document: bytes) -> dict[NodeId, str] | None:
     try:
         members = json.loads(document)["members"]
         return {int(node): str(url) for node, url in members.items()}
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import MISSING, asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Protocol, TypeVar
+from typing import Any, BinaryIO, Protocol
 
 import trio
 
@@ -58,7 +58,6 @@ STALL_TIMEOUT_S = 30.0
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
 
-T = TypeVar("T")
 
 ProgressCallback = Callable[[int, int], None]
 """A callback that receives the bytes processed so far and the total."""
@@ -377,7 +376,7 @@ async def take_backup(
     return await download_state(cluster, unconfirmed, node, needs_quorum=False)
 
 
-async def download_state(
+async def download_state[T](
     cluster: BackupSource,
     download: Callable[[str, Member, SnapshotName], Awaitable[T]],
     node: int | None,
@@ -443,7 +442,7 @@ async def _required_slot(cluster: BackupSource, discovery: DiscoveryResult) -> S
         ) from error
 
 
-async def _download_from_member(
+async def _download_from_member[T](
     take_snapshot: Callable[[], Awaitable[SnapshotName]],
     member: Member,
     required_slot: Slot,

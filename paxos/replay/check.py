@@ -146,7 +146,7 @@ def _require_latest_run(history: History, machines: Mapping[str, StateMachine]) 
 def _replay(comparison: ReplayComparison, start: SnapshotName | None) -> None:
     try:
         comparison.replay(start)
-    except (StorageError, OSError, MemoryError):
+    except StorageError, OSError, MemoryError:
         raise
     except SnapshotInvalid as error:
         raise StorageError(f"a snapshot cannot be read: {error}") from error

@@ -249,7 +249,7 @@ def _iter_frames(data: bytes) -> Iterator[tuple[Any, int]]:
             return
         try:
             frame = unpackb(body, use_list=False)
-        except (UnpackException, ValueError):
+        except UnpackException, ValueError:
             return
         yield frame, start
 

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from paxos.core.config import Configuration
 from paxos.core.ids import ClientId, Voter
 from paxos.core.messages import Archived
-
-T = TypeVar("T")
 
 
 class Archiver(Protocol):
@@ -85,7 +83,7 @@ class Extensions:
     get_succession: Callable[[], str] = str
 
 
-class ExtensionAlias(Generic[T]):
+class ExtensionAlias[T]:
     """A released attribute of ``Node`` that stands for the same field of its ``extensions``."""
 
     def __set_name__(self, owner: type, name: str) -> None:

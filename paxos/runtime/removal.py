@@ -136,7 +136,7 @@ class RemovalWatcher:
             try:
                 latest = configuration_from_fields(status["configuration"])
                 removal = removal_from_status(self._me, latest, status)
-            except (LookupError, TypeError, ValueError, ConfigurationInvalid):
+            except LookupError, TypeError, ValueError, ConfigurationInvalid:
                 continue  # another release, with an incompatible status format
             pending_urls += [member.url for member in latest.configuration.members]
             if removal is not None and self._status().role != "leader":

@@ -27,7 +27,7 @@ def peer_certificate(tls: ssl.SSLObject) -> Mapping[str, Any]:
     leaf = tls.getpeercert()
     if not leaf:
         return {}
-    # The public method needs Python 3.13, and returns DER that the standard library cannot parse.
+    # The public method returns DER that the standard library cannot parse.
     chain = tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
     issuers = tuple(each.get_info() for each in chain[1:])
     return {

@@ -9,14 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from paxos.security.settings import CredentialsInvalid
 
-T = TypeVar("T")
 
-
-class ReloadableValue(Generic[T]):
+class ReloadableValue[T]:
     """The latest value that was successfully loaded from a set of files.
 
     Args:

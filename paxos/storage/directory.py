@@ -90,7 +90,7 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
     path = directory / IDENTITY_FILE_NAME
     try:
         data = disk.read(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise WrongIdentity(
             f"{directory}: not a data directory: it has no file '{IDENTITY_FILE_NAME}'. If this"
             " node's data was lost, do not recreate it under its old identity: the node would"

@@ -68,7 +68,7 @@ def read_end_mark(disk: ReadableDisk, directory: Path, owner: bytes) -> EndMark:
     """Read a log's mark. Do so before reading the segments, which a running node extends."""
     try:
         data = disk.read(directory / END_MARK_NAME)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return EndMark(is_missing=True)
     if len(data) == SECTOR_BYTES:
         file_id = FileId(*_PAIR.unpack_from(data, _PAIR.size))

@@ -117,7 +117,7 @@ def read_holder_pid(directory: Path) -> int | None:
         os.kill(process, 0)
     except PermissionError:
         return process  # it runs as another user
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return None
     return process
 

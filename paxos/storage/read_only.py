@@ -12,7 +12,6 @@ import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from paxos.codec.snapshot import read_stream
 from paxos.core.messages import LogEnd, SnapshotName
@@ -29,8 +28,6 @@ from paxos.storage.snapshots import find_snapshots, parse_snapshot_name, read_ch
 
 READ_ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +128,7 @@ def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
     return sorted(name for name in names if name is not None)
 
 
-def _retry_on_deletion(read: Callable[[], _T]) -> _T:
+def _retry_on_deletion[T](read: Callable[[], T]) -> T:
     for _ in range(READ_ATTEMPTS_MAX - 1):
         try:
             return read()

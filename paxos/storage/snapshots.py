@@ -357,7 +357,7 @@ class SnapshotFiles:
         try:
             read_header(self._disk, self._directory, latest.name, self._owner)
             _verify_blocks(self._disk, self._directory, *latest)
-        except (SnapshotCorrupt, FileNotFoundError):
+        except SnapshotCorrupt, FileNotFoundError:
             self.mark_corrupt(latest.name)  # no effect if newer snapshots have replaced it
             return False
         with self._lock:

@@ -33,6 +33,6 @@ class DirectoryPin:
     def _read_inode(self) -> tuple[int, int] | None:
         try:
             status = os.stat(self._path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status.st_dev, status.st_ino

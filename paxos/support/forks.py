@@ -15,14 +15,12 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class _Socket(Protocol):
     def fileno(self) -> int: ...
 
-
-S = TypeVar("S", bound=_Socket)
 
 _sockets: weakref.WeakSet[_Socket] = weakref.WeakSet()
 _descriptors: set[int] = set()
@@ -31,7 +29,7 @@ _fork_lock = threading.RLock()
 """Delays a fork while a file is open but not in ``_descriptors``."""
 
 
-def close_on_fork(sock: S) -> S:
+def close_on_fork[S: _Socket](sock: S) -> S:
     """Make every forked child drop its copy of ``sock``. Return ``sock``."""
     _sockets.add(sock)
     return sock

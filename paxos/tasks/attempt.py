@@ -182,7 +182,7 @@ async def contain_exit(result: Awaitable[Result]) -> Result:
 def _logging_failure(job: Job) -> Iterator[None]:
     try:
         yield
-    except (TaskFailed, NodeUnable):
+    except TaskFailed, NodeUnable:
         raise
     except Exception:
         # The task log keeps only the message, so the traceback goes to the worker's log.

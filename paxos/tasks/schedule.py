@@ -117,7 +117,7 @@ def _build_cron_bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
 def _encode_utc_offsets(name: str) -> bytes:
     try:
         zone = UTC if name == "UTC" else ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise RequestInvalid(
             f"unknown time zone {name!r}; use a name like 'Europe/Berlin', and install tzdata if"
             " this system has no time zone database"

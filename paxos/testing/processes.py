@@ -131,7 +131,7 @@ class _ChildProcess:
                     # Skip late responses to canceled requests.
                     if response["number"] == self._request_id:
                         return response
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 pass  # the process exited
             return None
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, combinations
 from pathlib import Path
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from paxos.core.config import FEATURE_BASELINE
 from paxos.core.consensus.records import Record
@@ -36,7 +36,6 @@ IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
 EXHAUSTIVE_CHANGES_MAX = 7
 """The largest number of unsynced changes for which every subset is tested, not just a sample."""
 
-_T = TypeVar("_T")
 
 StorageOperation = Callable[[Storage], None]
 """An operation on a log. The docstrings in this module call it an "act"."""
@@ -82,9 +81,9 @@ class StorageFixture(Protocol):
         """Yield a description and a fixture for each of several single-bit corruptions."""
 
 
-def subsets(
-    things: Sequence[_T], rng: Random, samples: int = EXHAUSTIVE_CHANGES_MAX
-) -> Iterator[tuple[_T, ...]]:
+def subsets[T](
+    things: Sequence[T], rng: Random, samples: int = EXHAUSTIVE_CHANGES_MAX
+) -> Iterator[tuple[T, ...]]:
     """Yield all subsets of a short sequence, or a sample of the subsets of a long one.
 
     The sample has the empty set, the full set, single items, their complements, and random subsets.

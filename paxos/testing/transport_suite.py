@@ -19,7 +19,7 @@ import contextlib
 import functools
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -36,12 +36,12 @@ from paxos.transport import (
 TEST_TIMEOUT_S = 30.0
 """The timeout of each test. A transport that loses a wake-up fails with this timeout."""
 
-_Suite = TypeVar("_Suite", bound="TransportSuite")
 
-
-def _trio_test(test: Callable[[_Suite], Awaitable[None]]) -> Callable[[_Suite], None]:
+def _trio_test[Suite: "TransportSuite"](
+    test: Callable[[Suite], Awaitable[None]],
+) -> Callable[[Suite], None]:
     @functools.wraps(test)
-    def run(suite: _Suite) -> None:
+    def run(suite: Suite) -> None:
         async def run_with_timeout() -> None:
             with trio.fail_after(TEST_TIMEOUT_S):
                 await test(suite)
@@ -129,7 +129,7 @@ class TransportSuite:
     @contextlib.asynccontextmanager
     async def wired(
         self, near_bytes_max: int = FRAME_BYTES_MAX, far_bytes_max: int = FRAME_BYTES_MAX
-    ) -> AsyncGenerator[Wires, None]:
+    ) -> AsyncGenerator[Wires]:
         """Connect one channel between two pollers."""
         client_transport, server_transport = self.make(near_bytes_max), self.make(far_bytes_max)
         accepted: list[Channel] = []

@@ -90,5 +90,5 @@ def _is_in_future(http_date: bytes) -> bool:
     fields = parsedate_tz(http_date.decode("latin-1"))
     try:
         return fields is not None and mktime_tz(fields) > time.time()
-    except (ValueError, OverflowError):  # the year is out of range
+    except ValueError, OverflowError:  # the year is out of range
         return False

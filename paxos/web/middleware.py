@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.client.bookmark import CURRENT, Bookmark, current_bookmark
 from paxos.web.exchange import Exchange
 from paxos.web.frameworks import cover_flask, cover_starlette
 from paxos.web.tokens import HEADER
-
-R = TypeVar("R")
 
 _Message = MutableMapping[str, Any]
 _BOOKMARK_KEY = "paxos.bookmark"
@@ -167,7 +165,7 @@ class _Body:
             _call_with(self._bookmark, close)
 
 
-def _call_with(bookmark: Bookmark, function: Callable[..., R], *arguments: Any) -> R:
+def _call_with[R](bookmark: Bookmark, function: Callable[..., R], *arguments: Any) -> R:
     token = CURRENT.set(bookmark)
     try:
         return function(*arguments)
@@ -193,7 +191,7 @@ def _takes_only(app: Callable[..., object], count: int, *, instead_of: int) -> b
     def takes(count: int) -> bool:
         try:
             inspect.signature(app).bind(*range(count))
-        except (TypeError, ValueError):  # the latter if it has no signature
+        except TypeError, ValueError:  # the latter if it has no signature
             return False
         return True
 

@@ -20,16 +20,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from types import CodeType, FunctionType, MethodType
-from typing import Any, Generic, NamedTuple, TypeVar
-
-C = TypeVar("C")
+from typing import Any, NamedTuple
 
 OUR_PACKAGES = ("paxos", "statemachines", "transports")
 CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__setstate__", "model_post_init")
-ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
 GLOBAL_LOADS = ("LOAD_GLOBAL", "LOAD_NAME")
 
-_IGNORED_OPERATIONS = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
+_IGNORED_OPERATIONS = ("PUSH_NULL", "EXTENDED_ARG")
 
 
 class Wrapped(NamedTuple):
@@ -39,7 +36,7 @@ class Wrapped(NamedTuple):
     arguments: tuple[Any, ...] = ()
 
 
-class CodeWalk(ABC, Generic[C]):
+class CodeWalk[C](ABC):
     """Passes each value to the method for its kind, with a context that the subclass chooses.
 
     Args:
@@ -215,5 +212,4 @@ def is_iteration(operation: str, argument: object) -> bool:
 
 def is_subscript(operation: str, argument: object) -> bool:
     """Whether an instruction reads ``container[key]``."""
-    # From Python 3.14 on, a subscript is the binary operation number 26.
-    return operation == "BINARY_SUBSCR" or (operation, argument) == ("BINARY_OP", 26)
+    return (operation, argument) == ("BINARY_OP", 26)

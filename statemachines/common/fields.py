@@ -46,7 +46,7 @@ def unpack_fields(data: bytes, base_format: int, newest_format: int = 0) -> Fiel
             max_map_len=0,
             max_ext_len=0,
         )
-    except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
+    except UnpackException, ValueError, TypeError, OverflowError, RecursionError:
         # Discard msgpack's message: replicas with different msgpack versions may word it
         # differently.
         fields = None

@@ -16,10 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import accumulate, chain, islice
-from typing import Generic, Self, TypeVar
-
-Name = TypeVar("Name")
-Key = TypeVar("Key", str, bytes, int, tuple[int, int], tuple[int, str])
+from typing import Self
 
 _BLOCK_KEYS_MAX = 1024
 """A block is split when it exceeds this many keys, which limits the cost of an insert."""
@@ -27,7 +24,7 @@ _BLOCK_KEYS_MAX = 1024
 _SINGLE_REMOVALS_MAX = 16  # removing more keys from a block costs more than rebuilding it
 
 
-class KeyIndex(Generic[Key]):
+class KeyIndex[Key: (str, bytes, int, tuple[int, int], tuple[int, str])]:
     """A sorted set of strings, integers or tuples, stored in blocks. Empty blocks are dropped.
 
     Args:
@@ -224,7 +221,9 @@ def _add_to_sums(sums: list[int], index: int, change: int) -> None:
         index += index & -index
 
 
-def remove_from_index(indexes: dict[Name, KeyIndex[Key]], name: Name, key: Key) -> None:
+def remove_from_index[Name, Key: (str, bytes, int, tuple[int, int], tuple[int, str])](
+    indexes: dict[Name, KeyIndex[Key]], name: Name, key: Key
+) -> None:
     """Remove a key from one of several indexes, and drop that index if it is then empty."""
     index = indexes[name]
     index.remove(key)

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.core.errors import MachineIncompatible
-
-L = TypeVar("L")
 
 
 def encode_limits(limits: Any) -> bytes:
@@ -19,7 +17,7 @@ def encode_limits(limits: Any) -> bytes:
     return json.dumps(asdict(limits), sort_keys=True, separators=(",", ":")).encode()
 
 
-def decode_limits(cls: type[L], data: bytes) -> L:
+def decode_limits[L](cls: type[L], data: bytes) -> L:
     """Decode the output of ``encode_limits``.
 
     Raises:

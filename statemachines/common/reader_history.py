@@ -15,10 +15,7 @@ from bisect import bisect_right
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Final, Generic, TypeVar
-
-Changes = TypeVar("Changes")
-"""What a store records for one revision."""
+from typing import Final
 
 _REVISION_MAX: Final = 2**63 - 1
 
@@ -57,8 +54,10 @@ class Pin:
         return islice(self.revisions, bisect_right(self.revisions, revision), None)
 
 
-class ReaderHistory(Generic[Changes]):
+class ReaderHistory[Changes]:
     """The pins of one store on one node, and the revisions that they retain.
+
+    ``Changes`` is what a store records for one revision.
 
     Attributes:
         pins: The pins, least recently used first.

@@ -65,7 +65,7 @@ def unpack_response(data: bytes, count: int, format_id: int, machine: str) -> tu
     """Decode a response in the given format, and return the ``count`` fields after its ID."""
     try:
         fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
-    except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
+    except UnpackException, ValueError, TypeError, OverflowError, RecursionError:
         fields = None
     if type(fields) is not tuple or len(fields) != count + 1 or fields[0] != format_id:
         raise AnswerInvalid(f"invalid response: expected format {format_id} of {machine}")

@@ -249,7 +249,7 @@ def decode_request(data: bytes) -> tuple[Any, ...]:
     """Return the kind and the fields of a request, or raise ``CommandFailed``."""
     try:
         fields = decode_response(data[len(PREFIX) :])
-    except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
+    except UnpackException, ValueError, TypeError, OverflowError, RecursionError:
         fields = None
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         fail_malformed("not a request for a send queue")

@@ -239,7 +239,7 @@ async def _read_edge_scope(caller: MachineCaller) -> tuple[str, ...] | None:
         _, response = await caller.query(request(FORMAT, EDGE_STATUS), "local")
     except NoReplicaReachable:
         raise
-    except (CommandFailed, RequestRefused):
+    except CommandFailed, RequestRefused:
         # Only an edge supports this query. A removed node refuses it, but redirects the writes.
         return None
     _, scope, _, _ = unpack_response(response, 4, FORMAT, "an edge")

@@ -130,7 +130,7 @@ def _parse_literal_entry(path: str, literal: dict[str, Any]) -> Put:
     if member_names == {_BASE64_KEY} and isinstance(literal[_BASE64_KEY], str):
         try:
             value = base64.b64decode(literal[_BASE64_KEY], validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise RequestInvalid(f"{_BASE64_KEY} is not base64") from None
         return Put(path, value, content_type or BYTES)
     raise RequestInvalid(
@@ -148,7 +148,7 @@ def _export_value(value: bytes, content_type: str) -> Any:
             document = json.loads(value)
             if json_value(document) == value:
                 return {_JSON_KEY: document} if isinstance(document, dict) else document
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass  # another client stored invalid JSON; export the bytes unchanged
     try:
         return {_TEXT_KEY: value.decode(), _CONTENT_TYPE_KEY: content_type}

@@ -40,7 +40,7 @@ def lowest_format(validate: Callable[[EdgeConfigLimits], object], limits: EdgeCo
     """
     try:
         validate(limits)
-    except (CommandFailed, RequestInvalid):
+    except CommandFailed, RequestInvalid:
         check(validate, any_key_limits(limits))
         return FORMAT_ANY_KEY
     return FORMAT

@@ -406,7 +406,7 @@ def _check_typed_value(value: bytes, content_type: str, limits: EdgeConfigLimits
 def _check_json(value: bytes) -> None:
     try:
         _JSON_DECODER.decode(value.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise RequestInvalid(f"the value is not JSON: {_describe_json_error(value)}") from None
 
 

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.wait_queue import wait_for_change
-
-T = TypeVar("T")
 
 
 async def list_values(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
@@ -20,7 +18,7 @@ async def list_values(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], 
     return [plain(item.value, item.content_type) for item in sorted_items], items.revision
 
 
-class PrefixView(Generic[T]):
+class PrefixView[T]:
     """An async iterator over a value that is derived from the keys below a prefix.
 
     It yields the current value first, and then each new value that differs from the previous one.

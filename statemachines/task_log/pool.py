@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TypeVar
 
 from statemachines.common.key_index import KeyIndex, remove_from_index
 from statemachines.task_log.format import ANY_NODE_KIND, SUSPECT_LOSSES, Backlog, Task, TaskSpec
 from statemachines.task_log.nodes import WorkerState, queue_key
 
-_IndexName = TypeVar("_IndexName")
 _SortKey = tuple[int, int]
 _Selector = tuple[int, tuple[tuple[str, str], ...]]  # a node kind and labels
 _QueueName = tuple[str, _Selector, int, tuple[int, ...], bool]
@@ -118,8 +116,8 @@ def _queue_name(task: Task) -> _QueueName:
     return spec.kind, (spec.node_kind, spec.labels), spec.demand, task.declined_by, is_suspect
 
 
-def _add_to_index(
-    indexes: dict[_IndexName, KeyIndex[_SortKey]], name: _IndexName, key: _SortKey
+def _add_to_index[IndexName](
+    indexes: dict[IndexName, KeyIndex[_SortKey]], name: IndexName, key: _SortKey
 ) -> None:
     if name not in indexes:
         indexes[name] = KeyIndex()

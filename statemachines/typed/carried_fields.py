@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 from statemachines.typed.codec.serialization import (
     annotation_of_default,
@@ -20,10 +20,8 @@ from statemachines.typed.values.records import Decoding
 from statemachines.typed.values.sorted_map import SortedMap
 from statemachines.typed.values.state import StateError
 
-S = TypeVar("S")
 
-
-def carry_over(old: object, cls: type[S], *, without: Collection[str] = ()) -> S:
+def carry_over[S](old: object, cls: type[S], *, without: Collection[str] = ()) -> S:
     """In a migration, return a new state in which every field keeps its old value.
 
     Fields are matched by their wire names, also in nested records, which become instances of the

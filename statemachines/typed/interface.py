@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from paxos.core.state_machine import Placement, Stamp
 from statemachines.typed import active_schema as active_schema
@@ -79,8 +79,6 @@ from statemachines.typed.values.state import StateError as StateError
 from statemachines.typed.values.zones import join_zones as join_zones
 from statemachines.typed.values.zones import split_zones as split_zones
 from statemachines.typed.values.zones import without_zones as without_zones
-
-R = TypeVar("R")
 
 
 class NodeHooks(Protocol):
@@ -171,12 +169,12 @@ def defines_timers(machine: Machine[Any]) -> bool:
 # --- the state ---
 
 
-def read_state(machine: Machine[Any], function: Callable[[Any], R]) -> R:
+def read_state[R](machine: Machine[Any], function: Callable[[Any], R]) -> R:
     """Call a function with the state. Unlike ``machine.state``, this copies nothing."""
     return machine._store.read(function)
 
 
-def scan_state(machine: Machine[Any], function: Callable[[Any], R]) -> R:
+def scan_state[R](machine: Machine[Any], function: Callable[[Any], R]) -> R:
     """Like ``read_state``. As in a query, the values that it has read do not stay in memory."""
 
     def scan(state: Any) -> R:

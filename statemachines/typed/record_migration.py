@@ -32,9 +32,6 @@ from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.sorted_map import SortedMap
 from statemachines.typed.values.state import StateError
 
-K = TypeVar("K")
-Old = TypeVar("Old")
-New = TypeVar("New")
 S = TypeVar("S", bound=PlainStore | LegacyStore | ObjectStore)
 
 _MISSING = object()
@@ -42,7 +39,9 @@ _UNASSIGNED: ContextVar[list[_Conversion]] = ContextVar("unassigned_conversions"
 """The results of ``convert_each`` in the running migration that no field is known to hold."""
 
 
-def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict[K, New]:
+def convert_each[K, Old, New](
+    items: Mapping[K, Old], function: Callable[[Old], New]
+) -> dict[K, New]:
     """In a migration, convert each value of one of the state's dictionaries.
 
     Assign the result to a ``dict`` or ``SortedMap`` field of the new state, and do not read it. The
@@ -72,7 +71,7 @@ def convert_each(items: Mapping[K, Old], function: Callable[[Old], New]) -> dict
     return convert_lazily(items, function)
 
 
-def convert_lazily(items: Mapping[K, Old], function: Any) -> dict[K, New]:
+def convert_lazily[K, Old, New](items: Mapping[K, Old], function: Any) -> dict[K, New]:
     """Like ``convert_each``, for a function that is known to depend only on its argument."""
     table = items._values if isinstance(items, SortedMap) else items
     if not isinstance(table, Table):  # a unit test, or a plain state

@@ -117,7 +117,7 @@ class AsyncioBridge:
         return _Proxy(self, target)
 
 
-async def _capture_result(function: Callable[[], Awaitable[R]], result: Future[R]) -> None:
+async def _capture_result[R](function: Callable[[], Awaitable[R]], result: Future[R]) -> None:
     """Store the result of ``function``, or its exception. ``SystemExit`` must not stop the loop."""
     try:
         result.set_result(await function())

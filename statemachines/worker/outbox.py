@@ -360,7 +360,7 @@ def _has_later_batch(data: bytes, start: int) -> bool:
 def _unpack_records(body: bytes) -> Sequence[Any]:
     try:
         records = unpackb(body, use_list=False, max_map_len=0, max_ext_len=0)
-    except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
+    except UnpackException, ValueError, TypeError, OverflowError, RecursionError:
         records = None
     if type(records) is not tuple:
         raise _ParseError("a batch is not a list of records")

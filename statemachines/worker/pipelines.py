@@ -303,7 +303,7 @@ class DataReference:
         """
         try:
             fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
-        except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
+        except UnpackException, ValueError, TypeError, OverflowError, RecursionError:
             fields = None
         match fields:
             case (1, str(node), str(name), int(size), bytes(digest)):

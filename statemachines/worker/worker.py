@@ -898,7 +898,7 @@ class TaskWorker:
             return False
         try:
             await self._log.progress(run.claim.task.id, run.claim.token, data)
-        except (TokenInvalid, TaskUnknown):
+        except TokenInvalid, TaskUnknown:
             self._cancel_claim(run.claim.token)
             await trio.lowlevel.checkpoint()  # cancels the handler if it is the caller
             return False

@@ -81,7 +81,7 @@ def terminal() -> Iterator[tuple[int, int]]:
 def stat(pid: int) -> list[str]:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ["Z"]
 
 

@@ -163,7 +163,7 @@ def web_certificate(directory: Path) -> tuple[Path, Path]:
         names, certificates._make_x509_name(names, "localhost"), above.subject, key.public_key(), 1
     ).add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key())
-    builder = builder.add_extension(issuer, critical=False)  # Python 3.13 requires it
+    builder = builder.add_extension(issuer, critical=False)  # Python requires it
     made = certificates._sign(names, builder, key, signing)
     (directory / "web.pem").write_bytes(authority.certificate)
     (directory / "localhost.pem").write_bytes(made.certificate + made.key)

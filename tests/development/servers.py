@@ -139,7 +139,7 @@ class Server:
             connection.request(method, path)
             response = connection.getresponse()
             return json.load(response) if response.status == 200 else None
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
         finally:
             connection.close()

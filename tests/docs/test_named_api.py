@@ -19,7 +19,7 @@ NOT_PYTHON = {"paxos.conf", "paxos.env", "paxos.example.com", "paxos.sysusers"}
 def exists(name: str) -> bool:
     try:
         resolve_name(name)
-    except (AttributeError, ImportError):
+    except AttributeError, ImportError:
         return False
     return True
 

@@ -56,7 +56,7 @@ def test_machine_in_a_module_with_the_name_of_our_package_is_explained():
         load_machines({"bank": "statemachines:machine"})
 
 
-UWSGI = shutil.which("uwsgi_python{}{}".format(*sys.version_info))
+UWSGI = shutil.which("pyuwsgi", path=os.path.dirname(sys.executable))
 WSGI = """
 import os, paxos, uwsgi
 node = paxos.blocking.open_node(data="data", shared=True)
@@ -71,7 +71,7 @@ uwsgi.post_fork_hook = write
 """
 
 
-@pytest.mark.skipif(not UWSGI, reason="needs Debian's uwsgi-plugin-python3, for this Python")
+@pytest.mark.skipif(not UWSGI, reason="needs pyuwsgi: the extra dev has it, on Linux")
 @pytest.mark.parametrize("options", [[], ["--lazy-apps"]])
 def test_real_uwsgi_serves_or_its_missing_option_is_named(tmp_path, free_ports, options):
     (tmp_path / "wsgi.py").write_text(WSGI)

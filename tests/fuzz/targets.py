@@ -223,7 +223,7 @@ def _results_record(data: bytes) -> None:
     """Parse a file of any bytes, and one whose frames are the items of a msgpack array."""
     try:
         bodies = [packb(item) for item in unpackb(data)]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         bodies = [data]
     frames = b"".join(struct.pack(">II", len(b), zlib.crc32(b, 1)) + b for b in bodies)
     results_record.parse(results_record.MAGIC + data, results_record.MAGIC + frames, "c")

@@ -151,7 +151,6 @@ def run(
 def extract(archive: Path, directory: Path) -> None:
     """Extract a recorded archive into ``directory``."""
     with tarfile.open(archive) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         packed.extractall(directory)
 
 

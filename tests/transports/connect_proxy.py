@@ -53,7 +53,7 @@ async def _carry(source: trio.SocketStream, sink: trio.SocketStream) -> None:
         async for data in source:
             await sink.send_all(data)
         await sink.send_eof()
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         pass  # one side has disconnected
 
 

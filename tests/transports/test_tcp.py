@@ -54,7 +54,7 @@ class Listening:
 
 
 @contextlib.asynccontextmanager
-async def listening() -> AsyncGenerator[Listening, None]:
+async def listening() -> AsyncGenerator[Listening]:
     accepted: list[Channel] = []
     with Poller() as bell:
         async with TcpTransport().listen("tcp://127.0.0.1:0", bell, accepted.append) as url:

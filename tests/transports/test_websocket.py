@@ -68,7 +68,7 @@ class Listening:
 
 
 @contextlib.asynccontextmanager
-async def listening() -> AsyncGenerator[Listening, None]:
+async def listening() -> AsyncGenerator[Listening]:
     accepted: list[Channel] = []
     with Poller() as bell:
 

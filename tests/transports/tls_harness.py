@@ -119,9 +119,7 @@ class Endpoint:
 
 
 @asynccontextmanager
-async def endpoint_pair(
-    scheme: str, credentials: Any
-) -> AsyncGenerator[tuple[Endpoint, Endpoint], None]:
+async def endpoint_pair(scheme: str, credentials: Any) -> AsyncGenerator[tuple[Endpoint, Endpoint]]:
     """One side that listens, and one that may dial it."""
     with Poller() as far_bell, Poller() as near_bell:
         async with trio.open_nursery() as nursery:

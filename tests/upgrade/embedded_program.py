@@ -91,7 +91,7 @@ async def operate(client, operation):
                 await client.config.put(key, value)
             else:
                 value = (await client.config.get(key)).value
-        except (paxos.OutcomeUnknown, paxos.RequestRefused):
+        except paxos.OutcomeUnknown, paxos.RequestRefused:
             record(process, "info", operation, key, value)
             process = next(PROCESS_IDS)
         else:

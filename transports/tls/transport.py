@@ -187,7 +187,7 @@ class TlsTransport:
     @contextlib.asynccontextmanager
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
         bound_url = address.bound_url("tls", listener)
 

@@ -118,7 +118,7 @@ class WebSocketTransport:
     @contextlib.asynccontextmanager
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         if isinstance(self._credentials, AnonymousCredentials):
             raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATE_MESSAGE}")
         path = address.request_path(url)

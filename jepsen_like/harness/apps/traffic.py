@@ -47,7 +47,7 @@ class _ConfigFormatter(BytesFormatter):
     def request(self, data: bytes) -> str:
         try:
             _, operation, *fields = msgpack.unpackb(data, strict_map_key=False)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return f"config: {super().request(data)}"
         if operation in (config.RENEW, config.REVOKE):
             fields = [str(each) for each in fields]

@@ -6,7 +6,7 @@ import inspect
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import httpx
 
@@ -192,7 +192,7 @@ def _is_factory(app: Any) -> bool:
     return not required
 
 
-class _Results(Generic[R]):
+class _Results[R]:
     """The results of a function's instances, once all have returned."""
 
     def __init__(self) -> None:

@@ -36,7 +36,7 @@ from paxos.core.messages import (
 AdminRequest = MembershipChangeFactory | TransferLeader | TakeSnapshot
 """A request: a message, or a function that derives a change from the latest configuration."""
 
-AdminTask = Generator[AdminRequest, bool, None]
+AdminTask = Generator[AdminRequest, bool]
 """A generator that yields requests. Each ``yield`` returns whether its request succeeded."""
 
 QUEUED_TASKS_MAX = 6

@@ -124,7 +124,7 @@ class SnapshotChecker:
         for load in self._loaders.get(name, ()):
             try:
                 return load()
-            except (LookupError, StorageError):
+            except LookupError, StorageError:
                 continue  # replaced by a later one, or corrupt
         return None
 

@@ -100,7 +100,7 @@ class FrameCorruptor:
             )
         try:
             self._fuzz_replica.handle(Received(sender, message), now)
-        except (InvariantBroken, MachineIncompatible):
+        except InvariantBroken, MachineIncompatible:
             self._fuzz_replica = None  # for example, it received two values for one slot
         except Exception as error:
             raise Violation(0, f"a replica raised {error!r} on corrupted {message}") from error

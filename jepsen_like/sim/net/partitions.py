@@ -8,9 +8,6 @@ random partition.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SHAPES = ("halves", "minority", "leader", "bridge", "ring", "star")
 """Symmetric shapes. The last three are partial partitions, in which nodes keep some links."""
@@ -19,17 +16,17 @@ ONE_WAY_SHAPES = ("deaf", "mute")
 """Asymmetric shapes, which cut one direction only."""
 
 
-def all_links(nodes: Sequence[T]) -> list[tuple[T, T]]:
+def all_links[T](nodes: Sequence[T]) -> list[tuple[T, T]]:
     """Return every link among nodes."""
     return [(a, b) for a in nodes for b in nodes if a != b]
 
 
-def links_between(left: Sequence[T], right: Sequence[T]) -> list[tuple[T, T]]:
+def links_between[T](left: Sequence[T], right: Sequence[T]) -> list[tuple[T, T]]:
     """Return every link between two groups, both ways."""
     return [link for a in left for b in right for link in ((a, b), (b, a))]
 
 
-def links(shape: str, nodes: Sequence[T], minority: int = 1) -> list[tuple[T, T]]:
+def links[T](shape: str, nodes: Sequence[T], minority: int = 1) -> list[tuple[T, T]]:
     """Return the links that a shape cuts.
 
     Args:

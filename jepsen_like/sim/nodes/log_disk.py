@@ -301,7 +301,7 @@ class LogDisk:
             self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEP_CHOICES))
             try:
                 sync.complete()
-            except (Crashed, StorageError):
+            except Crashed, StorageError:
                 pass  # the write is torn or never started
         if power_cut:
             survival_rate = rng.choice((0.0, 0.5, 1.0))
@@ -359,7 +359,7 @@ class LogDisk:
         self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEP_CHOICES))
         try:
             writer.finish()
-        except (Crashed, StorageError):
+        except Crashed, StorageError:
             pass  # the injected crash
 
     def compact(self, through: Slot) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from jepsen_like.report.facts import Step
 from jepsen_like.sim.invariants import Violation
@@ -50,8 +50,6 @@ FAULT_RATE_FIELDS = {
     "clock rate": "drift",
 }
 """The ``Plan`` field that holds the rate of each background fault."""
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,8 +243,8 @@ class _Shrinker:
         minimize(remaining, try_subset)
 
 
-def minimize(
-    remaining: Callable[[], Sequence[_T]], try_subset: Callable[[Sequence[_T]], bool]
+def minimize[T](
+    remaining: Callable[[], Sequence[T]], try_subset: Callable[[Sequence[T]], bool]
 ) -> None:
     """Remove as many items as possible: try all at once, then ever smaller chunks.
 

@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import click
 
@@ -38,8 +37,6 @@ from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, RequiredPermission
 from paxos.net.peer_identity import is_client_name
 from paxos.security.tokens import hash_token, new_token
-
-T = TypeVar("T")
 
 EXAMPLES = [
     ("first, make yourself an administrator", "paxos access grant admin administer"),
@@ -378,7 +375,7 @@ def log(target: Target) -> None:
 # --- shared helpers ------------------------------------------------------------------------------
 
 
-def _run_with_access(target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
+def _run_with_access[T](target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
     async def request() -> T:
         async with open_client(target) as client:
             with _translate_auth_error():

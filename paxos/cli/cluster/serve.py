@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import click
@@ -53,8 +53,6 @@ from paxos.support.loop_clock import RealClock
 from paxos.transport import TransportError
 from transports import ENCRYPTED_AS
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 NodeRunner = Callable[[], Awaitable[tuple[int, Removal]]]
 """Runs a node until it is removed, and returns its ID and its removal."""
 
@@ -82,7 +80,7 @@ EXAMPLES = [
 ]
 
 
-def log_options(command: F) -> F:
+def log_options[F: Callable[..., Any]](command: F) -> F:
     """Add ``--log-format`` and ``--log-level`` to a long-running command."""
     log_format = click.option(
         "--log-format",

@@ -11,7 +11,7 @@ import base64
 import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.input.json_document import json_text
 from paxos.input.text import InputInvalid
@@ -30,8 +30,6 @@ _PAXOS_EXPORT_FIELDS = {"key", "content_type", "revision"}
 _ETCD_HEADER_FIELDS = {"cluster_id", "member_id", "revision", "raft_term"}
 _LISTED_ITEMS_MAX = 5
 _TYPE_NAMES = {str: "a string", int: "a whole number", list: "a list", dict: "an object"}
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +209,7 @@ def _scalar_text(key: str, value: object) -> str:
     return value if isinstance(value, str) else json_text(value)
 
 
-def _get_field(row: object, name: str, kind: type[T], default: T | None = None) -> T:
+def _get_field[T](row: object, name: str, kind: type[T], default: T | None = None) -> T:
     """Return a member of an export's object, or ``default`` if it is missing or null."""
     value = row.get(name) if isinstance(row, dict) else None
     if value is None and isinstance(row, dict):
@@ -243,6 +241,6 @@ def _decode_base64(text: object, location: str) -> bytes:
     if isinstance(text, str):
         try:
             return base64.b64decode(text, validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             pass
     raise InputInvalid(f"{location}: not base64, which this export format requires")

@@ -126,7 +126,7 @@ def import_(
 
     try:
         result = run(execute)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         for line in bulk.describe() if bulk.may_have_written else ():
             warn(line)
         raise

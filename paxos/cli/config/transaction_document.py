@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos.input.json_document import find_line_number, parse_json
 from paxos.input.quantities import QuantityInvalid, parse_count
@@ -28,7 +28,6 @@ from statemachines.edge_config.keys import parse_key
 
 SECTIONS = ("if", "then", "else")
 NUMERIC_FIELDS = ("revision", "created", "version")
-T = TypeVar("T")
 
 
 class Transaction(NamedTuple):
@@ -62,7 +61,7 @@ def parse_transaction(text: str | bytes) -> Transaction:
     )
 
 
-def _parse_section(
+def _parse_section[T](
     text: str, document: dict[str, Any], section: str, read: Callable[[dict[str, Any]], T]
 ) -> list[T]:
     entries = document.get(section, [])
@@ -131,7 +130,7 @@ def _parse_value(entry: dict[str, Any]) -> bytes:
     if entry.keys() == {"value_base64"}:
         try:
             return base64.b64decode(_pop_text(entry, "value_base64"), validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise RequestInvalid('"value_base64" is not base64') from None
     raise RequestInvalid('a value is "value" (text), "value_base64" or, for a put, "json"')
 

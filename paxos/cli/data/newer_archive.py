@@ -30,7 +30,7 @@ def _may_diverge(cluster: ArchivedCluster, recovered: RecoveredState) -> bool:
     last = min(recovered.through, max((each.last for each in cluster.files), default=0))
     try:
         return _has_other_values(cluster, recovered, last)
-    except (PaxosError, OSError):
+    except PaxosError, OSError:
         return True  # the replay uses a later snapshot, or reports what it cannot read
 
 

@@ -146,7 +146,7 @@ class Shape:
         """Return the keys that have this JSON form."""
         try:
             data = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return []
         return list(self._parse(data))
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -19,8 +19,6 @@ from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.keys import parse_key, printable_key, to_stored_key
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.typed.interface import call_with_stack, is_record, scan_state
-
-R = TypeVar("R")
 
 CONFIG_FIELD = "entries"
 """The only field of a configuration store."""
@@ -109,7 +107,7 @@ class _ConfigField(Field):
         return stored
 
 
-def read_fields(machine: StateMachine, function: Callable[[Mapping[str, Field]], R]) -> R:
+def read_fields[R](machine: StateMachine, function: Callable[[Mapping[str, Field]], R]) -> R:
     """Call a function with a state's fields. A loop over a dictionary keeps few values in memory.
 
     Raises:

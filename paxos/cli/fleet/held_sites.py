@@ -29,7 +29,7 @@ async def read_held_sites(
         try:
             async with open_client(replace(target, endpoints=(url,), file=None)) as client:
                 sites = await SiteStatusReader(client, level="local").read()
-        except (CommandFailed, AnswerInvalid):
+        except CommandFailed, AnswerInvalid:
             return {}  # the cluster has no configuration store that this caller may read
         except RequestRefused:
             return None

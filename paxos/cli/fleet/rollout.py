@@ -9,7 +9,7 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -27,8 +27,6 @@ from paxos.fleet.sites import to_json_value
 from paxos.input.json_document import parse_json
 from paxos.input.quantities import duration_text
 from paxos.input.text import InputInvalid
-
-T = TypeVar("T")
 
 LISTED_ITEMS_MAX: Final = 10
 """Maximum number of sites or keys to list in human-readable output."""
@@ -319,7 +317,7 @@ def forget(target: Target, *, machine: str, name: str) -> None:
 # --- output --------------------------------------------------------------------------------------
 
 
-def _run(target: Target, machine: str, execute: Callable[[Rollouts], Awaitable[T]]) -> T:
+def _run[T](target: Target, machine: str, execute: Callable[[Rollouts], Awaitable[T]]) -> T:
     async def with_client() -> T:
         async with open_client(target) as client:
             return await execute(Rollouts(client, machine))

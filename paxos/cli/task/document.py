@@ -127,7 +127,7 @@ def _encode_payload(name: str, value: object) -> bytes:
 def _decode_base64(name: str, value: object) -> bytes:
     try:
         return base64.b64decode(_parse_text(name, value), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise RequestInvalid(f'"{name}" is not base64') from None
 
 

@@ -153,7 +153,7 @@ class CallRequest:
                 result = await self._function(client)
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 self.complete(None, error)
-            except (trio.Cancelled, BaseExceptionGroup):  # a nursery wraps its cancellations
+            except trio.Cancelled, BaseExceptionGroup:  # a nursery wraps its cancellations
                 # Report an error so that the caller does not hang. If the caller itself cancelled
                 # the call, it ignores the error.
                 self.complete(None, client._closed_error(in_flight=True))

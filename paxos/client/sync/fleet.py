@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from paxos.client.client import LevelName
 from paxos.client.sync.interface import BlockingClient
-from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, sync_method
+from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, sync_method
 from paxos.core.client.events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
@@ -21,10 +21,10 @@ class _FleetAdapter(AsyncAdapter):
         return self._client.read_many(machine, queries, level=level)
 
 
-class _FleetWrapper(SyncWrapper[T_co]):
+class _FleetWrapper[T](SyncWrapper[T]):
     """A blocking wrapper that creates its async object from a blocking client."""
 
-    _async_class: Callable[[_FleetAdapter, str], T_co]
+    _async_class: Callable[[_FleetAdapter, str], T]
 
     def __init__(self, client: BlockingClient, machine: str = "config") -> None:
         super().__init__(self._async_class(_FleetAdapter(client), machine))

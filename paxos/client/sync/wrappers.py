@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Self, cast
 
 from paxos.client.bridge.requests import NO_TARGET, CallRequest, RequestFunction
 from paxos.client.client import Answer, LevelName
@@ -26,11 +26,6 @@ if TYPE_CHECKING:
     from paxos.core.client.events import Done
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 
 class AsyncAdapter:
@@ -125,21 +120,21 @@ class AsyncAdapter:
         return nullcontext()
 
 
-class SyncWrapper(Generic[T_co]):
+class SyncWrapper[T]:
     """The base class for blocking wrappers of async objects.
 
     Args:
         wrapped: The async object, which must use an ``AsyncAdapter`` as its client.
     """
 
-    def __init__(self, wrapped: T_co) -> None:
+    def __init__(self, wrapped: T) -> None:
         self._wrapped = wrapped
 
     def __repr__(self) -> str:
         return repr(self._wrapped)
 
 
-def sync_method(
+def sync_method[T, **P, R](
     method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[SyncWrapper[T], P], R]:
     """Turn an async method into a blocking method of a ``SyncWrapper``."""
@@ -151,7 +146,7 @@ def sync_method(
     return call
 
 
-def sync_factory(
+def sync_factory[**P, T, R](
     method: Callable[Concatenate[RecipeClient, P], T], wrap: Callable[[T], R]
 ) -> Callable[Concatenate[BlockingClient, P], R]:
     """Turn a factory method of the async clients into a method of the blocking client.
@@ -168,7 +163,7 @@ def sync_factory(
     return call
 
 
-def run_sync(coroutine: Coroutine[Any, Any, R]) -> R:
+def run_sync[R](coroutine: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine that uses an ``AsyncAdapter``, and so never suspends. Return its result."""
     try:
         coroutine.send(None)
@@ -178,22 +173,22 @@ def run_sync(coroutine: Coroutine[Any, Any, R]) -> R:
     raise RuntimeError("this coroutine needs an event loop, but the blocking client has none")
 
 
-class SyncIterator(Generic[T_co]):
+class SyncIterator[T]:
     """A blocking iterator over an async iterator. It can resume after an interrupted wait.
 
     Args:
         wrapped: The async iterator, which must use an ``AsyncAdapter`` as its client.
     """
 
-    def __init__(self, wrapped: AsyncIterator[T_co]) -> None:
+    def __init__(self, wrapped: AsyncIterator[T]) -> None:
         self._wrapped = wrapped
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> T_co:
+    def __next__(self) -> T:
         return run_sync(_await_next_item(self._wrapped))
 
 
-async def _await_next_item(items: AsyncIterator[T]) -> T:
+async def _await_next_item[T](items: AsyncIterator[T]) -> T:
     return await anext(items)

@@ -104,7 +104,7 @@ def validate_results(value: Any, count: int, feature: int) -> list[bytes | BaseE
         # The two passes reject an iterator, as in every release.
         is_all_bytes = set(map(type, value)) == {bytes}
         items = list(value) if is_all_bytes else list(map(_validate_batch_result, value))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if is_all_bytes and not is_strict:
         del items[count:]
@@ -131,7 +131,7 @@ def validate_due_time(value: Any) -> int | None:
         return value
     try:
         return None if value == inf else ceil(max(value, 0))
-    except (TypeError, ValueError, ArithmeticError):
+    except TypeError, ValueError, ArithmeticError:
         raise TypeError(
             f"due() returned {type(value).__qualname__}, which is not a time: return"
             " microseconds"

@@ -26,9 +26,6 @@ in every release. If you add or remove a call between ``Executor.apply`` and the
 adjust this constant to match.
 """
 
-# Earlier releases measured the depth inside a C function, which only Python 3.11 counts as a call.
-_REMAINING_FRAMES = RECURSION_BUDGET + (sys.version_info < (3, 12))
-
 _THREAD_STATE_INTS_TO_SCAN = 32
 """How many C ints of ``PyThreadState`` are read. The struct is larger in every version."""
 
@@ -46,8 +43,8 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
     """
     thread_state, offset = locate_recursion_counter()
     counter = _int_from_address(thread_state() + offset)
-    delta = counter.value - _REMAINING_FRAMES
-    counter.value = _REMAINING_FRAMES
+    delta = counter.value - RECURSION_BUDGET
+    counter.value = RECURSION_BUDGET
     return counter, delta
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import trio
 from trio.lowlevel import ParkingLot
@@ -18,7 +17,7 @@ from paxos.gateway.wire.limits import (
 )
 from paxos.gateway.wire.rpc import Connection, RpcError, StatusCode
 
-Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
+type Headers = tuple[tuple[bytes, bytes], ...]
 
 SOCKET_READ_BYTES = 64 * 1024
 """The size of one socket read. It bounds the work for one connection in a turn of the loop."""

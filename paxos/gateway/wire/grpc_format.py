@@ -92,7 +92,7 @@ def decode(kind: Any, data: bytes) -> Message:
     """Parse a message of the class `kind`, or raise `RpcError`."""
     try:
         return kind.FromString(data)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         text = f"grpc: the request is not a valid {kind.DESCRIPTOR.name}, or is nested too deeply"
         raise RpcError(StatusCode.INTERNAL, text) from None
 

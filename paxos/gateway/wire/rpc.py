@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 
 class StatusCode(IntEnum):
@@ -79,16 +79,16 @@ class Call:
 
 
 # An instance of a class in `messages`. These classes are built at import, so they have no stubs.
-Message: TypeAlias = Any
+type Message = Any
 # Sends one response. It blocks while the client does not read. Tasks may share it.
-SendResponse: TypeAlias = Callable[[Message], Awaitable[None]]
-UnaryHandler: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
+type SendResponse = Callable[[Message], Awaitable[None]]
+type UnaryHandler = Callable[[Call, Message], Awaitable[Message]]
 # Watch, LeaseKeepAlive and Observe. The requests end when the client has finished sending, and the
 # call ends when the handler returns.
-StreamHandler: TypeAlias = Callable[[Call, AsyncIterator[Message], SendResponse], Awaitable[None]]
+type StreamHandler = Callable[[Call, AsyncIterator[Message], SendResponse], Awaitable[None]]
 # By gRPC path, such as "/etcdserverpb.KV/Put".
-Handlers: TypeAlias = Mapping[str, UnaryHandler | StreamHandler]
+type Handlers = Mapping[str, UnaryHandler | StreamHandler]
 # Answers a GET request with an HTTP status and a JSON object or plain text.
-PageHandler: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any] | str]]]
+type PageHandler = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any] | str]]]
 # By URL path, such as "/version".
-PageHandlers: TypeAlias = Mapping[str, PageHandler]
+type PageHandlers = Mapping[str, PageHandler]

@@ -6,7 +6,6 @@ import resource
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeAlias
 
 import trio
 
@@ -25,7 +24,7 @@ from transports.tcp import SocketAcceptor
 
 __all__ = ["Limits", "Secure", "TlsAcceptor", "serve"]
 
-TlsAcceptor: TypeAlias = Callable[[trio.SocketStream], Awaitable[tuple[trio.abc.Stream, object]]]
+type TlsAcceptor = Callable[[trio.SocketStream], Awaitable[tuple[trio.abc.Stream, object]]]
 
 LINGER_S = 0.5
 """How long input is discarded before closing. Closing with unread input sends a TCP reset, which

@@ -11,9 +11,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Generic, NamedTuple, TypeVar
-
-Holder = TypeVar("Holder", bound=Hashable)
+from typing import NamedTuple
 
 
 class _Usage(NamedTuple):
@@ -22,7 +20,7 @@ class _Usage(NamedTuple):
     """When the partial frame started, or infinity if there is none."""
 
 
-class ReceiveBudget(Generic[Holder]):
+class ReceiveBudget[Holder: Hashable]:
     """Tracks the bytes buffered by each holder.
 
     Args:

@@ -144,7 +144,7 @@ def _prefix_number(piece: bytes, text: str) -> str:
     """Decode a typed command's result if it is a number. As bytes, 49 reads as ``'1'``."""
     try:
         value = msgpack.unpackb(split_effect(piece)[1])
-    except (msgpack.UnpackException, ValueError):
+    except msgpack.UnpackException, ValueError:
         return text
     return f"{value}, encoded as {text}" if isinstance(value, int | float) else text
 

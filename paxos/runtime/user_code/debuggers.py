@@ -17,8 +17,7 @@ _BREAKPOINT_NAMES = frozenset({"breakpoint", "set_trace"})
 
 def is_debugger_attached() -> bool:
     """Whether a debugger controls the calling thread. A tracer such as coverage.py is none."""
-    monitoring = getattr(sys, "monitoring", None)  # from Python 3.12
-    if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
+    if sys.monitoring.get_tool(sys.monitoring.DEBUGGER_ID) is not None:
         return True
     if "pydevd" in sys.modules:  # PyCharm, and debugpy in VS Code
         # A Jupyter kernel imports it, whether or not anybody debugs.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import sys
 import traceback
 from types import FrameType
@@ -16,21 +15,9 @@ def _package(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
-def _current_frame(thread_id: int) -> FrameType | None:
-    # Early releases of 3.11 can deadlock if this call collects garbage (CPython gh-106883).
-    must_pause_gc = sys.version_info < (3, 12) and gc.isenabled()
-    if must_pause_gc:
-        gc.disable()
-    try:
-        return sys._current_frames().get(thread_id)
-    finally:
-        if must_pause_gc:
-            gc.enable()
-
-
 def read_stack(thread_id: int) -> list[tuple[FrameType, int]]:
     """Return a thread's frames and their line numbers, outermost first."""
-    frame = _current_frame(thread_id)
+    frame = sys._current_frames().get(thread_id)
     return [] if frame is None else list(traceback.walk_stack(frame))[::-1]
 
 
@@ -42,7 +29,7 @@ def is_user_frame(frame: FrameType) -> bool:
 def _machine_frames(thread_id: int) -> list[FrameType]:
     """Return the frames that a thread has entered since it left the core, outermost first."""
     stack: list[FrameType] = []
-    frame = _current_frame(thread_id)
+    frame = sys._current_frames().get(thread_id)
     while frame is not None:
         if str(frame.f_globals.get("__name__")).startswith("paxos.core.serving."):
             return stack[::-1]

@@ -190,7 +190,7 @@ class KvClient:
         """
         try:
             await self._caller.execute(calls.write_command(Txn()))
-        except (ReadOnlyEdge, UpgradeNeeded):
+        except ReadOnlyEdge, UpgradeNeeded:
             return False
         return True
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import TypeVar, cast
+from typing import cast
 
 from statemachines.common.fields import Fields
 from statemachines.edge_config import format as fmt
@@ -38,8 +38,6 @@ _KEYS_PER_CHUNK = 512
 # The index of each ``SortTarget``.
 _ROW_SORT_FIELDS = (0, 4, 2, 3, 1)
 _VERSION_SORT_FIELDS = (KEY, VERSION, CREATE_REVISION, REVISION, VALUE)
-
-_Item = TypeVar("_Item", Row, Version)
 
 
 class RangeReader:
@@ -153,7 +151,9 @@ def merge_rows(read: RangeOp, rows: list[Row]) -> list[Row]:
     return _strip_values(rows) if read.keys_only else rows
 
 
-def _sort_and_limit(read: RangeOp, items: list[_Item], sort_fields: Sequence[int]) -> list[_Item]:
+def _sort_and_limit[Item: (Row, Version)](
+    read: RangeOp, items: list[Item], sort_fields: Sequence[int]
+) -> list[Item]:
     if not is_in_key_order(read):
         field = itemgetter(sort_fields[read.sort_target])
         items = sorted(items, key=field, reverse=read.sort_order == SortOrder.DESCEND)

@@ -18,7 +18,6 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from statemachines.common.code_walk import (
-    ATTRIBUTE_LOADS,
     codes_of,
     instructions_of,
     is_proxy,
@@ -121,7 +120,7 @@ def _leads_to_socket(start: Any) -> bool:
 def _has_attribute_use(function: FunctionType, name: str) -> bool:
     """Whether code has ``x.name``. ``socket.inet_aton`` names the module, but not its class."""
     return any(
-        each.argval == name and each.opname in ATTRIBUTE_LOADS
+        each.argval == name and each.opname == "LOAD_ATTR"
         for code in codes_of(function)
         for each in instructions_of(code)
     )

@@ -27,7 +27,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from statemachines.common.code_walk import (
-    ATTRIBUTE_LOADS,
     CONSTRUCTORS,
     GLOBAL_LOADS,
     CodeWalk,
@@ -97,7 +96,7 @@ _BOOKKEEPING_PATTERN = re.compile(
     r"|model_(config|fields|computed_fields)"
 )
 _CACHE_TYPE = type(cache(abs))
-_CONTAINER_BUILDS = ("BUILD_LIST", "BUILD_SET", "BUILD_MAP", "BUILD_CONST_KEY_MAP")
+_CONTAINER_BUILDS = ("BUILD_LIST", "BUILD_SET", "BUILD_MAP")
 _CONTAINER_CALLS = ("loads", "sorted", "split", "splitlines", "findall", "copy", "deepcopy")
 _IMMUTABLE_TYPE_FLAG = 1 << 8  # ``Py_TPFLAGS_IMMUTABLETYPE``, which only a compiled class has
 
@@ -313,7 +312,7 @@ class _SharingWalk(CodeWalk[str]):
             owner = instructions[at - 1]
             if owner.opname == "CALL" or owner.argrepr.endswith(("cls", "__class__")):
                 yield name, None  # perhaps a new attribute of a class, as in ``type(self).cache``
-        elif operation in (*ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR"):
+        elif operation in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
             self._loaded_attributes.add(name)
             for value, label in self._unnamed_members.pop(name, ()):
                 self.follow([value], label)
@@ -327,19 +326,19 @@ def _resolve(
     """Return the name of the value that the first instruction loads, and what the code gets."""
     load, *rest = instructions
     name = load.argval
-    while type(value) is types.ModuleType and rest[0].opname in ATTRIBUTE_LOADS:
+    while type(value) is types.ModuleType and rest[0].opname == "LOAD_ATTR":
         attribute = rest.pop(0).argval
         name += f".{attribute}"
         if attribute not in vars(value) and not _is_safe_module(value.__name__):
             return name, None  # a lazy import would run unknown code
         value = getattr(value, attribute)
     use = rest[0]
-    is_augmented = use.opname == "COPY" and rest[1].opname in ATTRIBUTE_LOADS  # ``x.count += 1``
+    is_augmented = use.opname == "COPY" and rest[1].opname == "LOAD_ATTR"  # ``x.count += 1``
     if use.opname in _ATTRIBUTE_STORES or is_augmented:
         return name, None
     if type(value) is types.FunctionType and use.argval == "__dict__":
         return name, None
-    if is_task(value) and use.opname in ATTRIBUTE_LOADS and use.argval in ("enqueue", "options"):
+    if is_task(value) and use.opname == "LOAD_ATTR" and use.argval in ("enqueue", "options"):
         return name, []
     last = instructions[name.count(".")]
     if (values := find_read_values(Use(value, function, last.argval, last.positions))) is not None:
@@ -353,19 +352,19 @@ def _stores_through_aliases(instructions: list[Instruction]) -> Iterator[tuple[s
     """Yield the variable and the attribute in code such as ``c = Cache; c.text = ""``."""
     aliases: list[str] = []
     for at, (load, use) in enumerate(pairwise(instructions)):
-        # From Python 3.13 on, one instruction may name two variables.
+        # One instruction may name two variables.
         if load.opname in GLOBAL_LOADS and use.opname.startswith("STORE_FAST"):
             aliases.append(use.argrepr.split(", ")[0])
         elif "LOAD_FAST" in load.opname and (variable := load.argrepr.split(", ")[-1]) in aliases:
             if use.opname in _ATTRIBUTE_STORES:
                 yield variable, use.argval
-            elif use.opname == "COPY" and instructions[at + 2].opname in ATTRIBUTE_LOADS:
+            elif use.opname == "COPY" and instructions[at + 2].opname == "LOAD_ATTR":
                 yield variable, instructions[at + 2].argval
 
 
 def _only_reads(load: Instruction, rest: list[Instruction]) -> bool:
     """Whether the code only looks into a container, as in ``RATES[country]``."""
-    if rest[0].opname in ATTRIBUTE_LOADS:
+    if rest[0].opname == "LOAD_ATTR":
         return rest[0].argval in _READING_METHODS
     if rest[0].opname == "CONTAINS_OP" or is_iteration(rest[0].opname, rest[0].argval):
         return True

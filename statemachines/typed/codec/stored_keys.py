@@ -36,7 +36,7 @@ class _KeyProbe:
         """
         try:
             return self in items
-        except (AttributeError, TypeError, AssertionError):
+        except AttributeError, TypeError, AssertionError:
             return False
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, overload
+from typing import Any, Generic, NoReturn, Self, TypeVar, overload
 from zlib import crc32
 
 from paxos.core.config import FEATURE_RECORD_LOOKUPS
@@ -38,12 +38,7 @@ from statemachines.typed.values.sort_keys import (
 from statemachines.typed.values.sorted_map import SortedMap
 from statemachines.typed.values.state import StateError
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    V = typing_extensions.TypeVar("V", default=Any)  # so that ``Index(...)`` needs no annotation
-else:
-    V = TypeVar("V")
+V = TypeVar("V", default=Any)  # so that ``Index(...)`` needs no annotation
 
 _OTHER_KIND_OF_TIME = {
     NAIVE_DATETIME: AWARE_DATETIME,

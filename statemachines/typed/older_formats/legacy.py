@@ -660,7 +660,7 @@ class LegacyStore:
                     restore_batch(field.key, field.value, decoded[name], data, batch[0])
                     continue
                 value = unpackers[name](from_bytes(data))
-            except (KeyError, TypeError):
+            except KeyError, TypeError:
                 raise layout.mismatch_error(name) from None
             if field.kind is dict:
                 decoded[name][value[0]] = field.value.store(value[1])

@@ -157,7 +157,7 @@ class PlainStore:
         for name, data, *batch in read_records(chunks):
             try:
                 decoded[name].append(unpackers[name](from_bytes(data)))
-            except (KeyError, Mismatch):
+            except KeyError, Mismatch:
                 raise layout.mismatch_error(name) from None
             if batch:
                 raise layout.mismatch_error(name)

@@ -274,7 +274,7 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     if zones and type(zones) is str and level_in_force() >= FEATURE_TYPED_RULES:
         try:
             fields = join_zones(fields, zones)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise unknown_request_error(is_format_2=True) from None
     return name, fields, True
 

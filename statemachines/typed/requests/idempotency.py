@@ -15,7 +15,7 @@ from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from paxos.errors import RequestFailed, ResultUnavailable
@@ -37,7 +37,7 @@ KEY_TTL_S: Final = 24 * 3600.0
 KEY_TTL_S_MAX: Final = 10 * 365 * KEY_TTL_S
 KEY_CHARS_MAX: Final = 255
 
-Key: TypeAlias = str | tuple[str | int | UUID | None, str | None] | None
+type Key = str | tuple[str | int | UUID | None, str | None] | None
 """A key, a pair of a user and that user's key, or no key."""
 
 _SCOPED_PREFIX = "\0user:"  # no HTTP header can contain a NUL

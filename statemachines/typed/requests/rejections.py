@@ -51,7 +51,7 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
         if not separator or type(names) is not tuple or type(attributes) is not dict:
             return failure
         attributes = join_zones(attributes, str(attributes.pop(_ZONES_KEY, "")))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return failure  # an ordinary message
     classes = [each for each in _subclasses(CommandFailed) if _is_user_error_class(each)]
     # Each version of a machine may have its own copy of a class, so derive from all of that name.

@@ -88,7 +88,7 @@ def unwrap_annotation(annotation: Any) -> Any:
             annotation = inner[0]
         elif isinstance(annotation, NewType):
             annotation = annotation.__supertype__
-        elif type(kind).__name__ == "TypeAliasType":  # not in typing before Python 3.12
+        elif type(kind).__name__ == "TypeAliasType":  # typing_extensions may have its own
             variables = dict(zip(kind.__type_params__, inner, strict=False))
             annotation = resolve(kind.__value__, kind.__module__, variables)
         elif isinstance(annotation, _Reference):

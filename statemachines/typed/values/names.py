@@ -161,7 +161,7 @@ def _resolve_field(record: Any, name: str, annotation: Any) -> Any:
 def _declares(cls: type, name: str) -> bool:
     try:
         return name in inspect.get_annotations(cls)
-    except NameError:  # from Python 3.14 on, this evaluates them, and pydantic sees more names
+    except NameError:  # this evaluates them, and pydantic sees more names
         return False
 
 

@@ -7,12 +7,10 @@ plain data, and a conversion brings its own stack frames instead of using what i
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.core.serving.recursion import add_frames
 from statemachines.typed.values.encoding import Mismatch
-
-R = TypeVar("R")
 
 DEPTH_MAX = 450
 """The levels of maps and arrays in a recursive or JSON value."""
@@ -25,7 +23,7 @@ _FRAMES = 12 * REQUEST_DEPTH_MAX  # a level takes up to 8
 _OTHER_THAN_CONTAINER_HEADERS = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
 
 
-def call_with_stack(function: Callable[..., R], *arguments: Any) -> R:
+def call_with_stack[R](function: Callable[..., R], *arguments: Any) -> R:
     """Call a function that recurses through a value of any permitted depth."""
     counter = add_frames(_FRAMES)
     try:

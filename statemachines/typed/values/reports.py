@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from functools import partial
 from inspect import currentframe
-from typing import Any, TypeVar
-
-C = TypeVar("C", bound=type)
+from typing import Any
 
 ITEMS_SHOWN_MAX = 10
 """A report has only the length of a larger container."""
@@ -60,7 +58,7 @@ def shorten_reports(cls: Any, summarize: Callable[[Any], str]) -> None:
     cls.__sentry_repr__ = staticmethod(summarize)  # or Sentry would iterate over a container
 
 
-def short_in_reports(cls: C) -> C:
+def short_in_reports[C: type](cls: C) -> C:
     """Decorate a container class, so that reports show only the length of a large instance."""
     complete: Callable[..., str] = cls.__repr__
     shorten_reports(cls, lambda value: summarize_items(value, partial(complete, value)))

@@ -219,7 +219,7 @@ def test_malformed_export_is_imported_or_rejected_without_a_crash(export):
     for document in mutations_of(export):
         try:
             entries = read_entries(json.dumps(document), "a.json").entries
-        except (InputInvalid, RequestInvalid):
+        except InputInvalid, RequestInvalid:
             continue
         assert all(type(each.key) is type(each.content_type) is str for each in entries)
 

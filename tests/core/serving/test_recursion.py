@@ -40,7 +40,7 @@ def test_command_stack_budget_is_independent_of_the_host_recursion_limit(limit: 
     def node() -> None:
         before = frames_left()
         ((_, frames),) = Replica(apply=apply).submit(b"")
-        assert int(frames) == (897 if sys.version_info < (3, 12) else 896)  # as in every release
+        assert int(frames) == 896  # as in every release
         assert frames_left() == before
 
     with ThreadPoolExecutor(2) as host:

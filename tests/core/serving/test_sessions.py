@@ -208,7 +208,7 @@ def test_recursion_depth_limit_matches_older_releases() -> None:
     commands = [b"%d" % deep for deep in range(890, 905)]
     log = ExecutorDriver(Nested(), window=100)
     results = log.apply(submit(log.open(), 1, *commands))
-    succeeding = 8 if sys.version_info < (3, 12) else 7  # as in 0.3.0 and 0.6.0
+    succeeding = 7  # as in 0.3.0 and 0.6.0
     assert [r.data for r in results if r.status == Status.DONE] == commands[:succeeding]
 
 

@@ -89,4 +89,4 @@ retry ctr version
 daemon dockerd --containerd /run/containerd/containerd.sock --exec-opt native.cgroupdriver=cgroupfs
 retry docker version
 tar -rf /base.tar -C / ./wheels
-docker import -c 'ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels PATH=/usr/sbin:/usr/bin' /base.tar python:3.13-slim
+docker import -c 'ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels PATH=/usr/sbin:/usr/bin' /base.tar python:3.15-slim

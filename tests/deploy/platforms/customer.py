@@ -33,7 +33,7 @@ def call(hosts: Iterator[str], method: str, path: str, key: str = "") -> Any:
         try:
             with urlopen(Request(url, headers=headers, method=method), timeout=30) as response:
                 return json.load(response)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             if time.monotonic() > deadline:
                 raise
             failed_attempts[STEP_FILE.read_text()] += 1

@@ -7,8 +7,14 @@ debian() {
 }
 
 if [[ ! -f base.tar ]]; then
-    echo "building a stand-in for python:3.13-slim from Debian's packages"
-    debian partial.tar --variant=essential --include=python3-venv,python-is-python3,passwd
+    echo "building a stand-in for python:3.15-slim from packages"
+    debian partial.tar --variant=essential --include=passwd
+    rm -rf python # Debian's is too old
+    micromamba create --quiet --yes --prefix "$PWD/python/usr/local" --relocate-prefix /usr/local \
+        --override-channels --channel conda-forge python=3.15 pip
+    mkdir python/usr/bin
+    ln -s ../local/bin/python python/usr/bin/python
+    tar -rf partial.tar -C python ./usr
     tar --delete -f partial.tar ./dev # a user namespace cannot create devices
     mv partial.tar base.tar
 fi
@@ -32,7 +38,7 @@ fi
 
 if ! cmp -s "$1/pyproject.toml" wheels/pyproject.toml; then
     echo "downloading the dependencies"
-    "$PYTHON" -m pip download --quiet --dest wheels --python-version 3.13 --only-binary :all: \
+    "$PYTHON" -m pip download --quiet --dest wheels --python-version 3.15 --only-binary :all: \
         "$1[metrics,s3,secure]" hatchling fastapi uvicorn
     cp "$1/pyproject.toml" wheels
 fi

@@ -19,7 +19,7 @@ start_kubernetes() {
     step "start Kubernetes"
     mkdir -p /etc/kubernetes /etc/cni/net.d /root/.kube
     cd /etc/kubernetes
-    docker build -t localhost/pause:1 - <<<$'FROM python:3.13-slim\nENTRYPOINT ["sleep", "infinity"]'
+    docker build -t localhost/pause:1 - <<<$'FROM python:3.15-slim\nENTRYPOINT ["sleep", "infinity"]'
     push localhost/pause:1 "$@"
     cat >/etc/cni/net.d/pods.conflist <<'JSON'
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "cni0",

@@ -158,7 +158,7 @@ class Network:
 
 
 @asynccontextmanager
-async def open_network() -> AsyncGenerator[Network, None]:
+async def open_network() -> AsyncGenerator[Network]:
     async with trio.open_nursery() as nursery:
         world = Network(nursery)
         try:

@@ -31,7 +31,7 @@ for machine in "${MACHINES[@]}"; do
     docker run --detach --pull never --{name,hostname}="$machine.example" --network machines \
         --privileged --cgroupns private --tmpfs /run --env container=docker \
         -v /usr:/usr:ro -v /opt/paxos:/opt/paxos:ro -v /repository:/opt/src:ro -v /root/.ssh:/root/.ssh:ro \
-        -v "$SHOP:/srv/release:ro" -v /mnt/archive:/mnt/archive python:3.13-slim sh -c "
+        -v "$SHOP:/srv/release:ro" -v /mnt/archive:/mnt/archive python:3.15-slim sh -c "
             echo $machine.example >/etc/hostname; systemd-machine-id-setup; systemd-sysusers
             umount -R /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec /usr/lib/systemd/systemd"
     docker inspect --format "{{.NetworkSettings.Networks.machines.IPAddress}} $machine.example" "$machine.example" >>/etc/hosts

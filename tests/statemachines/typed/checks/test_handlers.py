@@ -46,7 +46,7 @@ def load(tmp_path):
     def load(body, comment=""):
         path = tmp_path / "totals.py"
         path.write_text(PROGRAM.format(body=textwrap.indent(body, "    "), comment=comment))
-        with warnings.catch_warnings(action="ignore", category=SyntaxWarning):  # from Python 3.14
+        with warnings.catch_warnings(action="ignore", category=SyntaxWarning):
             return runpy.run_path(str(path), run_name="totals")
 
     return load

@@ -516,8 +516,7 @@ class Recurse(typed.Command[Auction, int]):
         return depth()
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions count C calls separately")
-@pytest.mark.parametrize(("feature", "frames"), [(8, 894), (9, 892)])
+@pytest.mark.parametrize(("feature", "frames"), [(8, 893), (9, 892)])
 def test_recursion_depth_of_a_command_is_fixed_for_each_feature_level(feature, frames):
     fleet = Fleet(lambda: typed.Machine(Auction, Recurse), feature=feature)
     # The interpreter optimizes the store's code after a few calls.
