@@ -82,3 +82,10 @@ def build_load_result(
         damage = Damage(lost, hides_promise, tuple(findings))
     kept = drop_compacted_records(records, compacted_through) if compacted_through else records
     return Loaded(kept, damage, snapshot, compacted_through)
+
+
+def describe_missing_snapshot(compacted_through: Slot) -> str:
+    """Return the finding for a compacted log that has no snapshot. Only a witness needs none."""
+    return (
+        f"the snapshot of slots 1 to {compacted_through} is missing, and the log has dropped them"
+    )

@@ -125,6 +125,23 @@ def test_cluster_of_one_moves_without_a_confirmation(hosts):
     assert get(hosts, "a") == "kept"
 
 
+def test_cluster_of_one_names_its_missing_snapshot(hosts):
+    hosts.peers = "a"
+    hosts.variables |= {"PAXOS_KEPT_ENTRIES": "1", "PAXOS_KEPT_BYTES": "1"}
+    hosts.start("a")
+    for value in "abc":
+        put(hosts, "a", value)
+        hosts.run("a", "snapshot")
+    put(hosts, "a", "makes the compaction durable")
+    hosts.kill("a")
+    for snapshot in (hosts.root / "a/node-1").glob("*.snap"):
+        snapshot.unlink()
+    hosts.start("a")
+    hosts.until(lambda: isinstance(hosts.status("a"), dict))
+    assert "the snapshot of slots 1 to" in hosts.log("a")
+    assert "no peer to repair it: the snapshot of" in hosts.run("a", "status", status=None)
+
+
 def test_copy_from_before_the_log_existed_gets_a_new_id(hosts):
     hosts.start("b")
     hosts.until(lambda: hosts.candidate("b"))

@@ -21,16 +21,21 @@ from paxos.cli.options import (
     Target,
     machines_option,
     raw_client_options,
+    read_cluster_file,
     split_endpoints,
 )
 from paxos.cli.output import format_bytes, print_json, print_line, print_table
+from paxos.cluster import FILE_NAME
 from paxos.connect import is_cluster
 from paxos.core.messages import SnapshotName
 from paxos.operations.backups import is_backup
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.directory import find_logs
+from paxos.storage.disk import RealDisk
 from paxos.storage.inspection import Inspection
 from paxos.storage.inspection import inspect as inspect_directory
+from paxos.storage.read_only import snapshot_names
+from paxos.storage.snapshot_choice import describe_missing_snapshot
 
 KEEP_DIRECTORY_HINT = "Keep the directory: the other replicas hold the data."
 REPAIR_HINT = (
@@ -38,6 +43,29 @@ REPAIR_HINT = (
     "when that is safe. If the corruption recurs, replace the disk. An edge or a cluster of one "
     "has no peers: `paxos recover` saves what precedes the corruption."
 )
+MISSING_SNAPSHOT_HINT = (
+    "A node with peers downloads a snapshot when it starts. An edge or a cluster of one has no"
+    " other copy: put the snapshot file (snapshot-*.snap) back, or restore a backup or an archive"
+    " with `paxos restore`."
+)
+
+
+def find_missing_snapshot(directory: Path, compacted_through: int) -> Damage | None:
+    """Return the loss of the snapshot that a compacted log needs, if its node may have no peers.
+
+    Only the first node of a cluster is checked. Any other may be a witness, which needs none.
+    """
+    file = directory.absolute().parent / FILE_NAME
+    # List them after the log was read: a running node saves a snapshot before it compacts.
+    saved = max((name.through for name in snapshot_names(RealDisk(), directory)), default=0)
+    if saved >= compacted_through or not file.exists():
+        return None
+    cluster = read_cluster_file(file)
+    if [cluster.data_directory(each.id).resolve() for each in cluster.nodes] != [
+        directory.resolve()
+    ]:
+        return None
+    return Damage((), False, (describe_missing_snapshot(compacted_through),))
 
 
 def node_replacement_hint(node: int) -> str:
@@ -152,12 +180,14 @@ def inspect(
         raise CommandError(Exit.CORRUPT, str(error), KEEP_DIRECTORY_HINT) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
+    hint = REPAIR_HINT
+    if report.is_intact and (missing := find_missing_snapshot(directory, report.compacted_through)):
+        report, hint = replace(report, damage=missing), MISSING_SNAPSHOT_HINT
     if as_json:
         print_json(inspection_document(directory, report))
     else:
         _print_text(directory, report)
     if report.damage is not None:
-        hint = REPAIR_HINT
         if report.damage.hides_promise:
             hint = node_replacement_hint(report.identity.node)
         if report.in_use_by is not None:

@@ -7,13 +7,19 @@ crash recovery.
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
 from paxos.cli.data.data_directory import DataDirectory
-from paxos.cli.data.inspection import node_replacement_hint, snapshot_name_fields
+from paxos.cli.data.inspection import (
+    MISSING_SNAPSHOT_HINT,
+    find_missing_snapshot,
+    node_replacement_hint,
+    snapshot_name_fields,
+)
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
@@ -25,7 +31,8 @@ from paxos.storage.scrub import scrub as scrub_directory
 
 REPAIR_HINT = (
     "Start the node, or restart it if it is running: it repairs itself from its peers, and "
-    "resumes voting when that is safe. If the corruption recurs, replace the disk."
+    "resumes voting when that is safe. If the corruption recurs, replace the disk. An edge or a "
+    "cluster of one has no peers: `paxos recover` saves what precedes the corruption."
 )
 
 EXAMPLES = [
@@ -65,6 +72,9 @@ def scrub(
         ) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
+    hint = _repair_hint(report)
+    if report.is_intact and (missing := find_missing_snapshot(directory, report.compacted_through)):
+        report, hint = replace(report, damage=missing), MISSING_SNAPSHOT_HINT
     if as_json:
         print_json(report_fields(directory, report))
     else:
@@ -73,7 +83,7 @@ def scrub(
         raise CommandError(
             Exit.CORRUPT,
             f"{directory}: corrupt in {_format_finding_count(report)}",
-            _repair_hint(report),
+            hint,
         )
 
 
@@ -132,7 +142,8 @@ def _print_text(directory: Path, report: ScrubReport) -> None:
         for first, last in report.damage.unknown:
             end = "on" if last == SLOT_UNBOUNDED else f"to {last}"
             print_line(f"  in doubt   slots {first} {end}")
-    if report.compacted_through > max((name.through for name in report.snapshots), default=0):
+    saved = max((name.through for name in report.snapshots), default=0)
+    if report.is_intact and report.compacted_through > saved:
         print_line(
             f"  no snapshot of slots 1 to {report.compacted_through}, which have been "
             "compacted: this is normal for a witness; any other node fetches one from its "

@@ -152,10 +152,26 @@ def test_scrub_of_a_corrupt_log_exits_5_with_location_and_fix(storage: str, tmp_
 
 def test_scrub_reports_missing_snapshots(backup: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
-    assert paxos("restore", str(backup), str(new), "--replicas", "1").exit_code == 0
+    assert paxos("restore", str(backup), str(new), "--replicas", "3").exit_code == 0
     for snapshot in (new / "node-1").glob("*.snap"):
         snapshot.unlink()
     assert "no snapshot of slots 1 to" in paxos("scrub", str(new / "node-1")).stdout
+
+
+@pytest.mark.parametrize("command", ["scrub", "inspect", "recover"])
+def test_cluster_of_one_without_its_snapshot_is_sent_to_a_backup(
+    command: str, backup: Path, tmp_path: Path
+) -> None:
+    new = tmp_path / "new"
+    assert paxos("restore", str(backup), str(new), "--replicas", "1").exit_code == 0
+    for snapshot in (new / "node-1").glob("*.snap"):
+        snapshot.unlink()
+    options = [str(tmp_path / "saved"), "--replicas", "1", "--from"] if command == "recover" else []
+    told = paxos(command, *options, str(new))
+    assert told.exit_code == (1 if command == "recover" else 5)
+    assert "`paxos restore`" in " ".join(told.stderr.split())
+    assert "sound" not in told.stdout
+    assert "empty" not in told.stderr
 
 
 def test_scrub_needs_either_a_directory_or_a_node(tmp_path: Path) -> None:
