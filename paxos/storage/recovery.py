@@ -146,6 +146,8 @@ class LogScan:
         is_tail_corrupt: Whether the last batch is corrupt rather than torn, so a promise may be
             lost.
         oldest_segment: Segments before this one may have been deleted.
+        durable_oldest_segment: The same, according to a batch that is known to be durable. The last
+            batch may be only in the page cache, and a power failure would then undo its compaction.
         compacted_through: The compaction point recorded in the last header.
         deleted_through: No record of a slot above this one has been deleted.
         history: The batch locations, for rollback detection. Empty if the log is corrupt.
@@ -164,6 +166,7 @@ class LogScan:
     findings: list[str] = field(default_factory=list)
     is_tail_corrupt: bool = False
     oldest_segment: int = 1
+    durable_oldest_segment: int = 1
     compacted_through: Slot = 0
     deleted_through: Slot = 0
     history: LocationHistory = field(default_factory=LocationHistory)
@@ -511,6 +514,8 @@ class _BatchChainValidator:
             reason = describe_unreadable(error)
             raise StorageError(f"{batch.segment}: offset {batch.offset}: {reason}") from None
         scan.batches += 1
+        if scan.last is not None:  # a batch is written only once the previous one is durable
+            scan.durable_oldest_segment = scan.last.header.oldest_segment
         scan.last = batch
         self._has_gap_after_last = False
         segment_scan.batches += 1
@@ -587,6 +592,9 @@ class _BatchChainValidator:
             self.lose_tail(SLOT_UNBOUNDED)
         if is_torn and not scan.is_tail_corrupt:
             scan.torn.append(f"{invalid[0]}: torn write, discarded")
+        # A segment's first batch may be a new copy of a durable one, which compacts more.
+        if (last := scan.last) and last.header.sequence <= durable and last.offset > BLOCK_BYTES:
+            scan.durable_oldest_segment = last.header.oldest_segment
         if scan.oldest_segment > 1:
             scan.deleted_through = min(self._min_compacted_slot, scan.compacted_through)
 

@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -332,6 +333,7 @@ class SegmentStorage(SnapshotFilesMixin):
                 " node must never vote again. Replace it with a node that has a new ID"
             )
             return
+        self._delete_obsolete_segments(before=scan.durable_oldest_segment)  # to have their space
         try:
             self._rewrite_last_batch(scan)
         except StorageFull:
@@ -501,8 +503,8 @@ class SegmentStorage(SnapshotFilesMixin):
         except OSError as error:
             self._snapshots.raise_storage_error("deleting a snapshot", error)
 
-    def _delete_obsolete_segments(self) -> None:
-        while self._obsolete_segments:
+    def _delete_obsolete_segments(self, before: int = sys.maxsize) -> None:
+        while self._obsolete_segments and self._obsolete_segments[0].number < before:
             name = segment_name(self._obsolete_segments[0].number)
             try:
                 self._disk.remove(self._directory / name)
