@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -83,22 +82,24 @@ def test_start_keeps_the_segments_if_the_fsync_of_the_compaction_has_failed():
     assert before <= set(disk.names(DIRECTORY))
 
 
-@pytest.mark.parametrize("has_restarted", [False, True])
+@pytest.mark.parametrize("has_restarted", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_kill_at_any_step_then_a_full_disk_and_a_power_cut_lose_nothing(has_restarted):
-    def act(disk, storage):
-        storage.sync()
-        if has_restarted:
-            disk.kill()
-            opened(disk)
-
-    disk, storage = about_to_compact()
-    before = disk.steps
-    act(disk, storage)
-    for step in range(before, disk.steps):
+    def prepare():
         disk, storage = about_to_compact()
+        if not has_restarted:
+            return disk, storage.sync
+        storage.sync()
+        disk.kill()
+        return disk, lambda: opened(disk)  # its copy of the last batch compacts one more segment
+
+    disk, act = prepare()
+    before = disk.steps
+    act()
+    for step in range(before, disk.steps):
+        disk, act = prepare()
         disk.crash_at(step)
-        with suppress(Crashed):
-            act(disk, storage)
+        with pytest.raises(Crashed):
+            act()
         disk.kill()
         disk.capacity = 0  # the start deletes what it may, and then fails
         with pytest.raises(StorageFull):
