@@ -203,9 +203,10 @@ def test_first_users_machine_serves_after_every_voter_was_replaced():
     assert cluster.ask() == done(b".")
 
 
-def test_change_that_keeps_most_voters_takes_no_snapshot():
+@pytest.mark.parametrize("parts", ["vvvv", "lvvv", "vvv-"])
+def test_change_that_removes_no_voter_takes_no_snapshot(parts):
     cluster = make_active("vvvl")
-    change(cluster, "-vvv")
+    change(cluster, parts)
     cluster.wait(15)
     assert is_settled(cluster)
     assert not cluster.snapshots
@@ -257,8 +258,8 @@ def test_change_is_settled_only_once_the_new_voters_know_what_the_former_ones_co
     cluster.wait(REPEAT_HEARTBEATS)
     assert is_settled(cluster)
     stop_former_majority(cluster)
-    assert cluster.ask()[0] == Status.REFUSED
-    assert {each.standing for each in cluster.statuses().values()} == {"outvoted"}
+    assert cluster.ask() == done(b"a.")  # from the snapshot of the change, not from their own code
+    assert cluster.traces.deviation is None
 
 
 @pytest.mark.parametrize("is_shrink", [False, True])

@@ -1,4 +1,4 @@
-"""A change that removes most voters is reported only once no restart can need them."""
+"""A change that removes voters is reported only once no restart can need the former ones."""
 
 from __future__ import annotations
 
@@ -50,5 +50,20 @@ def test_last_voter_serves_after_a_power_failure_at_the_report(parts):
     cluster.records.clear()  # they are not fsynced
     last = parts.index("v") + 1
     cluster.deploy(last, cluster.codes[last])
+    cluster.wait(25)
+    assert cluster.ask()[0] == Status.DONE
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "survivors"),
+    [("vvvl", "v-vv", (3, 4)), ("vvvl", "-vvv", (2, 4)), ("vvvvv", "vvv--", (2, 3))],
+)
+def test_any_new_majority_serves_after_a_power_failure_at_the_report(before, after, survivors):
+    cluster = FillableCluster(before, feature=FEATURE)
+    cluster.shrink_to(after)
+    assert cluster.settles_within(SNAPSHOT_RETRY_HEARTBEATS)
+    cluster.cut_power(*cluster.codes)
+    for node in survivors:
+        cluster.deploy(node, cluster.codes[node])
     cluster.wait(25)
     assert cluster.ask()[0] == Status.DONE

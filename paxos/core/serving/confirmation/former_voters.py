@@ -4,9 +4,10 @@ Only a majority of a slot's own voters can confirm it. They may already have ret
 so the new voters cannot take their place. Instead, a change does not let go of them too early:
 
 1. Former voters keep their connections, heartbeats and reports until those slots are confirmed.
-2. Once most of them are no members, each node takes a snapshot, which counts as confirmed. So it
+2. Once one of them is no member, each node takes a snapshot, which counts as confirmed. So it
    does not need them after a restart either, even without a record of the votes. A power failure
-   can lose that record, and a cluster has none before its first user's machine.
+   can lose that record, and a cluster has none before its first user's machine. A remaining
+   majority is not enough: after n4 has replaced n2, n3 and n4 must be able to do without n1.
 3. The change is settled, and a removed node may be wiped, only after both.
 
 If most of them fail before their slots are confirmed, users' machines are held until they
@@ -72,10 +73,10 @@ class FormerVoters:
 
     @property
     def needs_snapshot(self) -> bool:
-        """Whether the slots since the last durable snapshot would need voters that have left."""
+        """Whether the slots since the last durable snapshot have a voter that has left."""
         members = set(self._timeline.latest.everyone)
         superseded = self._timeline.superseded(self._snapshots.slots[0])
-        return not all(is_majority(each, members) for each in superseded)
+        return not all(each.quorums.voters <= members for each in superseded)
 
     def request_snapshot(self, through: Slot) -> None:
         """Ask for a snapshot if one is needed. Called at each heartbeat.
