@@ -169,6 +169,10 @@ class Mount:
         """See ``NodeFileSystem``."""
         return self._get_disk().logs[file.node(node).data].has_new_files
 
+    def describe_damage(self, file: ClusterFile, node: NodeId) -> str:
+        """See ``NodeFileSystem``. No rule depends on this text."""
+        return ""
+
     def _find(self, name: str) -> tuple[dict[str, str], str]:
         disk = self._get_disk()
         directory, _, child = name.partition("/")

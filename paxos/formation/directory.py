@@ -175,12 +175,14 @@ class NodeDirectory:
         if self.node is None:
             settings = inherited_settings(self.file)
             return CandidateRules(*arguments, settings=settings, rng=self._rng, archive=archive)
+        is_lone_copy = len(self._placement.peers) == 1 and self._is_file_copy()
         return DisplacedRules(
             *arguments,
             node=self.node,
             home=self._home,
             is_restored=self._must_check_peers or self._home.is_unopened,
             retired=self._read_retirement(),
+            damage=self._files.describe_damage(self.file, self.node) if is_lone_copy else "",
             is_confirmed=self._is_move_confirmed,
             is_file_copy=self._is_file_copy,
             path=self._path,

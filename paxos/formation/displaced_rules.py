@@ -43,6 +43,7 @@ class DisplacedRules(Survey[None]):
         retired: Why its cluster has stopped for good, if it has.
         is_confirmed: Returns whether an operator has confirmed its move to this node's URL.
         is_file_copy: Returns whether the log is a copy that no operator has confirmed.
+        damage: Where the copy is corrupt, if the node has no peers.
         path: The node's directory, for messages. The other arguments are those of ``Survey``.
     """
 
@@ -60,6 +61,7 @@ class DisplacedRules(Survey[None]):
         path: Path,
         is_restored: bool = False,
         retired: str = "",
+        damage: str = "",
     ) -> None:
         super().__init__(placement, me, boot, now)
         self._node = node
@@ -70,6 +72,7 @@ class DisplacedRules(Survey[None]):
         self._path = path
         self._is_restored = is_restored
         self._retired = retired
+        self._damage = damage
 
     def _phase(self, now: float) -> Phase:
         is_home = self._placement.is_at(self._home.url) and not self._home.original
@@ -117,7 +120,9 @@ class DisplacedRules(Survey[None]):
                 if len(self._placement.peers) == 1:
                     step = "add the other nodes to its peer list"
                 fix = f"{step}, and this one replaces itself"
-                return Wait(describe_file_copy(self._path / FILE_NAME, self._node, url, fix))
+                return Wait(
+                    describe_file_copy(self._path / FILE_NAME, self._node, url, fix, self._damage)
+                )
         elif is_home:
             if is_checked or now >= self._started_at + OWN_URL_TIMEOUT_S:
                 return self._wait_for_other_clusters(now) or Open(home.is_moving)

@@ -12,19 +12,29 @@ from pathlib import Path
 
 from paxos.cluster import ClusterFile
 from paxos.core.ids import NodeId
-from paxos.formation.files import read_configuration, wrap_storage_errors
+from paxos.formation.files import describe_damage, read_configuration, wrap_storage_errors
 from paxos.storage.base import StorageError
 from paxos.storage.end_mark import is_file_copy
 
 
-def describe_file_copy(cluster_file: Path, node: NodeId, url: str, other_fix: str) -> str:
-    """Return why a copied log does not open. ``other_fix`` says what to do with an older copy."""
+def describe_file_copy(
+    cluster_file: Path, node: NodeId, url: str, other_fix: str, damage: str
+) -> str:
+    """Return why a copied log does not open. ``other_fix`` says what to do with an older copy.
+
+    ``damage`` is the corruption that hides whether the log is that of a cluster of one, if any.
+    """
+    corruption = damage and (
+        f", and is corrupt ({damage}). An intact copy of a cluster of one needs no confirmation, so"
+        " copy the original again. If that is gone or corrupt too, run `paxos scrub` on this copy,"
+        " which names the next step"
+    )
     command = f"paxos member update {node} --url {url} --config {shlex.quote(str(cluster_file))}"
     return (
         f"{cluster_file.parent} has a file copy of the log of node {node}, which may lack its"
-        " latest votes. If you moved the directory after this node's last run, confirm that on this"
-        f" host: `{command}`. Never confirm a backup, or a copy of a running node: {other_fix}. If"
-        " most nodes have only such copies, see `paxos recover --help`"
+        f" latest votes{corruption}. If you moved the directory after this node's last run, confirm"
+        f" that on this host: `{command}`. Never confirm a backup, or a copy of a running node:"
+        f" {other_fix}. If most nodes have only such copies, see `paxos recover --help`"
     )
 
 
@@ -37,4 +47,5 @@ def require_original(file: ClusterFile, node: NodeId) -> None:
     latest = read_configuration(file, node)
     if latest is None or latest.nodes != (node,):
         fix = f"replace the node with `paxos member replace {node} --url URL NEW_DIRECTORY`"
-        raise StorageError(describe_file_copy(file.path, node, file.urls[node], fix))
+        damage = describe_damage(file, node) if len(file.entries) == 1 else ""
+        raise StorageError(describe_file_copy(file.path, node, file.urls[node], fix, damage))

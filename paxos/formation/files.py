@@ -67,6 +67,9 @@ class NodeFileSystem(Protocol):
     def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
         """Whether the log of ``node`` is a copy that no operator has confirmed."""
 
+    def describe_damage(self, file: ClusterFile, node: NodeId) -> str:
+        """Return where the log of ``node`` is corrupt, or "" if it is intact."""
+
 
 @contextmanager
 def open_locked_directory(directory: Path) -> Iterator[NodeFileSystem]:
@@ -160,10 +163,26 @@ class _RealFileSystem:
     def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
         return read_configuration(file, node)
 
+    def describe_damage(self, file: ClusterFile, node: NodeId) -> str:
+        return describe_damage(file, node)
+
     def is_file_copy(self, file: ClusterFile, node: NodeId) -> bool:
         log = file.data_directory(node)
         with wrap_storage_errors(log):
             return is_file_copy(log, file.identity(node))
+
+
+def describe_damage(file: ClusterFile, node: NodeId) -> str:
+    """Return where the log of ``node`` is corrupt, or "" if it is intact."""
+    from paxos.storage.read_only import read_directory  # lazy, as below
+
+    log = file.data_directory(node)
+    try:
+        with wrap_storage_errors(log):
+            damage = read_directory(log, keep=False).loaded.damage
+    except DataDamaged as error:
+        return str(error)
+    return "" if damage is None else "; ".join(damage.findings)
 
 
 def read_configuration(file: ClusterFile, node: NodeId) -> Configuration | None:

@@ -1,5 +1,6 @@
 """Real nodes on copied directories: a backup never votes, and a move takes one confirmation."""
 
+import os
 import re
 import shlex
 import shutil
@@ -10,7 +11,7 @@ from click.testing import CliRunner
 import paxos
 from paxos.cli import main
 from paxos.cli.exits import Exit
-from tests.cli.replicas import replicas
+from tests.cli.replicas import flip_a_bit, replicas
 from tests.formation.deployment import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
@@ -123,6 +124,24 @@ def test_cluster_of_one_moves_without_a_confirmation(hosts):
     hosts.start("a")
     assert hosts.healthy("a") == before
     assert get(hosts, "a") == "kept"
+
+
+def test_corrupt_copy_of_a_cluster_of_one_names_the_corruption(hosts):
+    hosts.peers = "a"
+    hosts.start("a")
+    for value in ("needle", "later"):
+        put(hosts, "a", value)
+    hosts.kill("a")
+    move_to_another_disk(hosts.root / "a")
+    segment = flip_a_bit(hosts.root / "a/node-1", b"needle")
+    hosts.start("a")
+    hosts.waits("a", f"is corrupt ({segment.name}", "copy the original again")
+    hosts.kill("a")
+    hosts.launch(
+        "file", ["serve", "--node", "1", "--config", f"{hosts.root}/a/cluster.toml"], os.environ
+    )
+    assert hosts.exit_status("file") != 0
+    assert segment.name in hosts.log("file")
 
 
 def test_cluster_of_one_names_its_missing_snapshot(hosts):
