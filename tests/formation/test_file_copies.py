@@ -114,6 +114,19 @@ def test_copy_is_not_confirmed_if_its_original_has_run_since(hosts):
     put(hosts, "b", "the original still votes")
 
 
+def test_node_that_may_have_lost_a_promise_is_told_that_a_restart_replaces_it(hosts):
+    hosts.start("abc")
+    hosts.healthy("abc")
+    hosts.kill("b")
+    max((hosts.root / "b/node-2").glob("segment-*.log")).unlink()
+    for command in ("scrub", "inspect"):
+        told = hosts.run("b", command, hosts.root / "b", status=Exit.CORRUPT)
+        assert "restart it, and it replaces itself" in " ".join(told.split())
+    hosts.start("b")
+    assert hosts.healthy("abc")[1] == {"a": 1, "b": 4, "c": 3}
+    assert "A node with a peer list replaces itself" in hosts.log("b")
+
+
 def test_cluster_of_one_moves_without_a_confirmation(hosts):
     hosts.peers = "a"
     hosts.start("a")

@@ -72,7 +72,8 @@ def node_replacement_hint(node: int) -> str:
     """Return the hint for replacing a node that must not vote again."""
     return (
         "The node must never vote again, because it may have forgotten a promise. For an edge or a"
-        " cluster of one, see `paxos recover --help`. Otherwise replace it:"
+        " cluster of one, see `paxos recover --help`. If it has a peer list and is not a witness,"
+        " restart it, and it replaces itself. Otherwise replace it:"
         f" paxos member replace {node} --url URL NEW_DIR"
     )
 

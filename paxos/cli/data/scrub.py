@@ -68,7 +68,10 @@ def scrub(
             report = scrub_directory(directory, progress=progress)
     except DataDamaged as error:
         raise CommandError(
-            Exit.CORRUPT, str(error), "The node must be replaced: `paxos member replace --help`."
+            Exit.CORRUPT,
+            str(error),
+            "The node must be replaced. One with a peer list does that when you restart it. For any"
+            " other, see `paxos member replace --help`.",
         ) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
