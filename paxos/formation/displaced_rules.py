@@ -116,10 +116,7 @@ class DisplacedRules(Survey[None]):
             if is_checked and (is_home or self._is_recorded_here()) and self._is_replaceable():
                 return Replaced()
             if is_home or self._is_confirmed():
-                step = "start the other nodes"
-                if len(self._placement.peers) == 1:
-                    step = "add the other nodes to its peer list"
-                fix = f"{step}, and this one replaces itself"
+                fix = self._describe_replacement()
                 return Wait(
                     describe_file_copy(self._path / FILE_NAME, self._node, url, fix, self._damage)
                 )
@@ -176,6 +173,18 @@ class DisplacedRules(Survey[None]):
         if self._home.is_unopened and now < self._started_at + CALL_WINDOW_S:
             return Wait("checking that the old cluster has stopped")
         return None
+
+    def _describe_replacement(self) -> str:
+        """Return how to replace a copy. Only the leader can say whether it is a witness's."""
+        leader = self._find_leader()
+        me = leader and self._find_own_member(leader[1].configuration.members)
+        if me and me.part is Part.WITNESS:
+            command = f"paxos member replace {self._node} --url {self._placement.url} DIR"
+            return f"stop this witness, and replace it with `{command}`"
+        step = "start the other nodes"
+        if len(self._placement.peers) == 1:
+            step = "add the other nodes to its peer list"
+        return f"{step}, and this one replaces itself, or says how to replace it"
 
     def _is_replaceable(self) -> bool:
         """Whether the other nodes can admit a successor. Until then, a confirmation may come."""

@@ -357,10 +357,10 @@ def hello_error(
     if hello.kind is Kind.CLIENT:
         return None
     if hello.expected != local_welcome.node:
-        return (
-            f"this is node {local_welcome.node}, not node {hello.expected}: "
-            f"check the url of node {hello.expected} in the configuration file"
-        )
+        fix = f"check the url of node {hello.expected} in the configuration file"
+        if local_welcome.node > hello.expected:  # a replacement has a higher ID, and the same URL
+            fix = f"that is normal while it replaces node {hello.expected}. If it lasts, {fix}"
+        return f"this is node {local_welcome.node}, not node {hello.expected}: {fix}"
     voter = voters.get(hello.node)
     if voter is None or hello.node == local_welcome.node:
         return (

@@ -253,6 +253,26 @@ def test_clone_that_keeps_the_host_name_of_its_original_does_not_open():
     assert "paxos member update 1" in rules.decide(0.0).reason
 
 
+def test_copy_of_a_witness_is_told_to_use_member_replace():
+    rules = DisplacedRules(
+        *(placement("c", "abc"), Candidate(3, RECORD), BOOT, 0.0),
+        node=3,
+        home=Home(url("c")),
+        is_confirmed=lambda: False,
+        is_file_copy=lambda: True,
+        path=Path("data"),
+    )
+    latest = configuration("abc")
+    latest = replace(
+        latest, members=(*latest.members[:2], latest.members[2]._replace(part=Part.WITNESS))
+    )
+    answer(rules, "a", view("a", latest, "b"))
+    answer(rules, "c", None, boot=BOOT)
+    reason = rules.decide(0.0).reason
+    assert f"paxos member replace 3 --url {url('c')} DIR" in reason
+    assert "replaces itself" not in reason
+
+
 def test_spare_learner_probes_only_now_and_then():
     rules, latest = member("d", "abcd", is_joining=True), configuration("abc", "d")
     answer(rules, "a", view("a", latest))

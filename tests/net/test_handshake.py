@@ -356,3 +356,8 @@ def test_welcome_from_an_unexpected_node_is_rejected_with_details(
     assert reason is not None
     for each in says:
         assert each in reason
+
+
+def test_hello_for_a_predecessor_is_refused_as_a_possible_replacement() -> None:
+    reason = handshake.hello_error(replace(HELLO, expected=2), replace(WELCOME, node=4), VOTERS)
+    assert "this is node 4, not node 2: that is normal while it replaces node 2" in str(reason)
