@@ -22,7 +22,7 @@ import secrets
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby
 from operator import attrgetter
@@ -147,7 +147,7 @@ def bootstrap_from_snapshot(
     text = cluster_file.dump(replace(draft_cluster, nodes=_assign_http_addresses(nodes, plan)))
     cluster = cluster_file.parse(text, draft_cluster.path)
     state_path, has_own_authority = directory / STATE_FILE_NAME, cluster.tls == INITIAL_SETTINGS
-    with _claim_directory(directory):
+    with _create_directory(directory), _claim_directory(directory):
         try:
             size = _write_state(_initial_state(cluster, state, plan), state_path)
             for entry in cluster.nodes:
@@ -263,9 +263,22 @@ def _is_leftover(path: Path) -> bool:
 
 
 @contextmanager
+def _create_directory(directory: Path) -> Iterator[None]:
+    """Create a directory and its parents. On failure, remove those that are new and still empty."""
+    new = [path for path in (directory, *directory.parents) if not path.exists()]
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        yield
+    except BaseException:
+        for path in new:
+            with suppress(OSError):  # the first error names the cause
+                path.rmdir()
+        raise
+
+
+@contextmanager
 def _claim_directory(directory: Path) -> Iterator[None]:
     """Lock the directory against a node that a supervisor starts, and delete leftovers."""
-    directory.mkdir(parents=True, exist_ok=True)
     try:
         lock = RealDisk().lock(directory)
     except DirectoryInUse as error:

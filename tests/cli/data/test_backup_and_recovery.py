@@ -150,6 +150,16 @@ def test_scrub_of_a_corrupt_log_exits_5_with_location_and_fix(storage: str, tmp_
         assert "Start the node" in told.stderr or "paxos member replace 1" in told.stderr
 
 
+def test_refused_restore_removes_only_the_directories_that_it_created(
+    backup: Path, tmp_path: Path
+) -> None:
+    (volume := tmp_path / "volume").mkdir()
+    for new in (volume / "a/b", volume):
+        told = paxos("restore", str(backup), str(new), "--replicas", "1", "--machine", "x=no:Such")
+        assert "no module 'no'" in told.stderr
+        assert list(volume.iterdir()) == []
+
+
 def test_scrub_reports_missing_snapshots(backup: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
     assert paxos("restore", str(backup), str(new), "--replicas", "3").exit_code == 0
