@@ -135,7 +135,9 @@ class Operator:
         for url, disk in copies.items() if len(copies) > 1 else ():
             if self._rng.random() < 0.3:
                 disk.logs = {}
-            world.hosts.append(Host(Placement(url, tuple(sorted(copies))), disk, is_stray=True))
+            copy = Host(Placement(url, tuple(sorted(copies))), disk, is_stray=True)
+            copy.is_partitioned = self._rng.random() < 0.5  # then its original cannot expose it
+            world.hosts.append(copy)
 
     def _move(self, hosts: list[Host]) -> None:
         for host in hosts:
