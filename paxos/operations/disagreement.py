@@ -10,7 +10,7 @@ from paxos.core.config import Configuration, Part
 from paxos.core.ids import NodeId
 from paxos.core.messages import StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
-from paxos.core.serving.confirmation.votes import is_majority
+from paxos.core.serving.confirmation.votes import allows_fallback, is_majority
 from paxos.core.serving.policy import KEPT, Rule, policy_command
 
 
@@ -85,6 +85,22 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
     serving = [n for n, each in statuses.items() if not each.refusal]
     if len(serving) == len(statuses) and not abstaining:
         return "", ""
+    # These nodes know of a confirmed digest that contradicts their own confirmed results. Two
+    # majorities share a voter, so that voter has forgotten its vote, whatever the code does.
+    forked = [
+        n for n in outvoted if statuses[n].epoch < statuses[n].confirmed.slot <= statuses[n].through
+    ]
+    if forked and not allows_fallback(
+        configuration_from_fields(document["configuration"]).configuration
+    ):
+        return (
+            f"{_name(forked)} has seen two majorities confirm different results, so some node has"
+            " forgotten its votes, as after a start from a snapshot of its VM or volume"
+        ), (
+            "The code is not the cause, and each side may have acknowledged writes that the other"
+            " lacks. Stop all nodes, keep every data directory, and follow"
+            " docs/operate/recovery.md#data-directory-rollback."
+        )
     facts = [f"{_name(outvoted)} contradicts the confirmed results"] if outvoted else []
     if abstaining:
         facts.append(f"{_name(abstaining)} computed other results before its restart")

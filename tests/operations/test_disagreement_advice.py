@@ -73,6 +73,19 @@ def test_former_voters_are_started_before_the_new_ones_results_are_kept():
     assert "`paxos snapshot --keep-results-of 3 --accept-loss`" in found.remedy
 
 
+def test_two_confirmed_histories_are_blamed_on_a_rollback_and_not_on_the_code():
+    cluster = DeployedCluster(make_configuration("vvv"))
+    cluster.wait(3)
+    cluster.write(RARE)
+    cluster.wait(10)
+    assert advise(cluster) == ""
+    votes = cluster.replicas[2].confirmation.votes
+    votes.on_confirmed(0, votes.confirmed._replace(digest=bytes(8)))  # by a forgetful majority
+    cluster.wait(3)
+    assert "recovery.md#data-directory-rollback" in advise(cluster)
+    assert "paxos snapshot" not in advise(cluster)
+
+
 def test_only_the_node_that_has_answered_may_be_kept():
     cluster = make_cluster(FEATURE_CONFIRMATION)
     while cluster.leader in (0, 1):
