@@ -191,7 +191,7 @@ def test_restore_rejects_an_added_state_machine_without_version_1(old, monkeypat
     plan = replace(make_plan(old, 1), template=like)
     with pytest.raises(ConfigurationInvalid, match="'tasks' is not in the backup"):
         bootstrap_from_snapshot(state(THROUGH), plan)
-    assert not list(plan.directory.iterdir())
+    assert not plan.directory.exists()
 
 
 def test_restored_cluster_adds_a_state_machine_that_is_deployed_later(old: ClusterFile) -> None:
@@ -243,4 +243,4 @@ def test_bootstrap_from_an_unreadable_snapshot_leaves_no_files(
     wanted = make_plan(old, 3)
     with pytest.raises(OSError, match="Input/output"):
         bootstrap_from_snapshot(Snapshot(whole.head, parts), wanted)
-    assert list(wanted.directory.iterdir()) == []
+    assert not wanted.directory.exists()
