@@ -711,7 +711,13 @@ class SegmentStorage(SnapshotFilesMixin):
             else:
                 self._commit_batch(batch, encoded)
                 return
-        self._roll_segment(batch, _PreviousSegment(segment.number, segment.id, offset))
+        try:
+            self._roll_segment(batch, _PreviousSegment(segment.number, segment.id, offset))
+        except StorageFull:
+            # The batch needs a new segment. If the rest of this one still counted as room, the
+            # writer would retry without a pause.
+            self._needs_rollover = True
+            raise
 
     def _encode(self, batch: StagedBatch, segment: SegmentFile) -> EncodedBatch:
         compacted = self._compaction_target

@@ -128,6 +128,25 @@ def test_partial_write_before_enospc_does_not_shadow_later_batches(
     assert recovered_records(disk) == [accepted(each) for each in range(1, slot + 2)]
 
 
+def test_log_has_no_room_while_a_batch_waits_for_the_next_segment(disk: ModelDisk) -> None:
+    """The log writer retries as soon as there is room, so it would spin."""
+    log = opened(disk)
+    write(log, 1)
+    large = accepted(2, log.room_bytes + 1)
+    log.reserve()
+    log.append([large])
+    fill(disk)
+    with pytest.raises(StorageFull):
+        log.sync()
+    assert log.room_bytes == 0
+    disk.capacity = None
+    log.reserve()
+    assert log.room_bytes > 0
+    log.sync()
+    disk.power_cut()
+    assert recovered_records(disk) == [accepted(1), large]
+
+
 def test_batch_is_rewritten_after_fsync_fails_with_enospc(disk: ModelDisk) -> None:
     """A thin-provisioned disk reports ENOSPC during writeback and drops the dirty pages."""
     disk.copies_on_write = False
