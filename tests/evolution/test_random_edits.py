@@ -16,6 +16,8 @@ import trio
 import paxos
 from paxos import service
 from paxos.core.errors import MachineIncompatible, StatesDiffer
+from paxos.storage.end_mark import allow_any_location
+from paxos.storage.read_only import read_directory
 from tests.evolution.random_programs import (
     HARMLESS_KINDS,
     contents,
@@ -74,6 +76,7 @@ class Deployment:
         for each in directories if kill else ():
             shutil.rmtree(each)
             each.with_suffix(".killed").rename(each)
+            allow_any_location(each, read_directory(each).identity)  # it stands for the original
 
     async def submit(self, client, requests):
         """Submit commands all at once, so that they share slots."""
