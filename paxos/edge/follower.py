@@ -219,7 +219,7 @@ class Follower:
                 error, advice = _first_error(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._is_scope_segment_aligned:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
-                objection = self._view.objection if self._view else ""
+                objection = self._view.explain(error) if self._view else ""
                 if objection and classify_error(error) is FailureCause.UNREACHABLE:
                     error = UpstreamUnrelated(objection)
                     # The network works, and a handshake costs less than a connected edge's poll.

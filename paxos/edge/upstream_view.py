@@ -27,8 +27,9 @@ from paxos.core.config import NODES_MAX
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes
-from paxos.errors import RequestRefused
+from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.logging.setup import NodeLog
+from paxos.net.handshake import FOREIGN_CLUSTER_TEXT
 from paxos.net.succession import Succession, read_succession
 from paxos.storage.disk import write_atomically
 
@@ -124,6 +125,17 @@ class UpstreamView:
         if not self._reachable:
             return False
         return client.cluster != self.cluster_id or set(self._reachable).isdisjoint(client.urls)
+
+    def explain(self, error: BaseException) -> str:
+        """Return the objection to the cluster that responds in place of this one, or ``""``."""
+        # With a cluster file, another cluster refuses the survey, and only the client learns why.
+        if (
+            self.is_pinned
+            and isinstance(error, NoReplicaReachable)
+            and FOREIGN_CLUSTER_TEXT in error.reason
+        ):
+            return f"{error}. Start this edge's cluster. After a restore, give the new cluster file"
+        return self.objection
 
     async def wait_for_contact(self) -> None:
         """Wait until the view is next confirmed. That does not happen while the edge is offline."""

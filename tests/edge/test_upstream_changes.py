@@ -410,6 +410,21 @@ async def test_restarted_edge_ignores_an_unrelated_cluster(tmp_path, change):
         await assert_work_arrives(edge, node)
 
 
+@pytest.mark.slow
+@trio_test
+@pytest.mark.usefixtures("quick_denials")
+async def test_edge_with_a_cluster_file_names_an_unrelated_cluster_as_the_cause(tmp_path):
+    cloud = Cloud(tmp_path)
+    await cloud.create_edge()
+    file = tmp_path / "cloud/cluster.toml"
+    async with (
+        cloud.up(data="staging"),
+        open_edge(file, tmp_path / "site", scope=["site/"], listen=ANY_PORT) as edge,
+    ):
+        await until(lambda: "give the new cluster file" in problems(edge))
+        assert edge.status()["edge"]["trouble"]["cause"] == "unrelated"
+
+
 async def run_command(*arguments):
     result = await trio.to_thread.run_sync(run_paxos, *map(str, arguments))
     assert result.exit_code == 0, result.output
