@@ -38,6 +38,7 @@ from tests.archive.clusters import (
     status,
 )
 from tests.archive.s3_server import point_at
+from tests.disk_snapshots import take_disk_snapshot
 from tests.waiting import until
 
 
@@ -205,7 +206,7 @@ async def test_copy_at_the_same_urls_writes_nothing_while_the_original_is_stoppe
     made, archive = create(tmp_path / "c", replicas), tmp_path / "a"
     async with running(made, archive) as (node, *_):
         await add_files(node, [1])
-    shutil.copytree(tmp_path / "c", tmp_path / "copy")
+    take_disk_snapshot(tmp_path / "c", tmp_path / "copy")
     before = {path: path.is_file() and path.read_bytes() for path in archive.rglob("*")}
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as nodes:
         await add(nodes[0], "ann", 100)

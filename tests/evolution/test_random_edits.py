@@ -16,8 +16,7 @@ import trio
 import paxos
 from paxos import service
 from paxos.core.errors import MachineIncompatible, StatesDiffer
-from paxos.storage.end_mark import allow_any_location
-from paxos.storage.read_only import read_directory
+from tests.disk_snapshots import take_disk_snapshot
 from tests.evolution.random_programs import (
     HARMLESS_KINDS,
     contents,
@@ -69,14 +68,13 @@ class Deployment:
     async def stop(self, numbers, *, kill):
         directories = [self.file.data_directory(number) for number in numbers]
         for each in directories if kill else ():
-            shutil.copytree(each, each.with_suffix(".killed"))
+            take_disk_snapshot(each, each.with_suffix(".killed"))
         for number in numbers:
             self._scopes[number].cancel()
         await until(lambda: not self.nodes.keys() & numbers)
         for each in directories if kill else ():
             shutil.rmtree(each)
             each.with_suffix(".killed").rename(each)
-            allow_any_location(each, read_directory(each).identity)  # it stands for the original
 
     async def submit(self, client, requests):
         """Submit commands all at once, so that they share slots."""
