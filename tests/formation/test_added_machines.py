@@ -55,7 +55,8 @@ def test_state_machine_is_added_under_load_despite_a_rollback_and_lost_disks(hos
     hosts.run("c", "backup", hosts.root / "backup")
     hosts.wipe("abc")
     hosts.run("a", "restore", hosts.root / "backup", hosts.root / "a", "--url", hosts.urls["a"])
-    hosts.start("abc")
+    hosts.start("a")  # its restored cluster file names the machine
+    hosts.start("bc", *WITH_AUDIT)
     assert note(hosts) == 2
 
 
