@@ -14,6 +14,7 @@ import click
 from jepsen_like import report
 from jepsen_like.checkers.linearizability import MODELS, Result, check
 from jepsen_like.cli.exits import ExitCode
+from jepsen_like.cli.outputs import refuse_to_overwrite
 from jepsen_like.formats import FORMATS, read_file
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import ReportData
@@ -77,6 +78,7 @@ def report_command(
     page = out or (
         source / REPORT_FILE if source.is_dir() else source.with_name(f"{source.name}.html")
     )
+    refuse_to_overwrite("--out", page, [path, source / RESULT_FILE, *source.glob("*.jsonl")])
     entries = read_file(path, format_name).entries
     data = build_report_data(path, entries, check(entries, model), saved_result)
     report.write(data, page)

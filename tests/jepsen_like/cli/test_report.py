@@ -77,3 +77,36 @@ def test_report_without_its_dependencies_suggests_the_install_command(
     write_history(history, STALE)
     _, result = run("--model", "cas-register", str(history))
     assert "pip install jinja2" in str(result.exception)
+
+
+@pytest.mark.parametrize("name", ["history.jsonl", "logs/../history.jsonl", "soft", "hard"])
+def test_report_refuses_to_overwrite_its_history_under_any_name(tmp_path: Path, name: str) -> None:
+    history = tmp_path / "history.jsonl"
+    write_history(history, STALE)
+    before = history.read_bytes()
+    (tmp_path / "logs").mkdir()
+    (tmp_path / "soft").symlink_to(history)
+    (tmp_path / "hard").hardlink_to(history)
+    _, result = run("--model", "kv", str(history), "--out", str(tmp_path / name))
+    assert f"overwrite the input {history}" in str(result.exception)
+    assert history.read_bytes() == before
+
+
+@pytest.mark.parametrize("name", ["history.jsonl", "result.json", "history-locks.jsonl"])
+def test_report_refuses_to_overwrite_the_evidence_of_a_run(tmp_path: Path, name: str) -> None:
+    write_history(tmp_path / "history.jsonl", STALE)
+    write_history(tmp_path / "history-locks.jsonl", STALE)
+    (tmp_path / "result.json").write_text('{"model": "kv"}')
+    before = (tmp_path / name).read_bytes()
+    _, result = run(str(tmp_path), "--out", str(tmp_path / name))
+    assert "overwrite the input" in str(result.exception)
+    assert (tmp_path / name).read_bytes() == before
+
+
+@pytest.mark.parametrize("option", ["--report", "--trace"])
+def test_replay_refuses_to_overwrite_its_case(tmp_path: Path, option: str) -> None:
+    case = tmp_path / "case.json"
+    case.write_text("{}")
+    result = CliRunner().invoke(cli, ["simulate", "--replay", str(case), option, str(case)])
+    assert "overwrite the input" in result.output
+    assert case.read_text() == "{}"
