@@ -31,8 +31,12 @@ def test_lost_quorum_comes_first_and_rules_out_membership_changes(roles, phases,
     found = diagnose(cluster_document(None, responses), responses)
     assert ("no quorum" in found[0].text) == lacks_quorum
     assert ("paxos recover" in found[0].remedy) == lacks_quorum
-    for advice in ("replaces lost data", "member replace", "member remove"):
+    for advice in ("--config FILE", "member replace", "member remove"):
         assert any(advice in each.remedy for each in found) != lacks_quorum
+    responses[0].document["formation"] = {"peers": 3}
+    found = diagnose(cluster_document(None, responses), responses)
+    assert any("replaces lost data" in each.remedy for each in found) != lacks_quorum
+    assert not any("paxos serve --node" in each.remedy for each in found)
 
 
 def test_failed_name_lookups_are_not_taken_for_lost_data():
