@@ -138,7 +138,8 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             stores its reports and conflicts below it. By default the edge keeps its name. A new
             edge uses the first prefix of the scope that is not a shared one such as ``defaults/``.
         listen: The URL to listen on.
-        http: The ``host:port`` on which to serve ``/metrics``, ``/healthz`` and ``/readyz``.
+        http: The ``host:port`` on which to serve the dashboard, ``/metrics``, ``/healthz`` and
+            ``/readyz``.
         via: The ``pass_on`` URL of another edge to use as a relay. This edge follows the relay and
             reaches the cluster through it. The relay's scope must include this edge's scope. Data
             received from the relay is verified against the cluster.
@@ -420,6 +421,7 @@ class _Edge:
             "site": self._site,
             "scope": list(self._settings.scope),
             "upstream": self._settings.routes.source,
+            "upstream_cluster_id": self.view.cluster_id,
             "has_copy": self._is_serving,
             "revision": copy.position.revision,
             "age_s": self._staleness_tracker.age_s(),

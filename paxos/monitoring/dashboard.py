@@ -10,14 +10,10 @@ operator chooses to show them.
 from __future__ import annotations
 
 import json
-import re
 import time
-from base64 import b64encode
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
-from hashlib import sha256
-from importlib.resources import files
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -27,8 +23,10 @@ from paxos.core.state_machine import StateMachine
 from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES_BY_SEVERITY as SITE_STATES
 from paxos.fleet.sites import SiteStatusReader, site_to_json
+from paxos.monitoring.findings import check_sites, check_tasks
 from paxos.monitoring.http import Page
 from paxos.monitoring.machine_summary import summarize_machines
+from paxos.monitoring.page import load_page
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
@@ -88,11 +86,11 @@ class Dashboard:
     ) -> None:
         self._value_visibility = values
         self._node = node
-        self._machines = machines
+        # An edge has only a part of the store, so it cannot judge the fleet.
+        self._machines = {} if node.status()["is_edge"] else machines
         self._client = client
         self._transport_for = transport_for
-        self._html = files(__package__).joinpath("cluster.html").read_bytes()
-        self._csp = _build_csp(self._html.decode())
+        self._page = load_page()
         self._lock = trio.Lock()
         self._cached_document = b""
         self._expires_at = 0.0
@@ -100,7 +98,7 @@ class Dashboard:
 
     async def page(self) -> Page:
         """Return the HTML page, whose script polls the JSON document."""
-        return Page(200, self._html, "text/html; charset=utf-8", self._csp)
+        return self._page
 
     def backlogs(self) -> Backlogs:
         """Return the ready tasks of each task log, from this node's local state."""
@@ -142,6 +140,7 @@ class Dashboard:
         if divergence:
             diagnostics.insert(0, divergence)
         diagnostics += machine_diagnostics
+        diagnostics.sort(key=lambda each: not each.is_urgent)
         own = [n for n, m in self._machines.items() if not isinstance(m, EdgeConfig | TaskLog)]
         reports = [each.document for each in responses if each.document]
         return {
@@ -152,14 +151,14 @@ class Dashboard:
             "findings": [finding._asdict() for finding in diagnostics],
             "writes": _command_time_series(responses),
             **machines,
-            **summarize_machines([] if status["is_edge"] else own, reports),
+            **summarize_machines(own, reports),
         }
 
     async def _machines_document(self, diagnostics: list[Diagnostic]) -> dict[str, Any]:
         """Summarize the configuration stores and task logs from this node's local state.
 
-        A diagnostic is appended to ``diagnostics`` for each state machine that this node may not
-        read.
+        A diagnostic is appended to ``diagnostics`` for each problem of a site or task, and for each
+        state machine that this node cannot read.
         """
         configurations: dict[str, Any] = {}
         fleets: dict[str, Any] = {}
@@ -172,14 +171,16 @@ class Dashboard:
                     fleet = self._fleet_caches.setdefault(name, _FleetCache(self._client, name))
                     if sites := await fleet.document():
                         fleets[name] = sites
-                        diagnostics += _describe_held_sites(sites["states"].get("held", 0))
+                        diagnostics += check_sites(name, sites["states"])
                 elif isinstance(machine, TaskLog):
                     tasks[name] = await _task_log_summary(TaskLogClient(self._client, name))
-            except RequestFailed as error:  # no permission, or an edge that has only some keys
+                    diagnostics += check_tasks(name, tasks[name]["states"])
+            except RequestFailed as error:  # this node lacks the permission
                 text, _, remedy = str(error).partition("; ")
                 diagnostics.append(Diagnostic(f"{name} is not shown: {text}", remedy))
-            except NoReplicaReachable, RequestRefused:
-                pass  # the replica is still downloading its state
+            except (NoReplicaReachable, RequestRefused) as error:  # it may be fetching a snapshot
+                remedy = "If this persists, open the dashboard of another node."
+                diagnostics.append(Diagnostic(f"{name} is not shown: {error}", remedy))
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
 
 
@@ -234,12 +235,6 @@ def _command_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
     return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}
 
 
-def _describe_held_sites(count: int) -> list[Diagnostic]:
-    text = f"the cluster does not take the commands of {count} site{'s' * (count != 1)}"
-    remedy = "Run `paxos edge queue` at each site that is listed as held."
-    return [Diagnostic(text, remedy, is_urgent=True)] if count else []
-
-
 def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
     """Return a site with its setting names, but without values or application messages."""
     return {
@@ -278,21 +273,6 @@ async def _task_log_summary(log: TaskLogClient) -> dict[str, Any]:
             if stats.time - node.until < EXPIRED_WORKER_DISPLAY_S * MICRO
         ],
     }
-
-
-def _build_csp(html: str) -> str:
-    """Return a Content Security Policy that allows only the inline code and same-origin fetches."""
-    hash_sources = {
-        part: " ".join(
-            f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
-            for text in re.findall(f"<{part}>(.*?)</{part}>", html, re.DOTALL)
-        )
-        for part in ("script", "style")
-    }
-    return (
-        f"default-src 'none'; connect-src 'self'; script-src {hash_sources['script']};"
-        f" style-src {hash_sources['style']}; frame-ancestors 'none'"
-    )
 
 
 @asynccontextmanager

@@ -16,6 +16,7 @@ from paxos.core.ids import NodeId
 from paxos.fleet.backlog import describe_send_queue
 from paxos.logging.setup import NodeLog, logger
 from paxos.monitoring.http import HttpServer, Page
+from paxos.monitoring.page import load_page
 from paxos.support.exception_groups import unwrap_groups
 from transports.address import parse
 
@@ -159,8 +160,19 @@ def serve_startup_endpoints(
     async def not_ready() -> Page:
         return Page(503, f"{reason()}\n".encode())
 
+    html = load_page()
+
+    async def dashboard() -> Page:
+        return html._replace(status=503)  # its script shows the reason, and later the cluster
+
     log = logger()
-    pages = {"/": not_ready, "/metrics": not_ready, "/healthz": liveness, "/readyz": not_ready}
+    pages = {
+        "/": dashboard,
+        "/status.json": not_ready,
+        "/metrics": not_ready,
+        "/healthz": liveness,
+        "/readyz": not_ready,
+    }
     return _listen(HttpServer(dict(pages), log), address, log)
 
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 
 import httpx
 import pytest
-import trio
 
 from paxos import CommandFailed, OutcomeUnknown, typed
-from paxos.errors import RequestForbidden
-from paxos.monitoring import dashboard
+from paxos.errors import RequestForbidden, RequestRefused
+from paxos.monitoring import dashboard, findings
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec, task_spec
 from tests.archive import bank
-from tests.browser import Browser, needs_browser
+from tests.browser import needs_browser
+from tests.browser_tab import open_tab
 from tests.monitoring.clusters import DivergentLedger, cluster, document
 
 HOSTILE = "<img/src=x/onerror=alert(1)>"
@@ -100,6 +99,26 @@ async def test_dashboard_reports_data_hidden_by_the_acl(
     assert told["configurations"] == {}
 
 
+def test_findings_name_a_state_machine_that_is_not_the_default() -> None:
+    (dead,) = findings.check_tasks("jobs", {"dead": 2})
+    assert "`paxos task list --state dead --machine jobs`" in dead.remedy
+    (held,) = findings.check_sites("settings", {"held": 1, "changing": 1, "fine": 5})
+    assert "`paxos fleet --machine settings`" in held.remedy
+    assert "`paxos edge queue`" in held.remedy
+
+
+async def test_store_that_cannot_be_read_is_a_finding(
+    free_ports: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refused(*_: object) -> None:
+        raise RequestRefused("fetching a snapshot")
+
+    monkeypatch.setattr(EdgeConfigClient, "stats", refused)
+    async with cluster(free_ports[0]):
+        told = await document(free_ports[0], lambda told: told["findings"])
+    assert told["findings"][-1]["text"] == "config is not shown: fetching a snapshot"
+
+
 async def test_dashboard_lists_divergence_first(free_ports: list[int]) -> None:
     machines = lambda node: {"ledger": DivergentLedger(node)}  # noqa: E731
     async with cluster(free_ports[0], machines) as nodes:
@@ -122,13 +141,11 @@ async def test_browser_renders_the_dashboard_and_escapes_user_text(
         )
         await nodes[0].client.fleet.report("site-7", detail=HOSTILE)
         await document(free_ports[0], lambda told: bool(told["tasks"]["tasks"]["nodes"]))
-        look = partial(Browser(tmp_path).visit, url, "--dump-dom", "--virtual-time-budget=10000")
-        shown = await trio.to_thread.run_sync(look)
-    table = shown.partition('<div id="tables">')[2].partition("<script>")[0]
-    assert "voter 3 is unreachable" in shown.partition('<div id="tables">')[0]
-    assert ">leader</td>" in table
-    assert table.count(HOSTILE.replace("<", "&lt;").replace(">", "&gt;")) == 2
-    assert "<img" not in table
+        async with open_tab(tmp_path, url) as tab:
+            await tab.wait_for("voter 3 is unreachable", "#state")
+            await tab.wait_for("leader", "#tables")
+            assert (await tab.wait_for("site-7", "#tables")).count(HOSTILE) == 2
+            assert await tab.evaluate("document.images.length") == 0
 
 
 def half_deployed_bank(node: int) -> dict[str, object]:
@@ -149,9 +166,14 @@ async def test_dashboard_leads_with_the_users_machines_and_shows_no_values(
         told = await document(free_ports[0], lambda told: len(told["commands"]) == 3)
         if in_browser:
             url = f"http://127.0.0.1:{free_ports[0]}/"
-            look = partial(Browser(tmp_path).visit, url, "--dump-dom", "--virtual-time-budget=5000")
-            top = (await trio.to_thread.run_sync(look)).partition('<div id="plots">')[0]
-            for text in (">bank<", "1 (2 is waiting)", "money&nbsp;1", "Mixed code", ">1 of "):
+            async with open_tab(tmp_path, url) as tab:
+                top = await tab.wait_for("Mixed code", "#machines")
+            for text in (
+                "bank\t1 (2 is waiting)",
+                "money\xa01",
+                "\t1 of ",
+                "paxos inspect --since",
+            ):
                 assert text in top
     assert told["machines"] == {"bank": {"version": 1, "newest": 2, "dictionaries": {"money": 1}}}
     assert list(told["code"].values()) == [[1, 2], [3]]

@@ -119,7 +119,7 @@ class _EdgeCommand(CommandWithExamples):
     "--http",
     default="",
     metavar="HOST:PORT",
-    help="Serve /metrics, /healthz and /readyz at this address.",
+    help="Serve the dashboard, /metrics, /healthz and /readyz at this address.",
 )
 @click.option(
     "--relay-listen",
