@@ -41,7 +41,7 @@ from paxos.edge.upstream import ClientFactory
 from paxos.edge.upstream_view import UpstreamView
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.backlog import Backlog
-from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, report_key
+from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE
 from statemachines.config_copy.requests import (
@@ -179,9 +179,7 @@ class Follower:
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(CONFIG_MACHINE, local, self._rate_limiter, log)
         self._staleness_tracker = staleness
-        self._reporter = Reporter(
-            local, CONFIG_MACHINE, report_key(site, name, is_edge=True), staleness, log, rng
-        )
+        self._reporter = Reporter(local, CONFIG_MACHINE, site, name, staleness, log, rng)
         self._log = log
         self._rng = rng
         self._rules = rules

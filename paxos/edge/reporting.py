@@ -2,7 +2,8 @@
 
 A thousand edges may receive a change at the same moment. Each one therefore waits for a random
 delay, and reports at most once a minute. An edge also reports when it starts and stops, and repeats
-its report as a heartbeat, so that ``paxos fleet`` can tell whether it is running.
+its report as a heartbeat, so that ``paxos fleet`` can tell whether it is running. It reports
+again when a rollout writes a probe to ask for a sign of life.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, classify_error
 from paxos.edge.formats import detect_query_format
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.fleet.backlog import Backlog
+from paxos.fleet.key_layout import probe_key, report_key
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
@@ -69,7 +71,8 @@ class Reporter:
     Args:
         local: A client of the edge's local replica.
         machine: The state machine name of the configuration store, on both sides.
-        key: The key of the edge's report.
+        site: The path of the edge's site.
+        name: The edge's name within the site.
         staleness: Tracks the staleness of the copy.
         log: Logs reports that the cluster rejects.
         rng: The source of jitter.
@@ -79,14 +82,16 @@ class Reporter:
         self,
         local: Client,
         machine: str,
-        key: str,
+        site: str,
+        name: str,
         staleness: EdgeStalenessTracker,
         log: NodeLog,
         rng: random.Random,
     ) -> None:
         self._local_client = local
         self._machine = machine
-        self._key = key
+        self._key = report_key(site, name, is_edge=True)
+        self._probe_key = probe_key(site)
         self._staleness_tracker = staleness
         self._log = log
         self._rng = rng
@@ -135,7 +140,7 @@ class Reporter:
             changed_at = _now()
             await trio.sleep(DEBOUNCE_S + self._rng.random() * JITTER_S)
             last_revision = await self._refresh_sync_status(changed_at)
-            if await self._is_superseded():
+            if await self._is_superseded() or await self._is_probed():
                 self._next_heartbeat_at = -math.inf
             if self._is_report_due:
                 await self._wait_for_rate_limit()
@@ -147,6 +152,14 @@ class Reporter:
         items = (await store.page(f"{self._key.rpartition('/')[0]}/")).items
         current = without_superseded(items)
         return any(item.key == self._key and item not in current for item in items)
+
+    async def _is_probed(self) -> bool:
+        """Return whether a rollout has asked for a sign of life since the last report."""
+        store = EdgeConfigClient(self._local_client, self._machine)
+        probe = (await store.get(self._probe_key)).item
+        if probe is None or probe.pending or self._last_report is None:
+            return False
+        return probe.mod_revision > self._last_report.through
 
     async def _wait_for_rate_limit(self) -> None:
         """Wait until a report is allowed. An operator must hear at once of a restore's holds."""

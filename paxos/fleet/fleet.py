@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
-from paxos.fleet.key_layout import report_key, reports_prefix
+from paxos.fleet.key_layout import parse_report_key, probe_key, report_key, reports_prefix
 from paxos.fleet.reports import Health, ProgramReport
 from paxos.fleet.sites import FleetClient, Site, SiteStatusReader
 from statemachines.edge_config.client import Delete, EdgeConfigClient, RequestInvalid
@@ -15,7 +16,7 @@ from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import find_key_error
 
 REPORT_INTERVAL_S: Final = 60.0
-"""Minimum seconds between two reports of a program. A change to bad health is exempt."""
+"""Minimum seconds between two reports of a program. ``Fleet.report`` names the exceptions."""
 
 REPORT_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a report. It is small because reading the fleet status fetches all reports."""
@@ -55,8 +56,10 @@ class Fleet:
     ) -> bool:
         """Report a program's health and the settings it is running with.
 
-        This method is safe to call often. It writes only if the report has changed, and is rate
-        limited to one write a minute. A change to bad health is written immediately.
+        Call this regularly, for example every few seconds, from the code that does the program's
+        work: a rollout passes a site only if its programs still call it after the soak time. It
+        writes only if the report has changed or a rollout asks, and is rate limited to one write a
+        minute. A change to bad health and an answer to a rollout are written immediately.
 
         Args:
             site: The site's path, such as ``site-7``.
@@ -81,20 +84,23 @@ class Fleet:
         key = report_key(site, program, is_edge=False)
         if error := find_key_error(key, DEFAULT_LIMITS):
             raise RequestInvalid(f"invalid report key for {program!r} at {site!r}: {error}")
-        value = ProgramReport(health, detail, runs).encode()
+        report = ProgramReport(health, detail, runs)
+        value = report.encode()
         if len(value) > REPORT_BYTES_MAX:
             raise RequestInvalid(
                 f"a report of {len(value)} bytes is too long: the limit is {REPORT_BYTES_MAX};"
                 " store large values in separate keys"
             )
+        probe = (await self._store.get(probe_key(site))).item
+        report = replace(report, probe=probe.mod_revision if probe else 0)
+        value = report.encode()
         existing = (await self._store.get(key)).item
         if existing is not None:
             if existing.value == value:
                 return True
-            previous = ProgramReport.decode(existing.value)
-            became_unhealthy = health == "bad" and (previous is None or previous.health != "bad")
             # A stored report dated in the future means clock skew, so skip the rate limit.
-            if not became_unhealthy and 0 <= time.time() - existing.time / 1e6 < REPORT_INTERVAL_S:
+            is_recent = 0 <= time.time() - existing.time / 1e6 < REPORT_INTERVAL_S
+            if is_recent and not _is_urgent(report, ProgramReport.decode(existing.value)):
                 return False
         await self._store.put(key, value, JSON)
         return True
@@ -110,4 +116,12 @@ class Fleet:
             await self._store.transaction(
                 [], [Delete(key) for key in keys[start : start + DELETE_BATCH_MAX]]
             )
-        return len(keys)
+        return sum(parse_report_key(key) is not None for key in keys)
+
+
+def _is_urgent(report: ProgramReport, previous: ProgramReport | None) -> bool:
+    """Return True if a report is exempt from the rate limit."""
+    if previous is not None and previous.health == "bad":
+        # A recovery is never urgent, so that a rollout's next poll still sees the bad report.
+        return report.health == "bad" and report.probe > previous.probe
+    return report.health == "bad" or report.probe > (previous.probe if previous else 0)

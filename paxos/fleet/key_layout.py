@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.format import EDGE_SEGMENT as EDGE_SEGMENT
 from statemachines.edge_config.format import SCHEMAS_KEY as SCHEMAS_KEY
+from statemachines.edge_config.inheritance import DEFAULTS_SEGMENT
 from statemachines.edge_config.keys import find_key_error, is_binary
 
 ROLLOUTS_ROOT: Final = ".rollouts"
@@ -23,6 +24,16 @@ _RESERVED_SEGMENTS: Final = frozenset({SCHEMAS_KEY, ROLLOUTS_ROOT, EDGE_SEGMENT}
 def is_setting_key(key: str) -> bool:
     """Return True if the key is a user setting rather than a reserved key."""
     return "." not in key or _RESERVED_SEGMENTS.isdisjoint(key.split("/"))
+
+
+def source_keys(key: str) -> list[str]:
+    """Return the keys that may supply a device's setting: its own, then the nearest defaults."""
+    *segments, setting = key.split("/")
+    defaults = (
+        "/".join([*segments[:depth], DEFAULTS_SEGMENT, setting])
+        for depth in reversed(range(len(segments)))
+    )
+    return [key, *defaults]
 
 
 # --- report keys: SITE/.edge/reports/edges/NAME and SITE/.edge/reports/programs/NAME -------------
@@ -58,6 +69,14 @@ def reports_prefix(site: str) -> str:
 def report_key(site: str, name: str, *, is_edge: bool) -> str:
     """Return the key of an edge's or a program's report."""
     return f"{reports_prefix(site)}{'edges' if is_edge else 'programs'}/{name}"
+
+
+def probe_key(site: str) -> str:
+    """Return the key that a rollout writes to ask a site's reporters for a sign of life.
+
+    It is next to the reports, so the edge replicates it and the reporters may read it.
+    """
+    return f"{reports_prefix(site)}probe"
 
 
 def parse_report_key(key: str) -> ReportKey | None:

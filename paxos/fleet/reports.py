@@ -115,11 +115,13 @@ class ProgramReport:
         detail: A human-readable description of the program's health.
         running_values: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. Names are
             relative to the site.
+        probe: The revision of the latest probe of a rollout that the program has seen, or 0.
     """
 
     health: Health = "ok"
     detail: str = ""
     running_values: Mapping[str, Any] = field(default_factory=dict)
+    probe: int = 0
 
     def encode(self) -> bytes:
         """Encode the report as a JSON value.
@@ -127,9 +129,8 @@ class ProgramReport:
         Raises:
             RequestInvalid: A value in ``running_values`` is not JSON serializable.
         """
-        return json_value(
-            {"health": self.health, "detail": self.detail, "runs": dict(self.running_values)}
-        )
+        fields = {"health": self.health, "detail": self.detail, "runs": dict(self.running_values)}
+        return json_value(fields | ({"probe": self.probe} if self.probe else {}))
 
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
@@ -142,7 +143,8 @@ class ProgramReport:
             or not isinstance(running_values, dict)
         ):
             return None
-        return cls(health, detail, running_values)
+        probe = fields.get("probe")
+        return cls(health, detail, running_values, probe if isinstance(probe, int) else 0)
 
 
 def _optional_float(number: Any) -> float | None:

@@ -7,25 +7,28 @@ If a driver crashes, the next one continues from the stored state.
 A key's previous value is saved in the same transaction that writes its new value. The saved value
 and the key therefore have the same revision until another client modifies the key. A rollback
 compares the two revisions, and skips a key that another client has modified.
+
+A key that already has its new value is not written. If an earlier rollout put it into that state,
+the step rewrites that rollout's saved value instead. Its revision then differs too, so a rollback
+of the earlier rollout does not undo the later one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from itertools import batched
 from typing import Final
 
 from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.rollout_plan import (
     ABSENT_CONTENT_TYPE,
-    Plan,
-    State,
+    ObservedRollout,
     backup_prefix,
-    state_key,
     value_key,
 )
-from paxos.fleet.sites import FleetClient
+from paxos.fleet.sites import READ_BATCH_MAX, FleetClient
 from paxos.fleet.validating_store import ValidatingStore
 from statemachines.edge_config.client import (
     Condition,
@@ -46,21 +49,6 @@ STEP_BYTES_MAX: Final = 512 * 1024
 """Maximum total size of the values in a step. A larger value is written in its own step."""
 
 
-@dataclass(frozen=True, slots=True)
-class ObservedRollout:
-    """A rollout as last read by its driver. ``revision`` is the revision of its state key."""
-
-    name: str
-    plan: Plan
-    state: State
-    revision: int
-
-    @property
-    def unchanged_condition(self) -> Condition:
-        """The transaction condition that the rollout state has not changed since it was read."""
-        return Condition(state_key(self.name), "revision", "==", self.revision)
-
-
 class StepExecutor:
     """An executor of rollout and rollback steps.
 
@@ -76,18 +64,25 @@ class StepExecutor:
         # New values are validated against their schemas. Restored values are not.
         self._validating_store = ValidatingStore(client, machine)
 
-    async def advance(self, rollout: ObservedRollout) -> None:
+    async def advance(self, rollout: ObservedRollout, earlier: Sequence[ObservedRollout]) -> None:
         """Write the change to the next sites of the current stage, up to the limits of one step.
+
+        Args:
+            rollout: The rollout.
+            earlier: The earlier rollouts that share a key with it.
 
         Raises:
             ValueRefused: A schema has changed, and a new value is no longer valid.
         """
         plan, state = rollout.plan, rollout.state
-        values = await self._read_new_values(rollout)
+        values = await self.read_new_values(rollout)
         count = max(1, STEP_KEYS_MAX // len(values))
         stop = min(plan.stages[state.stage].sites, state.reached + count)
         sites = plan.sites[state.reached : stop]
-        existing = await self.read([f"{site}/{setting}" for site in sites for setting in values])
+        targets = {f"{site}/{name}": value for site in sites for name, value in values.items()}
+        existing = await self.read(list(targets))
+        unchanged = [key for key, new in targets.items() if has_same_value(existing.get(key), new)]
+        restorable = await self._find_restorable(earlier, unchanged)
         conditions, operations = [rollout.unchanged_condition], list[Operation]()
         remaining_bytes = STEP_BYTES_MAX
         updated_site_count = state.reached
@@ -95,28 +90,41 @@ class StepExecutor:
             for setting, value in values.items():
                 key = f"{site}/{setting}"
                 current = existing.get(key)
-                if _has_same_value(current, value):
-                    continue
-                remaining_bytes -= _value_size(current) + _value_size(value)
-                if remaining_bytes < 0 and operations:
+                if key not in unchanged:
+                    size = _value_size(current) + _value_size(value)
+                    changes = [_make_put_or_delete(key, value), _save(rollout, key, current)]
+                    guards = []
+                elif (saved := restorable.get(key)) is not None:
+                    size = _value_size(saved)
+                    changes = [_make_put_or_delete(VerbatimKey(saved.key), saved)]
+                    guards = [
+                        Condition(VerbatimKey(saved.key), "revision", "==", saved.mod_revision)
+                    ]
+                else:
+                    size, changes, guards = 0, [], []
+                remaining_bytes -= size
+                if changes and remaining_bytes < 0 and operations:
                     break  # the next step writes this site's remaining settings
-                conditions.append(Condition(key, "revision", "==", _mod_revision(current)))
-                # Verbatim, because the key may start with a slash and the value may be an etcd
-                # client's, which can exceed the native limit.
-                previous = Put(
-                    VerbatimKey(f"{backup_prefix(rollout.name)}{key}"), b"", ABSENT_CONTENT_TYPE
-                )
-                if current is not None:
-                    previous = replace(
-                        previous, value=current.value, content_type=current.content_type
-                    )
-                operations += [_make_put_or_delete(key, value), previous]
+                conditions += [Condition(key, "revision", "==", _mod_revision(current)), *guards]
+                operations += changes
             else:
                 updated_site_count += 1
                 continue
             break
         operations.append(replace(state, reached=updated_site_count).put(rollout.name))
         await self._validating_store.transaction(conditions, operations)
+
+    async def _find_restorable(
+        self, rollouts: Sequence[ObservedRollout], keys: Sequence[str]
+    ) -> dict[str, KeyValue]:
+        """Return, by key, the saved values that a rollback of one of the rollouts would restore."""
+        restorable: dict[str, KeyValue] = {}
+        for rollout in rollouts:
+            prefix = backup_prefix(rollout.name)
+            saved = await self.read([prefix + key for key in keys if rollout.plan.changes_key(key)])
+            for previous, _ in await self.unmodified_keys(rollout, list(saved.values())):
+                restorable[previous.key.removeprefix(prefix)] = previous
+        return restorable
 
     async def roll_back(self, rollout: ObservedRollout) -> bool:
         """Scan the saved previous values once, and restore every key that can be restored.
@@ -171,29 +179,32 @@ class StepExecutor:
             if current is not None:
                 if current.mod_revision == previous.mod_revision:
                     pairs.append((previous, current))
-            elif rollout.plan.deletes_key(key) and not await self._was_recreated(previous, key):
+            elif rollout.plan.deletes_key(key) and await self._has_stayed_deleted(previous, key):
                 pairs.append((previous, None))
         return pairs
 
-    async def _was_recreated(self, previous: KeyValue, key: str) -> bool:
-        """Return True if the retained history shows a write to ``key`` since its deletion."""
-        page = await self._store.history(key, previous.mod_revision, limit=1)
-        return bool(page.events)
+    async def _has_stayed_deleted(self, previous: KeyValue, key: str) -> bool:
+        """Return True if the history shows the rollout's deletion of ``key``, and nothing after it.
+
+        Once the deletion is compacted, a later write and deletion may have been compacted too.
+        """
+        page = await self._store.history(key, previous.mod_revision - 1, limit=2)
+        revisions = [event.revision for event in page.events]
+        return revisions == [previous.mod_revision] and page.next_after is None
 
     async def read(self, keys: Sequence[str]) -> dict[str, KeyValue]:
         """Read several keys, and return the items that exist."""
         items: dict[str, KeyValue] = {}
-        for outcome in await self._client.read_many(
-            self._machine, [get_query(key) for key in keys]
-        ):
-            if not isinstance(outcome, Done):
-                raise RequestRefused(outcome.reason)
-            item = decode_get(outcome.data).item
-            if item is not None:
-                items[item.key] = item
+        for batch in batched(map(get_query, keys), READ_BATCH_MAX, strict=False):
+            for outcome in await self._client.read_many(self._machine, batch):
+                if not isinstance(outcome, Done):
+                    raise RequestRefused(outcome.reason)
+                item = decode_get(outcome.data).item
+                if item is not None:
+                    items[item.key] = item
         return items
 
-    async def _read_new_values(self, rollout: ObservedRollout) -> dict[str, KeyValue | None]:
+    async def read_new_values(self, rollout: ObservedRollout) -> dict[str, KeyValue | None]:
         """Return the new value of each setting, or None for a setting to delete."""
         keys = {setting: value_key(rollout.name, setting) for setting in rollout.plan.put}
         existing = await self.read(list(keys.values()))
@@ -202,10 +213,21 @@ class StepExecutor:
         )
 
 
-def _has_same_value(current: KeyValue | None, value: KeyValue | None) -> bool:
+def has_same_value(current: KeyValue | None, value: KeyValue | None) -> bool:
+    """Return True if both keys are absent, or have the same value and content type."""
     if current is None or value is None:
         return current is value
     return (current.value, current.content_type) == (value.value, value.content_type)
+
+
+def _save(rollout: ObservedRollout, key: str, current: KeyValue | None) -> Put:
+    """Return the operation that saves a key's previous value."""
+    # Verbatim, because the key may start with a slash and the value may be an etcd client's, which
+    # can exceed the native limit.
+    saved_key = VerbatimKey(backup_prefix(rollout.name) + key)
+    if current is None:
+        return Put(saved_key, b"", ABSENT_CONTENT_TYPE)
+    return Put(saved_key, current.value, current.content_type)
 
 
 def _make_put_or_delete(key: str, value: KeyValue | None) -> Operation:

@@ -4,43 +4,48 @@ Each stage applies the change to more sites, provided that the sites changed so 
 
 The rollout state is stored in the cluster, and any client can advance it by calling ``drive``. If
 that client crashes, another can take over. Several clients may safely call ``drive`` at once. This
-module decides when a stage is complete; ``rollout_steps`` performs the writes.
+module chooses the next step, ``rollout_gate`` decides when a stage has passed, and
+``rollout_steps`` performs the writes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import batched
 from typing import Any, Final
 
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.fleet.key_layout import ROLLOUTS_ROOT, parse_report_key
-from paxos.fleet.rollout_health import Health, HealthMonitor
+from paxos.fleet.key_layout import parse_report_key, probe_key, reports_prefix
+from paxos.fleet.rollout_gate import Gate
+from paxos.fleet.rollout_health import EvidenceReader, Health, build_health
 from paxos.fleet.rollout_plan import (
     ABSENT_CONTENT_TYPE,
     ACTIVE_PHASES,
+    RESUMABLE_PHASES,
+    SUPERSEDED_BY,
+    ObservedRollout,
     Phase,
     Plan,
     Stage,
     State,
     backup_prefix,
     build_stages,
+    check_allow_silent,
     check_name,
     check_settings,
     check_sites,
-    make_corrupt_rollout_error,
     order_sites,
     plan_key,
     state_key,
-    value_key,
 )
-from paxos.fleet.rollout_steps import ObservedRollout, StepExecutor
+from paxos.fleet.rollout_records import RolloutRecords
+from paxos.fleet.rollout_steps import StepExecutor
 from paxos.fleet.sites import FleetClient
 from paxos.fleet.validating_store import ValidatingStore, ValueRefused
 from statemachines.common.requests import as_name_tuple
 from statemachines.edge_config.client import (
-    Condition,
     Delete,
     EdgeConfigClient,
     KeyValue,
@@ -48,7 +53,7 @@ from statemachines.edge_config.client import (
     RequestInvalid,
     watch_query,
 )
-from statemachines.edge_config.format import JSON
+from statemachines.edge_config.format import TEXT
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.edge_config.listing import read_listing
 
@@ -61,16 +66,13 @@ DEFAULT_SOAK_S: Final = 600.0
 The period is long because an edge reports only once a minute.
 """
 
-HEALTH_CHECK_INTERVAL_S: Final = 5.0
-"""The seconds between health checks of a stage. With thousands of sites, the wait is longer."""
-
-DELETE_BATCH_MAX: Final = 100
-"""Maximum number of keys deleted in one transaction."""
+BATCH_KEYS_MAX: Final = 100
+"""Maximum number of records deleted, or of probes written, in one transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """A key that a rollback skips because another client modified it after the rollout."""
+    """A key that a rollback skips because another client may have modified it since."""
 
     key: str
     was: Any
@@ -83,9 +85,9 @@ class Rollout:
 
     Attributes:
         name: The rollout's name.
-        phase: "running", "paused" (by an operator), "stopped" (by bad health), "done", "rolling
-            back", "rolled back" or "forgotten". "forgotten" means that ``forget`` was interrupted
-            and should be called again.
+        phase: "running", "paused" (by an operator), "stopped" (by a failed stage or a later
+            rollout), "done", "rolling back", "rolled back" or "forgotten". "forgotten" means that
+            ``forget`` was interrupted and should be called again.
         why: The reason why the rollout is paused or stopped.
         stage: The current stage.
         stages: All stages, in order.
@@ -117,8 +119,7 @@ class Rollouts:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._step_executor = StepExecutor(client, machine)
-        # Plans can be large and are immutable, so cache them: name -> (create revision, plan).
-        self._plans: dict[str, tuple[int, Plan]] = {}
+        self._records = RolloutRecords(self._store)
 
     async def start(
         self,
@@ -132,8 +133,12 @@ class Rollouts:
         by_hand: bool = False,
         soak: float = DEFAULT_SOAK_S,
         tolerate: float = 0.0,
+        allow_silent: Sequence[str] = (),
+        partial: bool = False,
     ) -> Rollout:
         """Create a rollout. Call ``drive`` to execute it.
+
+        It supersedes every unfinished rollout that changes one of the same keys, which stops.
 
         Args:
             name: A unique name for the rollout.
@@ -141,12 +146,16 @@ class Rollouts:
                 to a site.
             delete: The settings to delete.
             sites: The paths of the target sites. None selects all sites that have reported.
-            canary: The sites that receive the change first.
+            canary: The sites that receive the change first. Each must have reported, or be in
+                ``sites``.
             stages: The stages after the canary stage, as cumulative percentages of all sites.
             by_hand: If true, an operator starts each stage by calling ``resume``.
-            soak: How many seconds a stage must stay healthy before the next starts automatically.
-                Ignored if ``by_hand`` is true.
-            tolerate: The fraction of sites, from 0 to 1, that may be unhealthy or lagging.
+            soak: How many seconds a site must stay healthy. Its programs and edges must then show
+                a sign of life, unless this is 0. Ignored if ``by_hand`` is true.
+            tolerate: The fraction of the sites reached, from 0 to 1, that may fail a stage.
+            allow_silent: The sites that need no sign of life, as names or shell-style patterns
+                such as ``"eu/*"``.
+            partial: Whether the last stage may end below all sites.
 
         Raises:
             RequestInvalid: An argument is invalid.
@@ -154,7 +163,9 @@ class Rollouts:
             CommandFailed: A rollout with this name already exists.
         """
         check_name(name)
-        delete, canary = as_name_tuple(delete), as_name_tuple(canary)
+        delete, canary = as_name_tuple(delete), _site_names(canary)
+        allow_silent = _site_names(allow_silent)
+        check_allow_silent(allow_silent)
         values = [Put(setting, *stored(value)) for setting, value in put.items()]
         if not 0 <= tolerate <= 1 or not 0 <= soak < float("inf"):
             raise RequestInvalid(
@@ -162,8 +173,8 @@ class Rollouts:
                 f" got tolerate={tolerate}, soak={soak}"
             )
         check_settings([*put, *delete], sum(len(each.value) for each in values))
-        target_sites = await self._reporting_sites() if sites is None else as_name_tuple(sites)
-        ordered_sites = order_sites(name, [each.removesuffix("/") for each in target_sites], canary)
+        target_sites = await self._reporting_sites() if sites is None else _site_names(sites)
+        ordered_sites = order_sites(name, target_sites, canary)
         check_sites(name, ordered_sites, [*put, *delete])
         plan = Plan(
             tuple(put),
@@ -173,38 +184,76 @@ class Rollouts:
             by_hand,
             soak,
             tolerate,
+            allow_silent,
         )
+        if plan.stages[-1].sites < len(ordered_sites) and not partial:
+            raise RequestInvalid(
+                f"the last stage, {plan.stages[-1].name}, covers {plan.stages[-1].sites} of"
+                f" {len(ordered_sites)} sites: stages are percentages, so end them with 100, or ask"
+                " for a partial rollout with partial=True (--partial)"
+            )
+        for site in sorted(set(canary).difference(target_sites)):
+            if site not in await self._reporting_sites(reports_prefix(site)):
+                raise RequestInvalid(
+                    f"the canary {site!r} has never reported: `paxos fleet` lists the sites"
+                )
         validator = ValidatingStore(self._client, self._machine)
         await validator.check(
             replace(each, key=f"{site}/{each.key}") for each in values for site in ordered_sites
         )
-        keys = plan_key(name), state_key(name)
-        result = await self._store.transaction(
-            [Condition(key, "revision", "==", 0) for key in keys],
-            [
-                Put(plan_key(name), plan.encode(), JSON),
-                State().put(name),
-                *(replace(each, key=value_key(name, each.key)) for each in values),
-            ],
-        )
-        if not result.succeeded:
-            raise CommandFailed(
-                f"rollout {name} already exists: choose another name, or forget the existing one"
-            )
+        await self._records.names()  # a client that may not list them leaves no rollout behind
+        await self._records.create(name, plan, values)
+        await self._supersede_earlier(await self._records.load(name))
         return await self.get(name)
+
+    async def _supersede_earlier(self, rollout: ObservedRollout) -> Sequence[ObservedRollout]:
+        """Stop the earlier rollouts that share a key with this one, and return them.
+
+        This runs after the rollout was created, so it sees all earlier ones, even if they were
+        started at the same moment. Every driver repeats it before it writes, because the client
+        that created the rollout may have crashed. A step of a stopped rollout cannot commit.
+        """
+        earlier = await self._records.overlapping_earlier(rollout)
+        why = f"{SUPERSEDED_BY}{rollout.name}, which changes the same settings"
+        for each in earlier:
+            other: ObservedRollout | None = each
+            while (
+                other is not None
+                and other.created == each.created
+                and other.state.phase in RESUMABLE_PHASES
+                and not other.state.is_superseded
+                and not await self._records.write_state(
+                    other, replace(other.state, phase="stopped", why=why)
+                )
+            ):
+                other = await self._records.find(each.name)
+        return earlier
 
     async def get(self, name: str) -> Rollout:
         """Return the named rollout. Raise ``CommandFailed`` if it does not exist."""
-        return _build_rollout(*await self._load(name))
+        return _build_rollout(await self._records.load(name))
+
+    async def list(self) -> tuple[Rollout, ...]:
+        """Return all rollouts, sorted by name."""
+        return tuple(map(_build_rollout, await self._records.all()))
 
     async def health(self, name: str) -> Health:
-        """Return the sites that became unhealthy after the change or have not received it yet."""
-        observed, _ = await self._load(name)
-        return await HealthMonitor(self._client, self._machine).poll(observed)
+        """Return the current problems of the sites that the rollout has reached."""
+        observed = await self._records.load(name)
+        if observed.state.phase in ("rolled back", "forgotten"):
+            return Health({}, ())  # it has no sites any more
+        sites = await EvidenceReader(self._client, self._machine, observed).read()
+        silent = [
+            site
+            for site, each in sites.items()
+            if observed.plan.needs_answer(site)
+            and not each.has_answered(each.probe if each.probe > observed.created else 0)
+        ]
+        return build_health(sites, silent)
 
     async def kept(self, name: str) -> tuple[Kept, ...]:
-        """Return the keys that a rollback skips because another client has modified them."""
-        observed, _ = await self._load(name)
+        """Return the keys that a rollback skips because another client may have modified them."""
+        observed = await self._records.load(name)
         prefix = backup_prefix(name)
         skipped_keys = []
         start: str | None = ""
@@ -242,22 +291,31 @@ class Rollouts:
         return await self._update_state(name, state_after_pause)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
-        """Resume a rollout, ignoring bad health reported so far. Call ``drive`` afterward.
+        """Resume a rollout. Call ``drive`` afterward.
+
+        If the rollout has stopped, this acknowledges the bad health that its sites report now.
+        Sites that lack the change, drift or are silent get more time, but must still pass.
 
         Args:
             name: The rollout's name.
             skip: Start the next stage now, without waiting for reports from the current one.
+
+        Raises:
+            CommandFailed: The rollout has ended, or a later one has superseded it.
         """
         revision = (await self._store.get(state_key(name))).revision
 
         def state_after_resume(observed: ObservedRollout) -> State:
             state, plan = observed.state, observed.plan
-            if state.phase not in ("running", "paused", "stopped"):
+            if state.phase not in RESUMABLE_PHASES:
                 raise CommandFailed(f"{name} is {state.phase}: start a new rollout")
+            if state.is_superseded:
+                raise CommandFailed(f"{name} was {state.why}: start a new rollout")
             is_stage_written = state.reached >= plan.stages[state.stage].sites
             if state.phase == "running" and not skip:
                 return state
-            state = replace(state, phase="running", why="", known=revision)
+            known = revision if state.phase == "stopped" else state.known
+            state = replace(state, phase="running", why="", known=known)
             return (
                 _next_stage(plan, state) if is_stage_written and (skip or plan.by_hand) else state
             )
@@ -267,7 +325,8 @@ class Rollouts:
     async def rollback(self, name: str) -> Rollout:
         """Start a rollback. Call ``drive`` to restore the previous values.
 
-        Keys that another client has modified since the rollout are skipped. ``kept`` lists them.
+        Keys that another client has modified since the rollout are skipped, and so are deleted
+        keys whose history has been discarded. ``kept`` lists them.
         """
 
         def state_after_rollback(observed: ObservedRollout) -> State:
@@ -293,11 +352,10 @@ class Rollouts:
 
         # Set the phase first, so that no rollback can start from partly deleted records.
         await self._update_state(name, state_after_forget)
-        observed, _ = await self._load(name)
+        observed = await self._records.load(name)
         items = self._store.items(f"{plan_key(name)}/")
         keys = [item.key async for item in items if item.key != state_key(name)]
-        for start in range(0, len(keys), DELETE_BATCH_MAX):
-            batch = [Delete(key) for key in keys[start : start + DELETE_BATCH_MAX]]
+        for batch in batched(map(Delete, keys), BATCH_KEYS_MAX, strict=False):
             await self._store.transaction([observed.unchanged_condition], batch)
         await self._store.transaction(
             [observed.unchanged_condition], [Delete(plan_key(name)), Delete(state_key(name))]
@@ -308,17 +366,10 @@ class Rollouts:
     ) -> Rollout:
         """Replace the rollout's state with the result of ``transition``, retrying on conflict."""
         while True:
-            observed, _ = await self._load(name)
+            observed = await self._records.load(name)
             state = transition(observed)
-            if state == observed.state or await self._write_state(observed, state):
+            if state == observed.state or await self._records.write_state(observed, state):
                 return await self.get(name)
-
-    async def _write_state(self, observed: ObservedRollout, state: State) -> bool:
-        return (
-            await self._store.transaction(
-                [observed.unchanged_condition], [state.put(observed.name)]
-            )
-        ).succeeded
 
     # --- execution --------------------------------------------------------------------------------
 
@@ -332,56 +383,78 @@ class Rollouts:
             name: The rollout's name.
             tell: A callback that receives the rollout at the start and after each change.
         """
-        monitor = HealthMonitor(self._client, self._machine)
         last_reported: Rollout | None = None
+        earlier: dict[int, Sequence[ObservedRollout]] = {}  # by this rollout's create revision
         while True:
-            observed, item = await self._load(name)
-            rollout = _build_rollout(observed, item)
+            observed = await self._records.load(name)
+            rollout = _build_rollout(observed)
             if rollout != last_reported:
                 tell(rollout)
                 last_reported = rollout
             if observed.state.phase not in ACTIVE_PHASES:
                 return rollout
             try:
-                await self._run_step(observed, monitor)
+                if observed.state.phase == "rolling back":
+                    state = await self._roll_back(observed)
+                else:
+                    if observed.created not in earlier:
+                        earlier[observed.created] = await self._supersede_earlier(observed)
+                    state = await self._roll_forward(observed, earlier[observed.created])
+                if state is not None:
+                    await self._records.write_state(observed, state)
             except OutcomeUnknown:
                 continue  # rereading the state shows whether the step committed
 
-    async def _run_step(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
-        plan, state = observed.plan, observed.state
-        if state.phase == "rolling back":
-            if await self._step_executor.roll_back(observed):
-                await self._write_state(observed, replace(state, phase="rolled back"))
-        elif state.reached < plan.stages[state.stage].sites:
-            try:
-                await self._step_executor.advance(observed)
-            except ValueRefused as error:
-                await self._write_state(observed, replace(state, phase="stopped", why=str(error)))
-        elif plan.by_hand:
-            await self._write_state(observed, _finish_manual_stage(plan, state))
-        else:
-            await self._check_health(observed, monitor)
+    async def _roll_back(self, observed: ObservedRollout) -> State | None:
+        """Run one step of a rollback. Return the state to write, if any."""
+        is_done = await self._step_executor.roll_back(observed)
+        return replace(observed.state, phase="rolled back") if is_done else None
 
-    async def _check_health(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
-        """Check the stage's health, then stop the rollout, start the next stage or wait."""
+    async def _roll_forward(
+        self, observed: ObservedRollout, earlier: Sequence[ObservedRollout]
+    ) -> State | None:
+        """Run one step of a running rollout. Return the state to write, if any."""
         plan, state = observed.plan, observed.state
-        health = await monitor.poll(observed)
-        tolerated_site_count = int(plan.tolerate * state.reached)
-        if len(health.ill) > tolerated_site_count:
-            await self._write_state(observed, replace(state, phase="stopped", why=health.told()))
-            return
-        now = self._client.leases.now()
-        healthy_since = monitor.healthy_since(
-            now, is_healthy=len(health.lacking) <= tolerated_site_count
-        )
-        delay = max(HEALTH_CHECK_INTERVAL_S, state.reached / 500)
-        if healthy_since is not None:
-            remaining = healthy_since + plan.soak - now
-            if remaining <= 0:
-                await self._write_state(observed, _next_stage(plan, state))
-                return
-            delay = min(remaining, delay)
-        await self._wait_for_state_change(observed, delay)
+        if state.reached >= plan.stages[state.stage].sites:
+            return _finish_manual_stage(plan, state) if plan.by_hand else await self._soak(observed)
+        try:
+            await self._step_executor.advance(observed, earlier)
+        except ValueRefused as error:
+            return replace(state, phase="stopped", why=str(error))
+        return None
+
+    async def _soak(self, observed: ObservedRollout) -> State | None:
+        """Poll a stage until it passes or fails, and return the state that follows.
+
+        Return None if another client changes the state meanwhile.
+        """
+        now = self._client.leases.now
+        reader, gate = EvidenceReader(self._client, self._machine, observed), Gate(observed, now())
+        reread_keys = True
+        while (await self._records.load(observed.name)).revision == observed.revision:
+            began = now()
+            verdict = gate.judge(await reader.read(reread_keys=reread_keys), began, now())
+            if verdict.failure:
+                return replace(observed.state, phase="stopped", why=verdict.failure)
+            if verdict.has_passed and reread_keys:
+                return _next_stage(observed.plan, observed.state)
+            # A site may be healthy only because someone has overwritten the rollout's value.
+            reread_keys = verdict.has_passed
+            if not verdict.has_passed:
+                await self._probe(observed, gate, verdict.to_probe)
+                await self._wait_for_state_change(observed, verdict.delay_s)
+        return None
+
+    async def _probe(self, observed: ObservedRollout, gate: Gate, sites: Sequence[str]) -> None:
+        """Ask the programs and edges of the sites for a sign of life."""
+        for batch in batched(sites, BATCH_KEYS_MAX, strict=False):
+            probes = [Put(probe_key(site), observed.name.encode(), TEXT) for site in batch]
+            try:
+                result = await self._store.transaction([observed.unchanged_condition], probes)
+            except OutcomeUnknown:
+                return  # the next poll asks for the remaining probes again
+            if result.succeeded:
+                gate.record_probe(batch, result.revision, self._client.leases.now())
 
     async def _wait_for_state_change(self, observed: ObservedRollout, seconds: float) -> None:
         """Wait for ``seconds``, or until the rollout state changes."""
@@ -393,27 +466,9 @@ class Rollouts:
             if self._client.leases.now() < deadline:
                 raise
 
-    # --- stored state -----------------------------------------------------------------------------
-
-    async def _load(self, name: str) -> tuple[ObservedRollout, KeyValue]:
-        """Read a rollout, and return it together with the item that holds its state."""
-        check_name(name)
-        item = (await self._store.get(state_key(name))).item
-        if item is None:
-            raise CommandFailed(f"there is no rollout called {name}")
-        create_revision, plan = self._plans.get(name) or (0, None)
-        if plan is None or create_revision != item.create_revision:
-            existing = (await self._store.get(plan_key(name))).item
-            # Plan and state are created together. If the revisions differ, the plan was replaced.
-            if existing is None or existing.mod_revision != item.create_revision:
-                raise make_corrupt_rollout_error(name)
-            plan = Plan.decode(name, existing)
-            self._plans[name] = item.create_revision, plan
-        return ObservedRollout(name, plan, State.decode(name, item), item.mod_revision), item
-
-    async def _reporting_sites(self) -> list[str]:
-        """Return all sites that have reported."""
-        listing = await read_listing(self._store, [""], keys_only=True)
+    async def _reporting_sites(self, prefix: str = "") -> Sequence[str]:
+        """Return the sites that have a report under ``prefix``."""
+        listing = await read_listing(self._store, [prefix], keys_only=True)
         sites = {
             reporter.site: None
             for item in listing.items
@@ -421,19 +476,9 @@ class Rollouts:
         }
         return [site for site in sites if site]
 
-    async def list(self) -> tuple[Rollout, ...]:
-        """Return all rollouts, sorted by name."""
-        names: dict[str, None] = {}
-        start: str | None = f"{ROLLOUTS_ROOT}/"
-        while start is not None:
-            page = await self._store.summary_page(f"{ROLLOUTS_ROOT}/", start=start, limit=1)
-            start = page.next_key
-            for item in page.items:
-                name = item.key.split("/")[1]
-                names[name] = None
-                if item.key != plan_key(name):
-                    start = f"{plan_key(name)}0"  # skip this rollout's keys: "0" sorts after "/"
-        return tuple([await self.get(name) for name in sorted(names)])
+
+def _site_names(sites: Sequence[str]) -> tuple[str, ...]:
+    return tuple(each.removesuffix("/") for each in as_name_tuple(sites))
 
 
 def _next_stage(plan: Plan, state: State) -> State:
@@ -451,7 +496,7 @@ def _finish_manual_stage(plan: Plan, state: State) -> State:
     return replace(state, phase="paused", why=f"{plan.stages[state.stage].name} is written")
 
 
-def _build_rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
+def _build_rollout(observed: ObservedRollout) -> Rollout:
     plan, state = observed.plan, observed.state
     return Rollout(
         observed.name,
@@ -461,7 +506,7 @@ def _build_rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
         plan.stages,
         state.reached,
         plan.sites,
-        item.time / 1e6,
+        observed.since,
     )
 
 

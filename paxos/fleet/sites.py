@@ -17,7 +17,7 @@ from paxos.core.client.events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.backlog import Backlog
-from paxos.fleet.key_layout import ReportKey, parse_report_key
+from paxos.fleet.key_layout import ReportKey, parse_report_key, source_keys
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
@@ -31,7 +31,6 @@ from statemachines.edge_config.client import (
     decode_get,
     get_query,
 )
-from statemachines.edge_config.inheritance import DEFAULTS_SEGMENT
 from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
@@ -267,13 +266,7 @@ def _evaluate_sites(
 
 def _effective_key(name: str, keys: Mapping[str, object]) -> str | None:
     """Return the key that supplies a setting: the device's own key, or the nearest default."""
-    device, _, setting = name.rpartition("/")
-    segments = device.split("/") if device else []
-    default_keys = (
-        "/".join([*segments[:depth], DEFAULTS_SEGMENT, setting])
-        for depth in reversed(range(len(segments)))
-    )
-    return next((key for key in (name, *default_keys) if key in keys), None)
+    return next((key for key in source_keys(name) if key in keys), None)
 
 
 class _SiteEvaluator:

@@ -78,12 +78,16 @@ def test_rollout_can_be_paused_resumed_rolled_back_and_deleted(fleet: Replicas) 
     assert [line for line in settings if ".edge" not in line] == ["n/1/fps = 25", "n/3/fps = 40"]
     assert "rolled back" in fleet("rollout", "status").stdout
 
-    stopped = fleet(
-        "rollout", "start", "x", "fps=[3]", "--as-json", "--canary", "n/2", "--soak", "0s"
-    )
-    assert stopped.exit_code == 0
+    options = ("--as-json", "--canary", "n/2", "--sites", "n/3,n/4")
+    assert fleet("rollout", "start", "x", "fps=[3]", *options, "--soak", "0s").exit_code == 0
     assert json.loads(fleet("config", "get", "n/4/fps").stdout) == [3]
-    for name in ("up", "x"):
+
+    options = ("--canary", "n/2", "--stages", "", "--partial")
+    silent = fleet(
+        "rollout", "start", "y", "fps=2", *options, "--soak", "0.1s", "--allow-silent", "n/*"
+    )
+    assert silent.stdout == "canary: 1 of 4 sites\ny is done\n"
+    for name in ("up", "x", "y"):
         assert fleet("rollout", "forget", name).exit_code == 0
     assert fleet("rollout", "status").stdout == "there is no rollout\n"
 
@@ -102,6 +106,8 @@ def test_rollout_can_be_paused_resumed_rolled_back_and_deleted(fleet: Replicas) 
             ["rollout", "start", "x", "a=1", "--sites", "s", "--stages", "9,1"],
             "stages must be increasing",
         ),
+        (["rollout", "start", "x", "a=1", "--sites", "s,t", "--stages", "50%"], "(--partial)"),
+        (["rollout", "start", "x", "a=1", "--canary", "typo"], "'typo' has never reported"),
         (["fleet", "--live", "--json"], "--live cannot be used with --json"),
         (["fleet", "--refreshes", "2"], "--refreshes requires --live"),
     ],

@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from paxos.edge import follower
 from paxos.edge.reporting import HEARTBEAT_INTERVAL_S
+from paxos.fleet.key_layout import probe_key
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from statemachines.edge_config import client
@@ -92,6 +93,20 @@ def test_edge_reports_sync_status_at_startup_and_then_as_a_heartbeat() -> None:
         assert len(cluster.reports) == 8
         for later, again in cluster.reports:  # neither a heartbeat nor a restart changes the time
             assert abs(again.received_at(later) - report.received_at(at)) < 1
+
+    run_with_edge(scenario)
+
+
+def test_edge_answers_each_probe_of_a_rollout_with_one_report() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
+        await trio.sleep(20)
+        for count in (2, 3):
+            cluster.put(probe_key("a"))
+            probe = cluster.machine._store.revision
+            assert cluster.reports[-1][1].through < probe
+            await trio.sleep(150)
+            assert len(cluster.reports) == count
+            assert cluster.reports[-1][1].through >= probe
 
     run_with_edge(scenario)
 

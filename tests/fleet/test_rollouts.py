@@ -20,7 +20,7 @@ from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport
 from paxos.fleet.rollout_plan import SITES_MAX, Stage, build_stages, order_sites
-from paxos.fleet.rollouts import Rollout, Rollouts
+from paxos.fleet.rollouts import Kept, Rollout, Rollouts
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.sync_status import SyncStatus
 from statemachines.edge_config.client import (
@@ -36,6 +36,8 @@ from tests.fleet.fake_store import FakeConnection, FakeStore, lose_connection
 
 SITES = [f"site-{number:03}" for number in range(100)]
 CANARY = ["site-042", "site-007"]
+UNMONITORED: dict[str, Any] = {"sites": SITES, "allow_silent": "*"}
+"""The options for sites at which no program runs. ``test_rollout_gate.py`` has programs."""
 
 Settings = dict[str, tuple[bytes, str]]
 
@@ -72,7 +74,7 @@ async def test_unhealthy_rollout_stops_at_10_percent_and_rolls_back_exactly(
     store = FakeStore()
     before = await populate_sites(store)
     rollouts = Rollouts(FakeConnection(store))
-    await rollouts.start("faster", {"fps": 30}, sites=SITES, canary=CANARY, soak=600)
+    await rollouts.start("faster", {"fps": 30}, canary=CANARY, soak=600, **UNMONITORED)
     stages: list[tuple[str, int]] = []
     is_written = trio.Event()
 
@@ -112,7 +114,7 @@ async def test_healthy_rollout_reaches_all_sites(autojump_clock: MockClock) -> N
     await populate_sites(store)
     rollouts = Rollouts(FakeConnection(store))
     await rollouts.start(
-        "faster", {"fps": 30, "codec": "av1"}, sites=SITES, delete=["old"], soak=60
+        "faster", {"fps": 30, "codec": "av1"}, delete=["old"], soak=60, **UNMONITORED
     )
     done = await rollouts.drive("faster")
     assert (done.phase, done.reached, done.stage.name) == ("done", 100, "100%")
@@ -143,7 +145,7 @@ async def test_rollout_and_rollback_finish_when_the_driver_crashes_after_every_s
     store = FakeStore()
     before = await populate_sites(store)
     await Rollouts(FakeConnection(store)).start(
-        "x", {"a": 1, "b": 2, "fps": 3}, sites=SITES, soak=1
+        "x", {"a": 1, "b": 2, "fps": 3}, soak=1, **UNMONITORED
     )
 
     async def relay() -> tuple[str, int]:
@@ -176,7 +178,7 @@ async def test_rollout_and_rollback_tolerate_lost_requests_and_responses(
 ) -> None:
     store = FakeStore()
     before = await populate_sites(store)
-    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
+    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, soak=1, **UNMONITORED)
     link = FakeConnection(store)
     link.after = lambda number: lose_connection(number) if number % 2 else None
     link.before = lambda number: lose_connection(number) if number % 3 == 0 else None
@@ -193,7 +195,7 @@ async def test_rollout_and_rollback_tolerate_lost_requests_and_responses(
 async def test_concurrent_drivers_give_the_same_result_as_one(autojump_clock: MockClock) -> None:
     store = FakeStore()
     before = await populate_sites(store)
-    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
+    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, soak=1, **UNMONITORED)
     for phase in ("done", "rolled back"):
         ends = []
 
@@ -278,6 +280,68 @@ async def test_rollback_preserves_and_reports_keys_changed_by_other_writers(
     assert "site-002/fps" not in now
 
 
+@pytest.mark.parametrize("is_recreated", [False, True])
+@trio_test
+async def test_rollback_skips_and_reports_a_deleted_key_whose_history_is_gone(
+    is_recreated: bool, autojump_clock: MockClock
+) -> None:
+    store = FakeStore()
+    config, rollouts = EdgeConfigClient(FakeConnection(store)), Rollouts(FakeConnection(store))
+    await config.put("a/old", b"1", TEXT)
+    await config.put("a/fps", b"25", TEXT)
+    await rollouts.start("x", {"fps": 30}, delete=["old"], sites=["a"], soak=0)
+    await rollouts.drive("x")
+    if is_recreated:
+        await config.put("a/old", b"2", TEXT)
+        await config.delete("a/old")
+    await config.compact((await config.stats()).revision)
+    await rollouts.rollback("x")
+    assert (await rollouts.drive("x")).phase == "rolled back"
+    assert await settings(store) == {"a/fps": (b"25", TEXT)}
+    assert await rollouts.kept("x") == (Kept("a/old", "1", None),)
+
+
+@trio_test
+async def test_partial_rollout_ends_at_its_last_stage(autojump_clock: MockClock) -> None:
+    rollouts = Rollouts(FakeConnection(FakeStore()))
+    await rollouts.start("x", {"fps": 3}, sites=SITES, stages=[5], soak=0, partial=True)
+    done = await rollouts.drive("x")
+    assert (done.phase, done.reached) == ("done", 5)
+
+
+@pytest.mark.slow
+@trio_test
+async def test_sites_whose_names_exceed_one_value_survive_an_interrupted_start(
+    autojump_clock: MockClock,
+) -> None:
+    store = FakeStore()
+    sites = [f"{number}" + '"' * 900 for number in range(1200)]  # JSON doubles each quote
+    link = FakeConnection(store)
+    link.before = crash_at(3)
+    with pytest.raises(KeyboardInterrupt):
+        await Rollouts(link).start("x", {"fps": 3}, sites=sites[::-1][:1100], soak=0)
+    assert await Rollouts(link).list() == ()
+    await Rollouts(link).start("x", {"fps": 3}, sites=sites, soak=0)
+    rollouts = Rollouts(FakeConnection(store))
+    done = await rollouts.drive("x")
+    assert (done.phase, done.sites) == ("done", order_sites("x", sites, ()))
+    assert len(await settings(store)) == len(sites)
+    await rollouts.forget("x")
+    assert (await EdgeConfigClient(link).page(".rollouts")).items == ()
+
+
+@trio_test
+async def test_plan_and_state_have_only_the_fields_that_release_1_1_0_reads() -> None:
+    link = FakeConnection(FakeStore())
+    await Rollouts(link).start("x", {"fps": 3}, **UNMONITORED)
+    await Rollouts(link).start("y", {"fps": 4}, **UNMONITORED)
+    config = EdgeConfigClient(link)
+    plan, state = [(await config.get(key)).item for key in (".rollouts/x", ".rollouts/x/state")]
+    assert plan and state
+    assert {*plan.json()} == {"put", "delete", "sites", "stages", "by_hand", "soak", "tolerate"}
+    assert {*state.json()} == {"phase", "stage", "reached", "why", "known"}
+
+
 @trio_test
 async def test_manual_rollout_pauses_after_each_stage(
     autojump_clock: MockClock,
@@ -310,18 +374,17 @@ async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
     await edge(CANARY[0])
     rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, stages=[100], soak=0)
-    with trio.move_on_after(1000):
-        await rollouts.drive("x")
+    assert (await rollouts.drive("x")).why == f"the change is missing at {CANARY[0]}"
     assert (await rollouts.get("x")).reached == 2
     assert (await rollouts.health("x")).lacking == (CANARY[0],)
     await edge(CANARY[0])
+    await rollouts.resume("x")
     assert (await rollouts.drive("x")).phase == "done"
     await rollouts.start("y", {"fps": 4}, sites=SITES, canary=CANARY, stages=[100], soak=10)
-    with trio.move_on_after(1000):
-        await rollouts.drive("y")
+    assert (await rollouts.drive("y")).phase == "stopped"
     await rollouts.resume("y", skip=True)
     assert (await rollouts.get("y")).stage.name == "100%"
-    await rollouts.start("z", {"fps": 5}, sites=SITES, canary=CANARY, stages=[100], tolerate=0.5)
+    await rollouts.start("z", {"fps": 5}, canary=CANARY, stages=[100], tolerate=0.5, **UNMONITORED)
     assert (await rollouts.drive("z")).phase == "done"
     assert (await rollouts.health("z")).lacking == (CANARY[0],)
     await edge(CANARY[0], "replacement")
@@ -329,13 +392,13 @@ async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
 
 
 @trio_test
-async def test_only_a_new_health_failure_stops_a_rollout_and_resume_overrides_it(
+async def test_new_health_failure_stops_a_rollout_at_once_and_resume_overrides_it(
     autojump_clock: MockClock,
 ) -> None:
     store = FakeStore()
     await report(store, CANARY[0], "bad", "always")
     rollouts = Rollouts(FakeConnection(store))
-    await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, stages=[100], soak=10)
+    await rollouts.start("x", {"fps": 3}, canary=CANARY, stages=[100], soak=10, **UNMONITORED)
     with trio.move_on_after(5):
         await rollouts.drive("x")
     await report(store, CANARY[1], "bad", "now")
@@ -431,6 +494,13 @@ async def test_rollout_validates_schemas_at_start_and_at_each_stage(
         ({"stages": [10, 1]}, "stages must be increasing percentages up to 100%"),
         ({"stages": [200]}, "got 200%"),
         ({"stages": []}, "needs a stage"),
+        (
+            {"sites": SITES, "stages": [0.1, 0.5, 1.0]},
+            "the last stage, 0.1%, covers 1 of 100 sites",
+        ),
+        ({"canary": ["b"], "sites": ["a", "b"], "stages": []}, "partial=True (--partial)"),
+        ({"canary": ["A"]}, "the canary 'A' has never reported"),
+        ({"allow_silent": SITES * 300}, "use a pattern such as"),
         ({"tolerate": 5}, "got tolerate=5,"),
         ({"soak": -1}, "non-negative; got tolerate=0.0, soak=-1"),
     ],
@@ -497,7 +567,7 @@ async def test_large_values_are_split_across_several_steps(autojump_clock: MockC
 def test_rollouts_work_with_every_client_api(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.config.put("a/fps", 25)
-        await client.rollouts.start("x", {"fps": 30}, sites=["a", "b"], soak=0.2)
+        await client.rollouts.start("x", {"fps": 30}, sites=["a", "b"], soak=0.2, allow_silent="*")
         assert (await client.rollouts.drive("x")).phase == "done"
         assert (await client.config.get("b/fps")).value == 30
         await client.rollouts.rollback("x")
@@ -613,7 +683,12 @@ def run_seed(seed: int) -> None:
             people.edit(rng.choice(KEYS), rng.choice([None, b"1", b"7"]))
         clean = Rollouts(FakeConnection(store))
         await clean.start(
-            "r", {"x": "7"}, delete=["y"], sites=["a", "b", "c"], soak=rng.choice([0, 2])
+            "r",
+            {"x": "7"},
+            delete=["y"],
+            sites=["a", "b", "c"],
+            soak=rng.choice([0, 2]),
+            allow_silent="*",
         )
 
         async def drive() -> None:

@@ -65,9 +65,10 @@ def report(
     Reports are used by `paxos fleet` and by rollouts. SETTING is a key relative to SITE: for
     site-7/cam-3/fps, use cam-3/fps.
 
-    A report replaces the program's previous one, and is written only if it differs. Reports are
-    rate-limited to one per minute, so the command may wait up to a minute. A report that the
-    program has become unhealthy is sent immediately.
+    A report replaces the program's previous one, and is written only if it differs or a rollout
+    asks for a sign of life, so repeat the command regularly. Reports are rate-limited to one per
+    minute, so the command may wait up to a minute. A report that the program has become unhealthy
+    is sent immediately, and so is an answer to a rollout.
     """
     for each in runs:
         if "=" not in each.removeprefix("="):

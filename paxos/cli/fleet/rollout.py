@@ -21,7 +21,7 @@ from paxos.cli.options import DurationParam, Target
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.rollout_health import Health
-from paxos.fleet.rollout_plan import Phase
+from paxos.fleet.rollout_plan import SUPERSEDED_BY, Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts
 from paxos.fleet.sites import to_json_value
 from paxos.input.json_document import parse_json
@@ -49,7 +49,9 @@ def rollout() -> None:
     `resume` or `rollback` command is running. If that command is interrupted, `resume` continues
     the rollout. Several of these commands can safely advance the same rollout at the same time.
 
-    A rollout stops if a site reports bad health (`paxos report`) after receiving the change.
+    A stage passes only if its sites have the change, run with it, stay healthy for the soak time,
+    and then report again (`paxos report`). A new rollout stops any unfinished one that changes the
+    same keys.
     """
 
 
@@ -132,8 +134,16 @@ def _parse_names(_ctx: click.Context, _param: click.Parameter, text: str) -> lis
     default="0%",
     show_default=True,
     metavar="SHARE",
-    help="Percentage of sites that are allowed to be unhealthy or to lack the change.",
+    help="Percentage of the sites reached that may fail a stage.",
 )
+@click.option(
+    "--allow-silent",
+    callback=_parse_names,
+    default="",
+    metavar="SITE,...",
+    help="Sites that need not report after the soak time. Accepts patterns such as 'eu/*'.",
+)
+@click.option("--partial", is_flag=True, help="Allow the last stage to end below all sites.")
 @store_options
 def start(
     target: Target,
@@ -149,6 +159,8 @@ def start(
     by_hand: bool,
     soak: float,
     tolerate: float,
+    allow_silent: list[str],
+    partial: bool,
 ) -> None:
     """Start the rollout NAME.
 
@@ -169,6 +181,8 @@ def start(
             by_hand=by_hand,
             soak=soak,
             tolerate=tolerate,
+            allow_silent=allow_silent,
+            partial=partial,
         )
         return await rollouts.drive(name, _ProgressReporter(target))
 
@@ -223,6 +237,8 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
         extra = {
             "ill": unhealthy_sites,
             "lacking": list(health.lacking),
+            "drifting": list(health.drifting),
+            "silent": list(health.silent),
             "kept": [_skipped_key_fields(each) for each in skipped],
         }
         print_json(_rollout_fields(current) | extra)
@@ -234,6 +250,8 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
             [f"{site} ({reason})" if reason else site for site, reason in health.ill.items()],
         )
         _print_sites("not yet applied", health.lacking)
+        _print_sites("running another value", health.drifting)
+        _print_sites("no sign of life", health.silent)
     _warn_about_skipped_keys(skipped)
 
 
@@ -260,7 +278,8 @@ def pause(target: Target, *, machine: str, name: str) -> None:
 def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
     """Resume a paused, stopped or interrupted rollout.
 
-    Bad health that was reported before this command is ignored.
+    If the rollout has stopped, this acknowledges the bad health that its sites report now. Sites
+    that lack the change, drift or are silent get more time, but must still pass.
     """
 
     async def execute(rollouts: Rollouts) -> Rollout:
@@ -280,7 +299,8 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
     """Restore the keys that the rollout NAME changed.
 
     Keys that did not exist before the rollout are deleted. If another client modified a key after
-    the rollout wrote it, that key is listed and left unchanged.
+    the rollout wrote it, that key is listed and left unchanged. So is a key that the rollout
+    deleted, once the history since then has been discarded.
     """
 
     async def execute(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:
@@ -352,14 +372,14 @@ def _print_progress(target: Target, rollout: Rollout) -> None:
 
 
 def _fail_if_stopped(rollout: Rollout) -> None:
-    """Exit with status 1 if the rollout stopped on unhealthy sites or a schema violation."""
+    """Exit with status 1 if the rollout has stopped."""
     if rollout.phase == "stopped":
-        raise CommandError(
-            Exit.REFUSED,
-            f"{rollout.name} has stopped: {rollout.why}",
-            f"Undo it with `paxos rollout rollback {rollout.name}`, or continue anyway with "
-            "`resume`.",
+        advice = (
+            f"It cannot be resumed; `paxos rollout status {rollout.name}` shows how far it got."
+            if rollout.why.startswith(SUPERSEDED_BY)
+            else f"Undo it with `paxos rollout rollback {rollout.name}`, or continue with `resume`."
         )
+        raise CommandError(Exit.REFUSED, f"{rollout.name} has stopped: {rollout.why}", advice)
 
 
 def _rollout_fields(rollout: Rollout) -> dict[str, Any]:
@@ -411,13 +431,11 @@ def _warn_about_skipped_keys(skipped_keys: Sequence[Kept]) -> None:
     for each in skipped_keys[:LISTED_ITEMS_MAX]:
         current = "absent" if each.now is None else _format_value(each.now)
         previous = "absent" if each.was is None else _format_value(each.was)
-        warn(
-            f"{each.key} was changed since: it stays {current}, and was {previous} before the"
-            " rollout"
-        )
+        cause = "was changed since" + (", or its history is gone" if each.now is None else "")
+        warn(f"{each.key} {cause}: it stays {current}, and was {previous} before the rollout")
     if len(skipped_keys) > LISTED_ITEMS_MAX:
         warn(
-            f"{len(skipped_keys) - LISTED_ITEMS_MAX} more were changed since; status --json lists"
+            f"{len(skipped_keys) - LISTED_ITEMS_MAX} more were skipped; status --json lists"
             " them all"
         )
 

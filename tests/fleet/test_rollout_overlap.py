@@ -1,0 +1,117 @@
+"""A later rollout supersedes an earlier one that changes the same key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock, trio_test
+
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import OutcomeUnknown
+from paxos.fleet.rollouts import Rollouts
+from tests.fleet.fake_store import FakeConnection, lose_connection
+from tests.fleet.simulated_sites import running_sites
+
+SITES = ["a", "b", "c"]
+SUPERSEDED = "superseded by hotfix, which changes the same settings"
+
+
+@pytest.mark.parametrize("model", ["v1", "v2", "v3"])
+@trio_test
+async def test_hotfix_stops_a_soaking_rollout_and_survives_its_rollback(
+    model: str, autojump_clock: MockClock
+) -> None:
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("feature", {"model": "v2"}, canary=["a"], stages=[100], soak=100)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Rollouts(FakeConnection(world.store)).drive, "feature")
+            await trio.sleep(20)
+            await rollouts.start("hotfix", {"model": model}, stages=[100], soak=0)
+        assert (await rollouts.drive("hotfix")).phase == "done"
+        stopped = await rollouts.get("feature")
+        assert (stopped.phase, stopped.why, stopped.reached) == ("stopped", SUPERSEDED, 1)
+        await rollouts.forget("hotfix")
+        with pytest.raises(CommandFailed, match=f"feature was {SUPERSEDED}: start a new rollout"):
+            await rollouts.resume("feature", skip=True)
+        await rollouts.rollback("feature")
+        await rollouts.drive("feature")
+        assert [await world.model(site) for site in SITES] == [model] * 3
+        assert [each.key for each in await rollouts.kept("feature")] == ["a/model"]
+
+
+@pytest.mark.parametrize("first", [{"put": {"model": "v2"}}, {"put": {}, "delete": "model"}])
+@trio_test
+async def test_earlier_rollout_does_not_revive_a_setting_that_a_later_one_deleted(
+    first: dict[str, Any], autojump_clock: MockClock
+) -> None:
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("feature", canary=["a"], by_hand=True, **first)
+        assert (await rollouts.drive("feature")).phase == "paused"
+        await rollouts.start("hotfix", {}, delete="model", soak=0)
+        await rollouts.drive("hotfix")
+        assert (await rollouts.drive("feature")).why == SUPERSEDED
+        await rollouts.rollback("feature")
+        await rollouts.drive("feature")
+        assert [await world.model(site) for site in SITES] == [""] * 3
+
+
+@pytest.mark.parametrize(
+    ("site", "setting", "phase"),
+    [
+        ("eu/a", "cam/fps", "stopped"),
+        ("eu", "a/cam/fps", "stopped"),
+        ("eu/a/cam", "fps", "stopped"),
+        ("eu/b", "cam/fps", "running"),
+        ("eu/a", "fps", "running"),
+        ("eu/a", "cam/codec", "running"),
+    ],
+)
+@trio_test
+async def test_only_a_shared_key_supersedes(
+    site: str, setting: str, phase: str, autojump_clock: MockClock
+) -> None:
+    async with running_sites([]) as world:
+        await world.rollouts.start("feature", {"cam/fps": 1}, sites=["eu/a"])
+        await world.rollouts.start("hotfix", {setting: 2}, sites=[site])
+        assert [each.phase for each in await world.rollouts.list()] == [phase, "running"]
+
+
+@trio_test
+async def test_of_rollouts_that_start_at_once_exactly_one_keeps_running(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_sites(SITES) as world:
+        async with trio.open_nursery() as nursery:
+            for name in "pqrs":
+                nursery.start_soon(
+                    Rollouts(FakeConnection(world.store)).start, name, {"model": name}
+                )
+        phases = sorted(each.phase for each in await world.rollouts.list())
+        assert phases == ["running", "stopped", "stopped", "stopped"]
+
+
+@trio_test
+async def test_driver_supersedes_if_the_client_that_started_the_rollout_did_not(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_sites(SITES) as world:
+        await world.rollouts.start("feature", {"model": "v2"})
+        link = FakeConnection(world.store)
+        link.after = lose_connection
+        with pytest.raises(OutcomeUnknown):
+            await Rollouts(link).start("hotfix", {"model": "v3"}, soak=0)
+        assert (await world.rollouts.drive("hotfix")).phase == "done"
+        assert (await world.rollouts.drive("feature")).why == SUPERSEDED
+
+
+@trio_test
+async def test_corrupt_rollout_does_not_block_a_hotfix(autojump_clock: MockClock) -> None:
+    async with running_sites(SITES) as world:
+        await world.rollouts.start("feature", {"model": "v2"})
+        await world.config.put(".rollouts/feature/state", b"{")
+        await world.rollouts.start("hotfix", {"model": "v3"}, soak=0)
+        assert (await world.rollouts.drive("hotfix")).phase == "done"
