@@ -7,8 +7,8 @@ proven. If the time or memory limit is reached, the verdict is "unknown" and the
 limit.
 
 ``fast_paths`` decides the keys that it can. The remaining keys are searched round-robin with
-growing time slices, so that one hard key cannot hide a violation in another. The check stops at the
-first violation.
+growing time slices, so that one hard key cannot hide a violation in another. ``check`` stops at the
+first violation that it finds, and ``check_every_key`` continues with the other keys.
 """
 
 from __future__ import annotations
@@ -83,8 +83,8 @@ class Result:
         seconds: The duration of the check.
         reason: A one-sentence explanation of the verdict.
         key: If the verdict is "no", the offending key. None if the model has a single object.
-        entry: If the verdict is "no", the history position of the first response that cannot be
-            linearized.
+        entry: If the verdict is "no", the history position of that key's first response that cannot
+            be linearized.
     """
 
     verdict: Verdict
@@ -125,19 +125,44 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
         HistoryError: If the history is malformed, or has an operation that the model lacks.
         LookupError: If there is no model with that name.
     """
+    return _check(history, model, budget, is_exhaustive=False)[0]
+
+
+def check_every_key(
+    history: Sequence[Entry], model: Model | str, budget: Budget | None = None
+) -> tuple[Result, dict[str | None, int | None]]:
+    """Like ``check``, but continue after a violation, and report the earliest one of all keys.
+
+    Returns:
+        The result, and for each key that was decided within the budget, the history position of its
+        first response that cannot be linearized, or None if the key is valid.
+    """
+    return _check(history, model, budget, is_exhaustive=True)
+
+
+def _check(
+    history: Sequence[Entry], model: Model | str, budget: Budget | None, *, is_exhaustive: bool
+) -> tuple[Result, dict[str | None, int | None]]:
     started_at = perf_counter()
     if isinstance(model, str):
         model = MODELS[model]()
     if type(model) is Mutex and not has_tokens(history):
         model = TokenlessMutex()
     budget = budget or Budget()
+    outcome = _CheckOutcome("yes", "a valid order of all operations exists")
+    decided: dict[str | None, int | None] = {}
     with _gc_disabled():
         meter = MemoryMeter(budget.memory_bytes)
         table = TransitionTable(model, meter)
         parsed = ParsedHistory(history, model, table)
-        outcome = _check_keys(parsed, table, meter, Limits(started_at + budget.seconds, meter))
+        for each in _check_keys(parsed, table, meter, Limits(started_at + budget.seconds, meter)):
+            if each.verdict != "unknown":
+                decided[each.key] = each.entry
+            outcome = min(outcome, each, key=_rank)
+            if each.verdict == "no" and not is_exhaustive:
+                break
     outcome = _qualify(outcome, model)
-    return Result(
+    result = Result(
         verdict=outcome.verdict,
         model=model.name,
         operations=parsed.operations,
@@ -148,6 +173,12 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
         key=outcome.key,
         entry=outcome.entry,
     )
+    return result, decided
+
+
+def _rank(outcome: _CheckOutcome) -> tuple[int, int]:
+    """Order outcomes from the earliest violation to success."""
+    return ("no", "unknown", "yes").index(outcome.verdict), outcome.entry or 0
 
 
 def _qualify(outcome: _CheckOutcome, model: Model) -> _CheckOutcome:
@@ -180,11 +211,12 @@ def _gc_disabled() -> Iterator[None]:
 
 def _check_keys(
     parsed: ParsedHistory, table: TransitionTable, meter: MemoryMeter, limits: Limits
-) -> _CheckOutcome:
-    if not parsed.operations:
-        return _CheckOutcome("unknown", "the history is empty")
+) -> Iterator[_CheckOutcome]:
+    """Yield the outcome of each key, and finally one "unknown" if any cannot be decided."""
     if not parsed.completed:
-        return _CheckOutcome("unknown", "the history has no successful operation")
+        problem = "has no successful operation" if parsed.operations else "is empty"
+        yield _CheckOutcome("unknown", f"the history {problem}")
+        return
     fast_path = FAST_PATHS.get(type(table.model))
     searches = []
     for key, operations in parsed.keys.items():
@@ -193,16 +225,21 @@ def _check_keys(
             is_valid = fast_path(build_spans(operations, table))
         if is_valid is False and fast_path is not None:
             response = _first_invalid_response(operations, table, fast_path, limits)
-            return _violation_outcome(parsed.history, key, operations.completed[response])
-        if is_valid is None:
+            yield _violation_outcome(parsed.history, key, operations.completed[response])
+        elif is_valid:
+            yield _CheckOutcome("yes", "", key)
+        else:
             searches.append(KeySearch(key, operations, table, meter))
-    return _search_round_robin(parsed.history, searches, limits)
+    yield from _search_round_robin(parsed.history, searches, limits)
 
 
 def _violation_outcome(history: Sequence[Entry], key: str | None, entry: int) -> _CheckOutcome:
     process, _, f, _, value, _, _ = history[entry]
     key_label = "" if key is None else f"key {key!r}: "
-    response = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
+    text = json.dumps(value, ensure_ascii=False)
+    text = text if len(text) <= 80 else f"{text[:79]}…"
+    text = "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
+    response = f"the {f} of process {process} returned {text}"
     reason = f"{key_label}{response} (entry {entry + 1}), which cannot be linearized"
     return _CheckOutcome("no", reason, key, entry)
 
@@ -235,8 +272,8 @@ def _first_invalid_response(
 
 def _search_round_robin(
     history: Sequence[Entry], searches: list[KeySearch], limits: Limits
-) -> _CheckOutcome:
-    """Search the keys round-robin until one fails, all pass, or a limit is reached."""
+) -> Iterator[_CheckOutcome]:
+    """Search the keys round-robin until all are decided, or a limit is reached."""
     waiting = deque(searches)
     while waiting:
         search = waiting.popleft()
@@ -246,12 +283,12 @@ def _search_round_robin(
         elif not result.linearizable:
             response = search.locate_violation(result.response, limits)
             entry = search.operations.completed[response]
-            return _violation_outcome(history, search.key, entry)
-        if waiting and limits.is_memory_exceeded:
-            return _inconclusive_outcome("memory", waiting)
-        if waiting and limits.is_time_exceeded:
-            return _inconclusive_outcome("time", waiting)
-    return _CheckOutcome("yes", "a valid order of all operations exists")
+            yield _violation_outcome(history, search.key, entry)
+        else:
+            yield _CheckOutcome("yes", "", search.key)
+        if waiting and limits.is_exceeded:
+            yield _inconclusive_outcome("memory" if limits.is_memory_exceeded else "time", waiting)
+            return
 
 
 def _inconclusive_outcome(exhausted_resource: str, waiting: Collection[KeySearch]) -> _CheckOutcome:

@@ -14,12 +14,12 @@ from typing import Any
 
 import click
 
-from jepsen_like.checkers.linearizability import MODELS, Budget, check
+from jepsen_like.checkers.linearizability import MODELS, Budget, Result, check
 from jepsen_like.checkers.tasks import check_task_history
 from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.finite import Duration
 from jepsen_like.formats import FORMATS, read_file
-from jepsen_like.history import HistoryError
+from jepsen_like.history import HistoryError, HistoryFile
 
 MEGABYTE = 1_000_000
 
@@ -121,11 +121,6 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         result = checker(file.entries, budget=budget)
     except HistoryError as error:
         return _report_bad_input(path, model, f"{path}:{file.lines[error.position]}: {error}")
-    reason = result.reason
-    if result.entry is not None:
-        reason = f"line {file.lines[result.entry]}: {reason}"
-    if file.unsorted_line is not None:
-        reason += f" (line {file.unsorted_line} is out of order, so entries were sorted by time)"
     _print_json(
         file=str(path),
         model=model,
@@ -134,11 +129,21 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         unknown_outcome=result.unknown_outcome,
         keys=result.keys,
         seconds=round(result.seconds, 6),
-        reason=reason,
+        reason=describe_result(result, file),
     )
     return {"yes": ExitCode.PASSED, "no": ExitCode.VIOLATION, "unknown": ExitCode.INCONCLUSIVE}[
         result.verdict
     ]
+
+
+def describe_result(result: Result, file: HistoryFile) -> str:
+    """Return the reason for a verdict, with the line of the file that it concerns."""
+    reason = result.reason
+    if result.entry is not None:
+        reason = f"line {file.lines[result.entry]}: {reason}"
+    if file.unsorted_line is not None:
+        reason += f" (line {file.unsorted_line} is out of order, so entries were sorted by time)"
+    return reason
 
 
 def _report_bad_input(path: Path, model: str, text: str) -> ExitCode:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -86,7 +87,7 @@ class Settings:
         return (
             ""
             if self.factory_name == DEFAULT_REPLICA_FACTORY
-            else f" --replica {self.factory_name}"
+            else f" --replica {shlex.quote(self.factory_name)}"
         )
 
     @property
@@ -271,7 +272,7 @@ def _replay(case: Case, path: Path, settings: Settings, trace: Path | None) -> i
     """Replay a saved case."""
     with _open_trace_sink(trace) as sink:
         outcome = run_case(case, settings.factory, sink)
-    line = f"python -m jepsen_like simulate --replay {path}{settings.replica}"
+    line = f"python -m jepsen_like simulate --replay {shlex.quote(str(path))}{settings.replica}"
     if settings.report_path is not None:
         report.write(case_report(case, settings.factory, line), settings.report_path)
     if outcome.number is None:
@@ -355,7 +356,7 @@ def _print_shrink_result(
     if settings.save_path is not None:
         click.echo(
             "shrunk: python -m jepsen_like simulate --replay"
-            f" {settings.save_path}{settings.replica}"
+            f" {shlex.quote(str(settings.save_path))}{settings.replica}"
         )
     click.echo(f"replay it: {line} --trace FILE")
 

@@ -54,6 +54,7 @@ def build_report_data(run: Run, analysis: Analysis, replay: str) -> ReportData:
         phases=tuple(run.phases),
         effects={kind: run.effects[kind] for kind in plan.kinds},
         counts=counts,
+        valid_keys={entry.key for entry in analysis.history} if all(analysis.checks) else (),
     )
 
 

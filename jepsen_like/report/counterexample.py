@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from jepsen_like.report import escape as escaping
+from jepsen_like.report.explanations import explain_read
 from jepsen_like.report.facts import Band
 from jepsen_like.report.keys import KeyStats
 from jepsen_like.report.operations import NS_PER_SECOND, Operation
@@ -82,7 +83,7 @@ class TimelineLayout(NamedTuple):
     Attributes:
         key: The key of the operation.
         operation: The impossible operation.
-        origin: A sentence on which write could have produced its result, or "".
+        origin: Sentences that compare its result with the writes, or "".
         bars: The operations to draw.
         processes: The process of each row.
         ticks: The x coordinate and time label of each tick.
@@ -156,7 +157,7 @@ def layout_timeline(
     return TimelineLayout(
         key,
         target,
-        _describe_value_origin(target, key.operations),
+        explain_read(target, key.operations),
         bars,
         processes,
         _compute_ticks(chosen, xs),
@@ -333,76 +334,3 @@ def _interpolate(
     (start, x), (stop, next_x) = axis[after - 1], axis[after]
     fraction = (time - start) / (stop - start) if stop > start else 1.0
     return x + fraction * (next_x - x)
-
-
-# --- origin of a value ---------------------------------------------------------------------------
-
-_READ_FUNCTIONS = frozenset({"read", "get", "dequeue"})
-_WRITE_FUNCTIONS = frozenset({"write", "put", "enqueue"})
-
-
-def _describe_value_origin(target: Operation, operations: Iterable[Operation]) -> str:
-    """Describe which write could have produced a read's value. Applies to scalar reads only."""
-    result = target.result
-    if target.f not in _READ_FUNCTIONS or target.outcome != "ok" or result is None:
-        return ""
-    if isinstance(result, list | dict):
-        return ""
-    writers = [
-        each for each in operations if each.outcome != "fail" and _writes_value(each, result)
-    ]
-    if not any(each.f in _WRITE_FUNCTIONS for each in operations):
-        return ""
-    value = escaping.format_value(result)
-    end = (
-        target.completion_index if target.completion_index is not None else target.invocation_index
-    )
-    candidates = [each for each in writers if each.invocation_index < end]
-    if not candidates:
-        suffix = (
-            f" before this read; {_describe_operation(writers[0])} started later" if writers else ""
-        )
-        return f"No operation wrote {value}{suffix}."
-    last = candidates[-1]
-    if last.outcome != "ok":
-        return (
-            f"The last writer of {value} is {_describe_operation(last)}, whose outcome is unknown."
-        )
-    overwrites = [
-        each
-        for each in operations
-        if each.outcome == "ok"
-        and (each.f in _WRITE_FUNCTIONS or each.f == "cas")
-        and _precedes(last, each)
-        and _precedes(each, target)
-    ]
-    text = f"The last writer of {value} is {_describe_operation(last)}"
-    if overwrites:
-        times = "once" if len(overwrites) == 1 else f"{len(overwrites):,} times"
-        return f"{text}; the value was then overwritten {times} before this read began."
-    return f"{text}."
-
-
-def _precedes(one: Operation, other: Operation) -> bool:
-    return (
-        one.known_completion_index is not None
-        and one.known_completion_index < other.invocation_index
-    )
-
-
-def _describe_operation(operation: Operation) -> str:
-    return (
-        f"process {escaping.escape_text(str(operation.process))} with {escaping.label(operation)}"
-    )
-
-
-def _writes_value(operation: Operation, value: object) -> bool:
-    if operation.f in _WRITE_FUNCTIONS:
-        return bool(operation.value == value)
-    pair = operation.value
-    return (
-        operation.f == "cas"
-        and isinstance(pair, list | tuple)
-        and len(pair) == 2
-        and pair[1] == value
-    )

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Hashable
 from itertools import islice
 from typing import Any
 
+from jepsen_like.checkers.values import hashable_key
 from jepsen_like.report.operations import Operation
 
 LABEL_CHARS_MAX = 26
@@ -75,6 +77,19 @@ def _truncate_container(value: Any) -> Any:
     return [*value[:half], f"… {len(value)} in total …", *value[-half:]]
 
 
+def comparison_key(value: Any) -> Hashable:
+    """Return a key by which values compare as in the checkers, where ``true`` is not 1."""
+    try:
+        return hashable_key(value)
+    except TypeError:  # it is shown as its repr
+        return repr(value)
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """Return whether two values are equal as JSON."""
+    return comparison_key(one) == comparison_key(other)
+
+
 def format_result(operation: Operation, limit: int = CELL_CHARS_MAX) -> str:
     """Format the result or error of an operation.
 
@@ -83,7 +98,7 @@ def format_result(operation: Operation, limit: int = CELL_CHARS_MAX) -> str:
     if operation.outcome != "ok":
         return escape_text(operation.error or "", limit)
     value, result = operation.value, operation.result
-    if value is not None and (result is None or result == value):
+    if value is not None and (result is None or is_same(result, value)):
         return ""
     return format_value(result, limit)
 

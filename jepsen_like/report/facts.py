@@ -7,7 +7,7 @@ the renderer escapes them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from jepsen_like.history import Entry
@@ -111,6 +111,8 @@ class ReportData:
         effects: How often each fault type had an effect.
         marks: How often each coverage point was reached.
         counts: Other statistics by name, such as operations, ok, fail, info and seed.
+        valid_keys: The keys that passed their check. Unless the verdict is "yes", the page says
+            that any other key was not checked.
     """
 
     title: str
@@ -129,6 +131,7 @@ class ReportData:
     effects: Mapping[str, int] = field(default_factory=dict)
     marks: Mapping[str, int] = field(default_factory=dict)
     counts: Mapping[str, int | float | str] = field(default_factory=dict)
+    valid_keys: Collection[str | None] = ()
 
 
 # Names from earlier releases.

@@ -1,14 +1,15 @@
 """Per-key and per-operation statistics for the tables of a report.
 
-Keys are sorted worst first: non-linearizable keys, then by the number of unknown outcomes, then by
-the number of failures.
+Keys are sorted worst first: non-linearizable keys, earliest violation first, then by the number of
+unknown outcomes, then by the number of failures.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 from jepsen_like.report.operations import Operation, Outcome, count_outcomes
@@ -25,6 +26,7 @@ class KeyStats(NamedTuple):
         latency_max_ns: The highest latency of an ``ok`` operation in nanoseconds, or None if there
             is no such operation.
         violation: The first operation that cannot be linearized, or None.
+        is_valid: Whether the key has passed its check.
     """
 
     name: str | None
@@ -32,22 +34,27 @@ class KeyStats(NamedTuple):
     counts: Mapping[str, int]
     latency_max_ns: float | None
     violation: Operation | None
+    is_valid: bool = False
 
 
 def group_by_key(
-    operations: Iterable[Operation], violations: Mapping[str | None, int]
+    operations: Iterable[Operation],
+    violations: Mapping[str | None, int],
+    valid_keys: Container[str | None] = (),
 ) -> list[KeyStats]:
     """Group operations by key, and return the keys worst first.
 
     Args:
         operations: The operations, in invocation order.
         violations: For each non-linearizable key, the history position of the offending entry.
+        valid_keys: The keys that have passed their check.
     """
     ops_by_key: dict[str | None, list[Operation]] = {}
     for operation in operations:
         ops_by_key.setdefault(operation.key, []).append(operation)
     keys = [
-        _compute_key_stats(name, group, violations.get(name)) for name, group in ops_by_key.items()
+        _compute_key_stats(name, group, violations.get(name))._replace(is_valid=name in valid_keys)
+        for name, group in ops_by_key.items()
     ]
     return sorted(keys, key=_severity_sort_key)
 
@@ -76,10 +83,13 @@ def _latencies(operations: Iterable[Operation]) -> list[int]:
     )
 
 
-def _severity_sort_key(key: KeyStats) -> tuple[bool, int, int, int, str]:
+def _severity_sort_key(key: KeyStats) -> tuple[float, int, int, int, str]:
     counts = key.counts
-    is_valid = key.violation is None
-    return is_valid, -counts["info"], -counts["fail"], -counts["operations"], key.name or ""
+    violation = key.violation
+    position = (
+        inf if violation is None else violation.completion_index or violation.invocation_index
+    )
+    return position, -counts["info"], -counts["fail"], -counts["operations"], key.name or ""
 
 
 class OperationStats(NamedTuple):

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys, page_data, plots, views
+from jepsen_like.report.clock import start_at_zero
 from jepsen_like.report.counterexample import layout_timeline
 from jepsen_like.report.diagram import layout_diagram
 from jepsen_like.report.facts import ReportData
@@ -40,8 +41,10 @@ VERDICT_LABELS = {"yes": "Passed", "no": "Violation", "unknown": "Unknown"}
 
 def render_page(data: ReportData) -> str:
     """Return the page as one HTML document."""
+    data = start_at_zero(data)
     history = pair_entries(data.history)
-    index = keys.group_by_key(history.operations, data.impossible)
+    valid_keys = (each.key for each in data.history) if data.verdict == "yes" else data.valid_keys
+    index = keys.group_by_key(history.operations, data.impossible, set(valid_keys))
     script = _read_asset("page.js")
     context: dict[str, Any] = {
         "verdict": data.verdict,
@@ -108,6 +111,7 @@ def _violations_context(
             views.timeline_view(each, has_timestamps) for each in timelines if each is not None
         ],
         "windows_left_out": len(failed) - len(timelines),
+        "unchecked_keys": sum(key.violation is None and not key.is_valid for key in index),
         "several_keys": len(index) > 1 or any(key.name is not None for key in index),
     }
 
@@ -134,9 +138,7 @@ def _operations_context(
         "errors": [views.error_row(*each) for each in errors[: views.ERROR_ROWS_MAX]],
         "errors_left_out": max(0, len(errors) - views.ERROR_ROWS_MAX),
         "stray": history.unmatched_count,
-        "keys": [
-            views.key_row(each, data.verdict, history.has_timestamps) for each in index[:KEYS_MAX]
-        ],
+        "keys": [views.key_row(each, history.has_timestamps) for each in index[:KEYS_MAX]],
         "keys_count": len(index),
         "data": _mark_safe(page_data.pack(index, history.has_timestamps)) if index else None,
     }

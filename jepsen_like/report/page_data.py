@@ -47,7 +47,7 @@ def pack(keys: Sequence[KeyStats], has_timestamps: bool = True) -> str:
     The format is::
 
         {"texts": [...], "keys": [row, ...], "left_out": n, "timed": true}
-        row = [name, operations, ok, fail, info, slowest, bad, skipped, columns]
+        row = [name, operations, ok, fail, info, slowest, bad, skipped, columns, valid]
 
     ``latency_max_ns`` is in microseconds, or -1. ``violation`` is the index of the impossible
     operation, or -1. ``skipped`` is the number of operations omitted before the first included one.
@@ -101,6 +101,7 @@ def _encode_row(key: KeyStats, texts: _StringTable, capacity: int) -> list[Any]:
         violation,
         first,
         _encode_columns(key.operations, first, last, texts),
+        key.is_valid,
     ]
 
 

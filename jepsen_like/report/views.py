@@ -24,7 +24,6 @@ from jepsen_like.report.counterexample import (
 from jepsen_like.report.diagram import Diagram, MessageArrow
 from jepsen_like.report.facts import Band, Slots, Step
 from jepsen_like.report.operations import NS_PER_SECOND, Operation, count_outcomes
-from jepsen_like.verdict import Verdict
 
 NAME_CHARS_MAX = 22
 """The maximum length of a name next to a timeline or a step."""
@@ -36,8 +35,8 @@ HEADER_STATS_MAX = 60
 SLOT_ROWS_MAX = 300
 NODE_COLUMNS_MAX = 32
 
-CAPTION_WIDTH_PX = 330
-"""The approximate width of the caption next to the impossible operation's line, in pixels."""
+CAPTION_WIDTH_PX = 270
+"""The approximate width of the caption below the impossible operation's line, in pixels."""
 LABEL_REPEAT_DISTANCE_PX = 400
 """The distance, in pixels, at which the bar of an unknown-outcome operation repeats its label.
 
@@ -179,10 +178,10 @@ def timeline_view(layout: TimelineLayout, has_timestamps: bool) -> dict[str, Any
         "names_width": name_width_max + 22,
         "bars_height": layout.height,
         "height": layout.height + 24 + FAULT_ROW_HEIGHT_PX * len(faults),
-        "width": layout.width,
+        "width": max(layout.width, CAPTION_WIDTH_PX + 4),
         "left": layout.left,
         "line": layout.line,
-        "wall_shift": -6 if layout.line > CAPTION_WIDTH_PX else 6,
+        "caption_end": max(layout.line, CAPTION_WIDTH_PX),
         "ticks": layout.ticks if has_timestamps else [],
         "timed": has_timestamps,
         "rows": [(name, TOP_MARGIN_PX + ROW_HEIGHT_PX * row) for row, name in enumerate(names)],
@@ -216,11 +215,12 @@ def _explain_violation(layout: TimelineLayout, has_timestamps: bool) -> str:
         "This operation, invoked by process"
         f" {actor}{f' at {when}{completion}' if has_timestamps else ''},"
     )
+    scope = "" if layout.key.name is None else " on this key"
     if not before:
-        return f"{subject} cannot be linearized, although no operation precedes it."
+        return f"{subject} cannot be linearized, although no operation{scope} precedes it."
     operations = "operation" if before == 1 else "operations"
     return (
-        f"{subject} is the first that cannot be linearized. The {before:,} {operations}"
+        f"{subject} is the first{scope} that cannot be linearized. The {before:,} {operations}"
         " before it can"
         " be ordered consistently with real time and the model; adding it leaves no valid order."
     )
@@ -406,7 +406,7 @@ def error_row(text: str, outcome: str, count: int) -> dict[str, Any]:
     }
 
 
-def key_row(each: keys.KeyStats, verdict: Verdict, has_timestamps: bool) -> dict[str, Any]:
+def key_row(each: keys.KeyStats, has_timestamps: bool) -> dict[str, Any]:
     """Return the table row for one key."""
     totals = [
         escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
@@ -424,6 +424,6 @@ def key_row(each: keys.KeyStats, verdict: Verdict, has_timestamps: bool) -> dict
     return {
         "name": name,
         "wrong": each.violation is not None,
-        "explained": "✓ yes" if verdict == "yes" else "—",
+        "explained": "✓ yes" if each.is_valid else "not checked",
         "figures": [*totals, latency_max_text],
     }

@@ -349,7 +349,7 @@
     button.addEventListener("click", function () { open(number, true); });
     name.scope = "row";
     name.append(button);
-    row.append(name, html("td", "", wrong ? "✖ no" : root.dataset.verdict === "yes" ? "✓ yes" : "—"));
+    row.append(name, html("td", "", wrong ? "✖ no" : key[9] ? "✓ yes" : "not checked"));
     key.slice(1, 5).forEach(function (count) { row.append(html("td", "right", whole(count))); });
     row.append(html("td", "right", data.timed && key[5] >= 0 ? duration(key[5]) : "—"));
     return row;

@@ -5,8 +5,6 @@ The tests use Debian's headless Chromium and inspect the resulting DOM.
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import re
 import socket
 import threading
@@ -19,6 +17,7 @@ from jepsen_like import report
 from tests.browser import Browser, needs_browser
 from tests.jepsen_like.report.example_runs import failing_run, long_run
 from tests.jepsen_like.report.hostile_data import evil_facts
+from tests.jepsen_like.report.page_scripts import with_script
 
 pytestmark = needs_browser
 
@@ -55,13 +54,6 @@ def listener() -> Iterator[Listener]:
         server.open = False
         socket.create_connection(server.address).close()
         thread.join()
-
-
-def with_script(html: str, script: str) -> str:
-    """Return the page with one more script, which its policy allows as the page's own."""
-    digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
-    html = html.replace("script-src ", f"script-src &#39;sha256-{digest}&#39; ", 1)
-    return html.replace("</body>", f"<script>{script}</script></body>")
 
 
 def attributes(document: str) -> str:

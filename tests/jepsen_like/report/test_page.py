@@ -174,7 +174,7 @@ def test_truncated_page_data_keeps_the_operations_around_the_violation(
     facts = failing_run(3_000, keys=2)
     data = embedded_data(report.render(facts))
     worst = data["keys"][0]
-    name, operations, *_, bad, skipped, columns = worst
+    name, operations, *_, bad, skipped, columns, _is_valid = worst
     assert name in facts.impossible
     assert len(columns[0]) < operations
     assert skipped <= bad < skipped + len(columns[0])
