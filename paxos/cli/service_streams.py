@@ -42,10 +42,14 @@ def use_nonblocking_streams(
         format_stdout_notice: Formats the lost-lines notice for standard output.
         format_stderr_notice: Formats the lost-lines notice for standard error.
     """
-    if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), NonRaisingOutput):
+    if not isinstance(getattr(sys.stdout, "buffer", None), NonRaisingOutput):
         return  # a program that embeds the CLI has replaced the streams
-    sys.stdout = text_stream(NonBlockingOutput(1, format_stdout_notice), sys.stdout)
-    sys.stderr = text_stream(NonBlockingOutput(2, format_stderr_notice), sys.stderr)
+    sys.stdout = text_stream(
+        io.BufferedWriter(NonBlockingOutput(1, format_stdout_notice)), sys.stdout
+    )
+    sys.stderr = text_stream(
+        io.BufferedWriter(NonBlockingOutput(2, format_stderr_notice)), sys.stderr
+    )
 
 
 class NonBlockingOutput(io.RawIOBase):

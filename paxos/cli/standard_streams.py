@@ -25,6 +25,10 @@ CODEC_ERROR_HANDLER = "paxos-as-stored"
 class NonRaisingOutput(io.FileIO):
     """A standard stream that never raises. After the first failure, it discards all output.
 
+    It must not be wrapped in a ``BufferedWriter``. Ctrl-C can interrupt ``write`` after the bytes
+    have been written, and such a buffer would then write them again. The text layer buffers too,
+    but forgets its bytes before it writes them.
+
     Attributes:
         failure: The first write error, or None.
     """
@@ -34,18 +38,20 @@ class NonRaisingOutput(io.FileIO):
         self.failure: OSError | None = None
 
     def write(self, data: Any) -> int:
-        """Write as much as possible. After a failure, report the data as fully written."""
-        while self.failure is None:
+        """Write all of ``data``. After a failure, report it as written."""
+        rest = memoryview(data).cast("B")
+        size = len(rest)
+        while rest and self.failure is None:
             try:
-                written = super().write(data)
+                written = super().write(rest)
             except OSError as error:
                 self.failure = error
             else:
-                if written is not None:
-                    return written
-                # Another process made the shared descriptor non-blocking, so wait here.
-                select.select([], [self], [])
-        return memoryview(data).nbytes
+                if written is None:  # another process made the shared descriptor non-blocking
+                    select.select([], [self], [])
+                else:
+                    rest = rest[written:]
+        return size
 
 
 @contextmanager
@@ -94,11 +100,11 @@ def stdout_ok() -> bool:
 
 def _stdout_error() -> OSError | None:
     sys.stdout.flush()
-    raw = getattr(getattr(sys.stdout, "buffer", None), "raw", None)
+    raw = getattr(sys.stdout, "buffer", None)
     return raw.failure if isinstance(raw, NonRaisingOutput) else None
 
 
-def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:
+def text_stream(raw: NonRaisingOutput | io.BufferedWriter, original: TextIO | None) -> TextIO:
     """Wrap ``raw`` in a text stream that can encode any string.
 
     A terminal keeps the encoding of the original stream, ``original``, and unsupported characters
@@ -106,7 +112,7 @@ def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:
     """
     is_terminal = raw.isatty()
     return io.TextIOWrapper(
-        io.BufferedWriter(raw),
+        raw,
         encoding=original.encoding if is_terminal and original is not None else "utf-8",
         errors="backslashreplace" if is_terminal else CODEC_ERROR_HANDLER,
         line_buffering=is_terminal,

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from paxos.cli.standard_streams import NonRaisingOutput, text_stream
+
 FULL = ">/dev/full"
 CLOSED = ">&-"
 NO_READER = "| true"
@@ -106,3 +108,21 @@ def test_document_from_a_closed_standard_input_is_refused_with_a_message(tcp_clu
     status, told = run("<&-", "config", "import", "-", **config)
     assert status == 2
     assert told.startswith("paxos: standard input")
+
+
+def test_line_is_not_repeated_after_ctrl_c_at_the_end_of_its_write(tmp_path):
+    interrupts = [KeyboardInterrupt()]
+
+    class Interrupted(NonRaisingOutput):
+        def write(self, data):
+            size = super().write(data)
+            if interrupts:
+                raise interrupts.pop()
+            return size
+
+    path = tmp_path / "out"
+    with path.open("wb") as file, text_stream(Interrupted(file.fileno()), None) as stream:
+        with pytest.raises(KeyboardInterrupt):
+            print("first", file=stream, flush=True)
+        print("second", file=stream)
+    assert path.read_text() == "first\nsecond\n"
