@@ -7,7 +7,8 @@ The supervisor is ``paxos.cli.worker.processes``. Messages are msgpack arrays on
   finally "done", "failed", "declined" or "unable".
 
 To cancel an attempt, the supervisor sends ``CANCEL_SIGNAL``. The function then unwinds, and the
-supervisor kills the child when it reports an outcome, or after a grace period.
+supervisor closes the socket once it reports an outcome. A child that has not exited after a grace
+period is killed.
 """
 
 from __future__ import annotations

@@ -65,6 +65,12 @@ def touch_at_exit(path: str) -> None:
 
 
 @task(attempts=1)
+def hang_and_touch_at_exit(path: str) -> None:
+    atexit.register(Path(path).touch)
+    threading.Event().wait()
+
+
+@task(attempts=1)
 def clean_up_after_waiting(path: str) -> None:
     try:
         current_task().progress(os.getpid())

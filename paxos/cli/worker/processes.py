@@ -114,13 +114,19 @@ class _Child:
         return None
 
     async def interrupt(self, token: int) -> None:
-        """Interrupt the running task, and give it ``KILL_GRACE_S`` to unwind, even if cancelled."""
+        """Interrupt the running task, and give it ``KILL_GRACE_S`` to unwind, even if cancelled.
+
+        In what remains of that time, the process may exit by itself. Its ``atexit`` hooks then
+        export what it has buffered, such as spans.
+        """
         if self._process is None:
             return
         with trio.CancelScope(deadline=trio.current_time() + KILL_GRACE_S, shield=True):
             await self._process.send_signal(CANCEL_SIGNAL)
             while (message := await self.receive()) is not None:
                 if message[0] == token and message[1] not in ("progress", "awaited"):
+                    self.dismiss()
+                    await self.ended.wait()
                     return
 
     def dismiss(self) -> None:

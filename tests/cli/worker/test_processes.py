@@ -130,6 +130,14 @@ def test_timeout_and_forced_stop_run_a_tasks_finally_block(stage: Stage, functio
     handle.cancel()
 
 
+def test_child_runs_its_exit_hooks_after_a_timeout(stage: Stage) -> None:
+    exited = stage.directory / "exited"
+    with stage.worker("--processes", "1"):
+        with pytest.raises(TaskNotDone, match="timeout"):
+            stage.submit(tasks.hang_and_touch_at_exit, str(exited), timeout=1).result()
+        assert exited.exists()
+
+
 def test_child_is_replaced_after_its_tasks_and_keeps_no_alarm_between_them(stage: Stage) -> None:
     with stage.worker("--processes", "1", "--max-tasks-per-child", "2"):
         pids, alarms = zip(*(stage.submit(tasks.set_alarm).result() for _ in range(4)), strict=True)
