@@ -24,6 +24,9 @@ ETCD_VERSION = "3.5.13"
 It is the first 3.5 release from which Kubernetes requests progress notifications.
 """
 
+_DB_BYTES_MIN = 1
+"""``etcdctl endpoint status`` divides by the size, which is never 0 in etcd."""
+
 _RAFT_TERM = 1  # constant, because Patroni avoids a member whose term is below one that it has seen
 
 
@@ -88,6 +91,8 @@ class ClusterService:
                 return messages.StatusResponse(
                     header=self.header(0),
                     version=ETCD_VERSION,
+                    dbSize=_DB_BYTES_MIN,
+                    dbSizeInUse=_DB_BYTES_MIN,
                     raftTerm=_RAFT_TERM,
                     errors=[NO_LEADER],
                 )
@@ -95,8 +100,8 @@ class ClusterService:
         return messages.StatusResponse(
             header=self.header(status.revision),
             version=ETCD_VERSION,
-            dbSize=status.state_bytes,
-            dbSizeInUse=status.state_bytes,
+            dbSize=max(_DB_BYTES_MIN, status.state_bytes),
+            dbSizeInUse=max(_DB_BYTES_MIN, status.state_bytes),
             leader=self._member_id,
             raftIndex=status.slot,
             raftAppliedIndex=status.slot,

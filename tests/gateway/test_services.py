@@ -173,6 +173,7 @@ async def test_member_list_advertises_the_gateway_address_that_the_caller_dialed
         status = await gateway.call("Status")
         assert status.leader == status.header.member_id == member.ID
         assert status.header.cluster_id
+        assert status.dbSize >= status.dbSizeInUse > 0  # etcdctl divides by the size
         assert (await page(gateway, "/version"))[1]["etcdserver"] == status.version
         assert not (await gateway.call("Alarm")).alarms
 
@@ -215,6 +216,7 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
             assert (await page(gateway, "/health"))[0] == 503
             status = await gateway.call("Status")
             assert (status.leader, status.errors) == (0, [NO_LEADER])
+            assert status.dbSize >= status.dbSizeInUse > 0
             assert (await gateway.call("MemberList")).members
 
         async with cluster.up():
