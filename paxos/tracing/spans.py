@@ -18,6 +18,7 @@ from typing import Any
 
 from opentelemetry import context, trace
 from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer
+from trio.lowlevel import current_task, in_trio_task
 
 from paxos.client.aio.client import AsyncioClient
 from paxos.client.client import Client as TrioClient
@@ -25,6 +26,7 @@ from paxos.client.sync.client import Client as BlockingClient
 from paxos.client.sync.wrappers import AsyncAdapter
 from paxos.core.client.events import Failed, Refused, Unknown
 from paxos.tasks import attempt
+from paxos.tasks.worker import EmbeddedWorker
 from statemachines import typed
 from statemachines.worker.handlers import Job
 
@@ -66,6 +68,21 @@ def install(tracer: Tracer, undo: ExitStack) -> None:
     opener = partial(_open_untyped_call, tracer, "submit")  # this bypasses the blocking client
     replace(AsyncAdapter, "execute_or_undo", _wrap(AsyncAdapter.execute_or_undo, opener))
     replace(attempt, "observe_run", partial(_open_task_run, tracer))
+    replace(EmbeddedWorker, "_run", _without_parent(EmbeddedWorker._run))
+
+
+def _without_parent(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Keep a worker's polls out of the trace in which it was started."""
+
+    @wraps(method)
+    async def call(*args: Any) -> Any:
+        token = context.attach(context.Context())
+        try:
+            return await method(*args)
+        finally:
+            context.detach(token)
+
+    return call
 
 
 def _wrap(method: Callable[..., Any], open_span: _Opener) -> Callable[..., Any]:
@@ -100,9 +117,18 @@ def _open_untyped_call(
 ) -> _SpanContext:
     # Without a parent, each lease renewal and each poll of a worker would be a trace of its own.
     parent = trace.get_current_span()
-    if not parent.is_recording() or parent is context.get_value(_CALL_SPAN):
+    if parent is context.get_value(_CALL_SPAN):
+        return nullcontext()
+    # A remote or ended parent counts too. But our background tasks keep the span in which they were
+    # started, and must not extend its trace forever.
+    if not parent.is_recording() and (not parent.get_span_context().is_valid or _in_own_task()):
         return nullcontext()
     return _open_call(tracer, client, machine, operation, items if "BATCH" in operation else None)
+
+
+def _in_own_task() -> bool:
+    """Return whether this is a trio task that the library has started."""
+    return in_trio_task() and current_task().name.startswith(("paxos.", "statemachines."))
 
 
 def _open_call(

@@ -2,14 +2,25 @@
 
 import subprocess
 import sys
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 import anyio
 import pytest
+import trio
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace import (
+    INVALID_SPAN,
+    NonRecordingSpan,
+    SpanContext,
+    SpanKind,
+    StatusCode,
+    TraceFlags,
+    use_span,
+)
+from trio.testing import MockClock
 
 import paxos
 from paxos import typed
@@ -154,6 +165,49 @@ def test_commands_of_a_web_request_are_children_of_its_span(traces):
     for request in requests:
         children = [each.name for each in traces.spans if each.parent == request.context]
         assert children == ["Join club", "Members club"]
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+def test_untyped_call_has_a_span_under_an_ended_or_remote_parent(traces, flavor):
+    remote = SpanContext(1, 2, is_remote=True, trace_flags=TraceFlags(TraceFlags.SAMPLED))
+    with traces.span("ended") as ended:
+        parents = [ended, NonRecordingSpan(remote)]
+
+    async def scenario(client):
+        for parent in parents:
+            with use_span(parent):
+                await client.config.put("key", 1)
+
+    FLAVORS[flavor](scenario, local)
+    calls = [(each.name, each.parent) for each in traces.spans[1:]]
+    assert calls == [("submit config", each.get_span_context()) for each in parents]
+
+
+@pytest.mark.slow
+def test_trio_worker_adds_nothing_to_the_trace_in_which_it_starts(traces):
+    async def main():
+        async with local(paxos) as client:
+            handle = await client.tasks.submit(bounce, SECRET)
+            with traces.span("startup"):
+                async with client.tasks.worker(bounce):
+                    with use_span(INVALID_SPAN), pytest.raises(paxos.PaxosError, match="Lookup"):
+                        await handle.result()
+
+    trio.run(main)
+    assert traces.tree() == [("process bounce", None), ("startup", None)]
+
+
+@pytest.mark.slow
+def test_lease_renewals_do_not_extend_a_trace_that_has_ended(traces):
+    async def main():
+        async with local(paxos) as client, AsyncExitStack() as stack:
+            with traces.span("startup"):
+                await stack.enter_async_context(client.lock("leader"))
+            count = len(traces.spans)
+            await trio.sleep(60)
+            assert len(traces.spans) == count
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 CLIENTS = []
