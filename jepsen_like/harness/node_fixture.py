@@ -1,6 +1,6 @@
 """The pytest fixture ``paxos_node``, which gives a test an empty node of its own.
 
-Every pytest run imports this module, so it loads the library only once a test starts a node.
+Every pytest run imports this module, so it loads the library only once a test uses the fixture.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
 
     If the code under test opens only a client, call ``paxos_node.start(machines)``.
     """
+    from paxos.support.development_defaults import CLEARABLE_VARIABLES
+
     with ExitStack() as cleanup:
         # Parallel tests could race for a free port. A socket's path must be shorter than pytest's.
         sockets = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="paxos-"))
@@ -63,9 +65,10 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
         patch = cleanup.enter_context(pytest.MonkeyPatch.context())
         for name in [name for name in os.environ if name.startswith("PAXOS_")]:
             patch.delenv(name)
-        # If these two were absent, loading a ``.env`` file could point them at a real cluster.
+        # If these were absent, loading a ``.env`` file could point them at a real cluster.
         patch.setenv("PAXOS_PEERS", node.url)
-        patch.setenv("PAXOS_CONFIG", "")
+        for name in ("PAXOS_CONFIG", "PAXOS_TOKEN", *CLEARABLE_VARIABLES):
+            patch.setenv(name, "")
         patch.setenv("PAXOS_DATA", str(node.data))
         patch.setenv("PAXOS_URL", node.url)
         patch.setenv("PAXOS_DEV", "1")

@@ -66,6 +66,15 @@ def test_dotenv_file_cannot_redirect_the_client(paxos_node):
     with paxos.blocking.open_client() as client:
         assert client.counter("visits").add() == node.client.counter("visits").add() - 1
 
+@pytest.mark.parametrize("dev", [None, False])
+def test_dotenv_file_cannot_give_the_node_an_archive_or_tls(paxos_node, tmp_path, dev):
+    import io, dotenv, paxos
+    names = "ARCHIVE RESTORE CLUSTER LISTEN HTTP TOKEN TLS_CERT TLS_KEY TLS_CA TLS_REVOKED".split()
+    dotenv.load_dotenv(stream=io.StringIO("".join(f"PAXOS_{n}={tmp_path}/a\\n" for n in names)))
+    with paxos.blocking.open_node(builtins=True, dev=dev), paxos.blocking.open_client() as client:
+        assert client.counter("visits").add() == 1
+    assert not (tmp_path / "a").exists()
+
 @pytest.mark.parametrize("shared", [False, True])
 def test_seeded_node_of_a_factory_is_left_open(paxos_node, shared):
     import paxos
@@ -106,5 +115,5 @@ def test_each_test_that_asks_gets_an_empty_node_and_the_others_notice_nothing(tm
         text=True,
         check=False,
     )
-    assert "9 passed" in result.stdout, result.stdout + result.stderr
+    assert "11 passed" in result.stdout, result.stdout + result.stderr
     assert os.listdir(tmp_path) == ["test_user.py"]
