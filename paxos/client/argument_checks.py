@@ -17,6 +17,7 @@ import trio
 from trio.lowlevel import current_trio_token
 
 from paxos.core.client.urgency import UrgentCommand
+from paxos.errors import RequestInvalid
 
 _BYTES_TYPE_SET = frozenset({bytes})
 
@@ -125,10 +126,12 @@ def check_choice(value: str, choices: Collection[str], label: str) -> None:
     """Check that ``value`` is one of ``choices``.
 
     Raises:
-        ValueError: It is not. The message lists the choices.
+        RequestInvalid: It is not. The message lists the choices.
     """
     if value not in choices:
-        raise ValueError(f"{label} must be one of {', '.join(map(repr, choices))}, not {value!r}")
+        raise RequestInvalid(
+            f"{label} must be one of {', '.join(map(repr, choices))}, not {value!r}"
+        )
 
 
 def _type_error_text(payload: object, label: str) -> str:

@@ -9,6 +9,7 @@ from paxos.client.argument_checks import check_choice
 from paxos.core.client.events import Done
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
+from paxos.errors import RequestInvalid
 from statemachines.common.requests import check_seconds
 
 LevelName = Literal["local", "session", "linearizable"]
@@ -27,18 +28,18 @@ def resolve_consistency(level: LevelName, max_age: float | None) -> Freshness:
     """Validate ``level`` and ``max_age``, and return the one that applies.
 
     Raises:
-        ValueError: The level or age is invalid, or both were given.
+        RequestInvalid: The level or age is invalid, or both were given.
     """
     if level != "linearizable":
         check_choice(level, LEVELS, "level")
         if max_age is not None:
-            raise ValueError(f"give level={level!r} or max_age, not both")
+            raise RequestInvalid(f"give level={level!r} or max_age, not both")
     if max_age is None:
         return level
     if type(max_age) not in (int, float):
         check_seconds(max_age, "max_age")
     if not 0 <= max_age <= MAX_AGE_S:
-        raise ValueError(f"max_age must be from 0 to {MAX_AGE_S:g} seconds, not {max_age!r}")
+        raise RequestInvalid(f"max_age must be from 0 to {MAX_AGE_S:g} seconds, not {max_age!r}")
     return float(max_age)
 
 

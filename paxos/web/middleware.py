@@ -12,6 +12,7 @@ from paxos.web.frameworks import cover_flask, cover_starlette
 from paxos.web.tokens import HEADER
 
 _Message = MutableMapping[str, Any]
+_FILE_WRAPPER_KEY = "wsgi.file_wrapper"
 _BOOKMARK_KEY = "paxos.bookmark"
 """The key in a scope or environment by which an inner instance knows that an outer one serves."""
 
@@ -77,7 +78,7 @@ class Bookmarks:
 
 def _open_exchange(scope: _Message) -> Exchange:
     cookie = bookmark = origin = b""
-    for name, value in scope["headers"]:
+    for name, value in scope.get("headers", ()):
         if name == b"cookie":
             cookie += b";" + value
         elif name == HEADER:
@@ -141,11 +142,31 @@ def _serve_wsgi(
             headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in new]
         return start_response(status, headers, *rest)
 
+    files = _record_wrapped_files(environ)
     body = _call_with(bookmark, app, environ, start_with_bookmark)
     # These run no code of the application, and the server has fast paths for them.
-    if type(body) in (list, environ.get("wsgi.file_wrapper")):
+    is_plain = type(body) in (list, environ.get(_FILE_WRAPPER_KEY))
+    if is_plain or any(body is each for each in files):
         return body
     return _Body(bookmark, body)
+
+
+def _record_wrapped_files(environ: dict[str, Any]) -> list[object]:
+    """Return a list that collects the results of a file wrapper that is not a class.
+
+    PEP 3333 promises only a callable. uWSGI's returns the file, and sends it efficiently only if it
+    gets that object back. A class stays in place, because its server passes it to ``isinstance``.
+    """
+    files: list[object] = []
+    wrap = environ.get(_FILE_WRAPPER_KEY)
+    if wrap is not None and not isinstance(wrap, type):
+
+        def wrap_and_record(*arguments: Any, **options: Any) -> object:
+            files.append(wrap(*arguments, **options))
+            return files[-1]
+
+        environ[_FILE_WRAPPER_KEY] = wrap_and_record
+    return files
 
 
 class _Body:

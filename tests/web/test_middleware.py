@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import inspect
+import io
 import re
 from wsgiref.util import FileWrapper, setup_testing_defaults
 from wsgiref.validate import validator
@@ -333,6 +334,56 @@ def test_wsgi_body_runs_with_the_bookmark_and_is_closed(client, barriers):
 def test_wsgi_server_still_recognizes_its_file_wrapper():
     body, environ = FileWrapper(None), {"REQUEST_METHOD": "GET", "wsgi.file_wrapper": FileWrapper}
     assert WSGIBookmarks(lambda environ, start_response: body)(environ, None) is body
+
+
+def test_wsgi_server_whose_file_wrapper_is_a_function_gets_its_file_back():
+    file = io.BytesIO(b"line\n")
+    environ = {"REQUEST_METHOD": "GET", "wsgi.file_wrapper": lambda file, size=0: file}
+    app = WSGIBookmarks(lambda environ, _: environ["wsgi.file_wrapper"](file, 8192))
+    assert WSGIBookmarks(app)(environ, None) is file
+
+
+@pytest.mark.parametrize("kind", ["channel", "websocket"])
+def test_scope_without_headers_reaches_the_application(kind):
+    async def app(scope, receive, send):
+        assert inspect.iscoroutinefunction(send)  # asgiref warns otherwise
+        await send({"type": "reply"})
+
+    sent = asyncio.Queue()
+    asyncio.run(Bookmarks(app)({"type": kind}, None, sent.put))
+    assert sent.get_nowait() == {"type": "reply"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "request"])
+def test_write_after_a_yield_sets_a_bookmark_only_before_the_response(client, scope):
+    from fastapi import Depends, FastAPI
+
+    def commit():
+        yield
+        client.submit("m", b"")
+
+    app = FastAPI()
+    app.add_middleware(Bookmarks)
+    app.post("/", dependencies=[Depends(commit, scope=scope)])(lambda: None)
+    sending = httpx.ASGITransport(app).handle_async_request(httpx.Request("POST", "http://a/"))
+    assert ("paxos-bookmark" in asyncio.run(sending).headers) == (scope == "function")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"max_age": -1},
+        {"max_age": float("nan")},
+        {"max_age": float("inf")},
+        {"level": "near"},
+        {"level": "local", "max_age": 1},
+    ],
+)
+def test_invalid_freshness_of_a_read_is_status_422(client, options):
+    with pytest.raises(paxos.RequestInvalid) as raised:
+        client.read("m", b"", **options)
+    assert paxos.web.error_response(raised.value)[1] == 422
 
 
 def test_websocket_obeys_the_bookmark_of_its_handshake(client, barriers):
