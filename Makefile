@@ -32,7 +32,8 @@ OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
 	$(wildcard tests/codec/test_golden*.py) tests/codec/test_malformed_input.py \
 	tests/codec/test_round_trip.py tests/transports/test_conformance.py \
 	tests/jepsen_like/cli/test_report.py tests/jepsen_like/report/test_page.py \
-	tests/jepsen_like/harness/test_plugin.py tests/gateway/wire
+	tests/jepsen_like/harness/test_plugin.py tests/jepsen_like/harness/apps/test_threads.py \
+	tests/gateway/wire
 # The tests of what differs between Python versions: bytecode, frames, the recursion limit,
 # reference counts, garbage collection, annotations and threads. A name is the start of a file's
 # name, in any subfolder.

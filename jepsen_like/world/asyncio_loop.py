@@ -10,11 +10,14 @@ import itertools
 import math
 import selectors
 from collections.abc import Callable, Coroutine, Generator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from functools import partial
 from typing import Any, NoReturn
 
 import sniffio
 import trio
 
+from jepsen_like.world.threads import Threads, call_in_main
 from paxos.support import simulation
 
 SOCKET_ALTERNATIVE = (
@@ -83,7 +86,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         creators: Each unfinished task, and the task that created it. The references also keep the
             garbage collector from running the ``finally`` blocks of a killed process.
         is_stepping: Whether an iteration is running.
+        threads: The worker threads. The process sets them.
     """
+
+    threads: Threads
 
     def __init__(self) -> None:
         self.creators: dict[asyncio.Task[Any], asyncio.Task[Any] | None] = {}
@@ -100,20 +106,20 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         """Return the virtual time."""
-        return trio.current_time()
+        return call_in_main(trio.current_time)
 
     def call_soon(self, callback: Any, *arguments: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         """Schedule a callback, and wake the task that drives the loop."""
-        self._has_work.set()
+        call_in_main(self._has_work.set)
         return super().call_soon(callback, *arguments, context=context)
 
-    call_soon_threadsafe = call_soon  # type: ignore[assignment]  # there is only one thread
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]  # the threads take turns
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Any, *arguments: Any, context: Any = None
     ) -> asyncio.TimerHandle:
         """Schedule a timer, and wake the task that drives the loop."""
-        self._has_work.set()
+        call_in_main(self._has_work.set)
         return super().call_at(when, callback, *arguments, context=context)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -142,14 +148,13 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return [error for task, error in self._failures if task is None or not task.is_observed]
 
     def run_in_executor(  # type: ignore[override]
-        self, executor: object, function: Callable[..., Any], *arguments: Any
+        self, executor: Executor | None, function: Callable[..., Any], *arguments: Any
     ) -> asyncio.Future[Any]:
-        """Call the function in the loop. It takes no virtual time."""
-
-        async def call() -> Any:
-            return function(*arguments)
-
-        return self.create_task(call())
+        """Call the function in a worker thread, which also stands in for a process pool."""
+        call = partial(function, *arguments)
+        if executor is None or isinstance(executor, ProcessPoolExecutor):
+            return asyncio.wrap_future(self.threads.submit(call), loop=self)
+        return asyncio.wrap_future(executor.submit(call), loop=self)
 
     def add_signal_handler(self, *_: Any) -> None:  # type: ignore[override]
         """Do nothing, because a simulated process gets no signals."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextvars
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import trio
 
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Channel, Network, SimulatedTransport
+from jepsen_like.world.threads import Threads, call_in_main
 
 if TYPE_CHECKING:
     from jepsen_like.world.asyncio_loop import VirtualLoop
@@ -71,6 +73,7 @@ class Process:
 
     Attributes:
         on_kill: Callbacks for the moment of the kill, whose argument is true for a power cut.
+        threads: Its worker threads.
         data: Belongs to the code that has started the process.
     """
 
@@ -83,6 +86,9 @@ class Process:
         self.node_transport = SimulatedTransport(supervisor.network, self.endpoint)
         self.is_dead = False
         self.on_kill: list[Callable[[bool], None]] = []
+        self.threads = Threads(self)
+        if loop is not None:
+            loop.threads = self.threads
         self.data: Any = None
         self._supervisor = supervisor
         self._disk_rng = stream(supervisor.seed, f"disk {name} {life}")
@@ -184,7 +190,8 @@ class Process:
             + (f"\n{caller}" if caller else "")
         )
         if not self.is_dead:
-            self._supervisor.fail(error)  # now, because the application may catch the exception
+            # Now, because the application may catch the exception.
+            call_in_main(partial(self._supervisor.fail, error))
         return error
 
 

@@ -99,9 +99,11 @@ class Simulation(trio.abc.Instrument):
         finally:
             for host in self._hosts.values():
                 for process in host.lives:
+                    self._switch_to(process)
+                    process.threads.close()
                     if process.loop is not None:
-                        self._switch_to(process)
                         process.loop.unwind()
+                        process.threads.close()  # those of ``finally`` blocks
             self._switch_to(self._outside)
 
     # --- the verdict ---

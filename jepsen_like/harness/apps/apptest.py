@@ -120,7 +120,7 @@ def app_test(
         @wraps(function)
         def run_test(*arguments: Any, **keywords: Any) -> None:
             __tracebackhide__ = True
-            test.run(signature.bind(*arguments, **keywords).arguments)
+            test.run(signature.bind_partial(*arguments, **keywords).arguments)  # without mocks
 
         vars(run_test).update({"__signature__": signature, TEST_ATTRIBUTE_NAME: test})
         return run_test
@@ -181,7 +181,11 @@ class AppTest:
         async def test() -> None:
             transfer = Transfer(self._setup.isolation.originals)
             arguments = {name: transfer(each) for name, each in self._arguments.items()}
-            await transfer(self._function)(**arguments, world=World(run))
+            function = transfer(self._function)
+            if next(iter(inspect.signature(function).parameters)) == "world":
+                await function(World(run), **arguments)  # ``mock.patch`` appends its arguments
+            else:
+                await function(**arguments, world=World(run))
 
         run.execute(test, shows_output=shows_output)
         gc.collect(1)  # the run's objects are young, because the collector was off

@@ -21,7 +21,9 @@ import time
 import traceback
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, redirect_stdout
+from contextvars import copy_context
 from functools import partial, wraps
 from io import TextIOBase
 from typing import Any, Protocol
@@ -32,8 +34,11 @@ import trio
 
 from jepsen_like.harness.apps import bound_clocks, frames
 from jepsen_like.harness.apps.timeline import Timeline
+from jepsen_like.world import threads
 from jepsen_like.world.asyncio_loop import SOCKET_ALTERNATIVE
+from jepsen_like.world.process import Process
 from jepsen_like.world.simulation import EPOCH_S
+from jepsen_like.world.timers import Signal
 from paxos.logging import setup as log_setup
 from paxos.support import simulation as seams
 from paxos.support.event_loops import sleep
@@ -41,11 +46,11 @@ from paxos.support.event_loops import sleep
 _THREAD = ("a thread", "start an async task, or call the function with asyncio.to_thread")
 _SOCKET = ("a real socket", SOCKET_ALTERNATIVE)
 _SUBPROCESS = ("a subprocess", "replace it with a fake")
+_WAIT = ("a blocking wait", "await an asyncio or trio primitive")
 _NESTED_LOOP = ("a blocking call of async code", "make the caller async, and await that code")
 
 _REFUSED: dict[tuple[Any, str], tuple[str, str]] = {
     (threading.Thread, "start"): _THREAD,
-    (threading.Condition, "wait"): ("a blocking wait", "await an asyncio or trio primitive"),
     (time, "sleep"): ("time.sleep", "make the function async, and await its library's sleep"),
     **{(socket.socket, name): _SOCKET for name in ("bind", "connect", "connect_ex", "sendto")},
     **{(socket, name): _SOCKET for name in ("getaddrinfo", "gethostbyname")},
@@ -63,6 +68,10 @@ class _Run(Protocol):
     seed: int
     now: float
     timeline: Timeline
+
+    @property
+    def current(self) -> Process:
+        """The process whose code is running."""
 
     @property
     def entropy(self) -> random.Random:
@@ -103,9 +112,43 @@ def _read_ns() -> int:
     return round(_runs[-1].now * 1e9)
 
 
-async def _call_inline(function: Callable[..., Any], *arguments: Any, **_: object) -> Any:
+async def _call_in_thread(function: Callable[..., Any], *arguments: Any, **_: object) -> Any:
+    """Like the ``to_thread.run_sync`` of trio and anyio, which copy the caller's context."""
     await sleep(0)
-    return function(*arguments)
+    future = _runs[-1].current.threads.submit(partial(copy_context().run, function, *arguments))
+    done = Signal()
+    future.add_done_callback(lambda _: done.set())
+    await done.wait()
+    return future.result()
+
+
+def _replace_threads(stack: ExitStack) -> None:
+    """Run the functions of thread pools in worker threads, which may wait for the event loop."""
+
+    def submit(pool: object, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+        return _runs[-1].current.threads.submit(partial(function, *args, **options), pool)
+
+    def shutdown(pool: object, *_: object, **__: object) -> None:
+        _runs[-1].current.threads.shut_down(pool)
+
+    real_wait, real_notify = threading.Condition.wait, threading.Condition.notify
+
+    def wait(condition: threading.Condition, timeout: float | None = None) -> Any:
+        # Callers measure a timeout with a real clock, which they have kept since their import.
+        if timeout is not None or not threads.in_worker():
+            return _refuse(_WAIT, real_wait, condition, timeout)
+        threads.wait(condition)
+        return True
+
+    def notify(condition: threading.Condition, n: int | None = 1) -> None:
+        real_notify(condition, sys.maxsize if n is None else n)
+        threads.notify(condition, n)
+
+    _replace(stack, ThreadPoolExecutor, "submit", submit)
+    _replace(stack, ThreadPoolExecutor, "shutdown", shutdown)
+    _replace(stack, threading.Condition, "wait", wait)
+    _replace(stack, threading.Condition, "notify", notify)
+    _replace(stack, threading.Condition, "notify_all", lambda each: notify(each, None))
 
 
 @contextmanager
@@ -128,6 +171,7 @@ def simulated_environment(
         for (owner, name), reason in _REFUSED.items():
             _replace(stack, owner, name, partial(_refuse, reason, getattr(owner, name)))
         _replace_randomness(stack, run.seed)
+        _replace_threads(stack)
         _replace_libraries(stack)
         for name in bound_clocks.CLOCK_NAMES:
             _replace(stack, time, name, _read_ns if name.endswith("_ns") else lambda: _runs[-1].now)
@@ -156,12 +200,12 @@ def _replace_randomness(stack: ExitStack, seed: int) -> None:
 
 
 def _replace_libraries(stack: ExitStack) -> None:
-    _replace(stack, trio.to_thread, "run_sync", _call_inline)
+    _replace(stack, trio.to_thread, "run_sync", _call_in_thread)
     if importlib.util.find_spec("anyio"):  # it runs the ``def`` routes of Starlette and FastAPI
         import anyio.from_thread
         import anyio.to_thread
 
-        _replace(stack, anyio.to_thread, "run_sync", _call_inline)
+        _replace(stack, anyio.to_thread, "run_sync", _call_in_thread)
         for name in ("run", "run_sync"):
             real = getattr(anyio.from_thread, name)
             _replace(stack, anyio.from_thread, name, partial(_refuse, _NESTED_LOOP, real))
@@ -220,7 +264,7 @@ class _TimelineHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         # The timeline already has the faults that nodes report, and the requests that httpx does.
-        if record.name in ("paxos", "httpx") and record.levelno < logging.ERROR:
+        if record.name in ("paxos", "httpx", "httpx2") and record.levelno < logging.ERROR:
             return
         error = record.exc_info[1] if record.exc_info else None
         text = record.getMessage() + ("" if error is None else f": {error!r}")

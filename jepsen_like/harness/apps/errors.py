@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
-import httpx
+import importlib
+import importlib.util
+from typing import Any
 
+from paxos.core.errors import PaxosError
 from paxos.errors import NodeFailed, OutcomeUnknown, RequestInvalid, RequestRefused
 from statemachines.common.errors import LeaseLost
 
-UNAVAILABLE = (OutcomeUnknown, RequestRefused, LeaseLost, TimeoutError, httpx.TransportError)
+HTTP_CLIENTS: list[Any] = [
+    importlib.import_module(name) for name in ("httpx", "httpx2") if importlib.util.find_spec(name)
+]
+"""httpx, and its fork if that is installed. They have the same interface, but their own classes."""
+
+UNAVAILABLE = (
+    *(OutcomeUnknown, RequestRefused, LeaseLost, TimeoutError),
+    *(each.TransportError for each in HTTP_CLIENTS),
+)
+
+RESPONSE_ERRORS = (PaxosError, TimeoutError, *(each.HTTPError for each in HTTP_CLIENTS))
+"""What faults can cause. A route that raises one answers 500, and any other fails the test."""
 
 
 def is_unavailable(error: BaseException) -> bool:

@@ -12,7 +12,9 @@ from typing import Any
 
 import trio
 
+from jepsen_like.world import threads
 from jepsen_like.world.process import Process
+from paxos.runtime.user_code.thread_inspection import read_stack
 
 IsOwn = Callable[[str], bool]
 """Whether a source file is the user's."""
@@ -49,7 +51,9 @@ def _name_library(is_own: IsOwn) -> str:
 
 
 def list_running_frames() -> list[FrameType]:
-    """Return the frames of the running trio task, the innermost first."""
+    """Return the frames of the running trio task or worker thread, the innermost first."""
+    if threads.running:  # the watchdog asks from the simulation's thread
+        return [frame for frame, _ in reversed(read_stack(threads.running[-1].ident or 0))]
     frames, outermost = [], trio.lowlevel.current_task().coro.cr_frame
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         frames.append(frame)
@@ -60,6 +64,8 @@ def list_running_frames() -> list[FrameType]:
 
 def _iter_stacks(process: Process) -> Iterator[_Frames]:
     yield ((frame, frame.f_lineno) for frame in reversed(list_running_frames()))
+    if threads.running:
+        return
     if process.loop is not None and process.is_in_asyncio:
         task = asyncio.current_task()
         while task is not None and (task := process.loop.creators.get(task)) is not None:

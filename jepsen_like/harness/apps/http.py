@@ -10,22 +10,24 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial
 from typing import Any
 from unittest import mock
 from urllib.parse import unquote
 
 import httpx
 
+from jepsen_like.harness.apps import caught_errors
+from jepsen_like.harness.apps.errors import HTTP_CLIENTS, RESPONSE_ERRORS
 from jepsen_like.harness.apps.nemesis import Nemesis
+from jepsen_like.harness.apps.responses import Response, ResponseInvalid
 from jepsen_like.harness.apps.timeline import Event, Timeline
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Channel, Listener
 from jepsen_like.world.process import Process
 from jepsen_like.world.simulation import Simulation
 from jepsen_like.world.timers import Signal
-from paxos.core.errors import PaxosError
 from paxos.support import simulation as seams
 from paxos.transport import ChannelClosed
 
@@ -38,9 +40,6 @@ App = Callable[
 GATEWAY_TIMEOUT_S = 60.0
 
 _PREVIEW_BYTES = 60
-
-_RESPONSE_ERRORS = (PaxosError, TimeoutError, httpx.HTTPError)
-"""What faults can cause. A route that raises one answers 500, and any other fails the test."""
 
 
 class _Connection:
@@ -126,7 +125,7 @@ class Server:
         except ChannelClosed:
             return
         requests = [{"type": "http.request", "body": scope.pop("body"), "more_body": False}]
-        has_started = False
+        response, errors = Response(scope["method"]), caught_errors.begin_request()
 
         async def receive() -> Message:
             if requests:
@@ -136,15 +135,29 @@ class Server:
             return {"type": "http.disconnect"}
 
         async def send(message: Message) -> None:
-            nonlocal has_started
-            has_started = True
+            try:
+                message = response.accept(message)
+            except ResponseInvalid as error:
+                self._simulation.fail(error)  # now, because the framework may catch it
+                raise
+            if (bug := errors.find_bug(message.get("status", 0))) is not None:
+                self._simulation.fail(bug)
             connection.send(message)
 
         try:
             await self._app(scope | {"state": dict(self._state)}, receive, send)
-        except* _RESPONSE_ERRORS as errors:
-            self._timeline.add(self._process.name, f"raises {errors.exceptions[0]!r}")
-        if not has_started:
+        except* RESPONSE_ERRORS as group:
+            self._timeline.add(self._process.name, f"raises {group.exceptions[0]!r}")
+        else:
+            # A framework may give up a response whose client has gone, or after an error.
+            if not response.is_complete and not connection.channel.closed:
+                if (bug := errors.find_bug(500)) is not None:
+                    raise bug
+                if errors.raised is None and errors.logged is None:
+                    raise ResponseInvalid(
+                        f"the application returned without a complete response to {scope['path']}"
+                    )
+        if not response.has_started:
             connection.send({"type": "http.response.start", "status": 500})
             connection.send({"type": "http.response.body", "body": b"Internal Server Error"})
         connection.channel.close()
@@ -178,14 +191,20 @@ class LoadBalancer(httpx.AsyncBaseTransport):
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Take the requests of every ``httpx.AsyncClient`` during the block."""
-        real = httpx.AsyncHTTPTransport.handle_async_request
 
-        async def handle(transport: Any, request: httpx.Request) -> httpx.Response:
-            if seams.current() is None:
-                return await real(transport, request)
-            return await self.handle_async_request(request)
+        def intercept(library: Any) -> Any:
+            real = library.AsyncHTTPTransport.handle_async_request
 
-        with mock.patch.object(httpx.AsyncHTTPTransport, "handle_async_request", handle):
+            async def handle(transport: Any, request: httpx.Request) -> Any:
+                if seams.current() is None:
+                    return await real(transport, request)
+                return await self._send(library, request)
+
+            return mock.patch.object(library.AsyncHTTPTransport, "handle_async_request", handle)
+
+        with ExitStack() as stack:
+            for library in HTTP_CLIENTS:
+                stack.enter_context(intercept(library))
             yield
 
     def is_up(self, instance: str) -> bool:
@@ -195,6 +214,10 @@ class LoadBalancer(httpx.AsyncBaseTransport):
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request, and return once the response has begun."""
+        response: httpx.Response = await self._send(httpx, request)
+        return response
+
+    async def _send(self, library: Any, request: httpx.Request) -> Any:
         process, network = self._simulation.current, self._simulation.network
         host = request.extensions.get("instance", request.url.host)
         if (instances := self.services.get(host)) is None:
@@ -212,7 +235,7 @@ class LoadBalancer(httpx.AsyncBaseTransport):
         event = self._timeline.add_request(process.name, f"{request.method} {instance}{target}")
         if channel is None:
             await network.timers.sleep(network.draw_latency_s(process.name, instance))
-            return self._fail(event, 503, "no instance is reachable")
+            return self._fail(library, event, 503, "no instance is reachable")
         connection = _Connection(self._simulation, channel)
         connection.send(scope)
         self._nemesis.on_request(process.name, instance)
@@ -220,40 +243,42 @@ class LoadBalancer(httpx.AsyncBaseTransport):
         try:
             start = await connection.receive(min(timeout_s, GATEWAY_TIMEOUT_S))
         except ChannelClosed:
-            return self._fail(event, 502, "the connection to the instance was lost")
+            return self._fail(library, event, 502, "the connection to the instance was lost")
         except BaseException as error:
             channel.close()
             if not isinstance(error, TimeoutError):
                 raise
             if timeout_s > GATEWAY_TIMEOUT_S:
-                return self._fail(event, 504, "the instance did not respond")
+                return self._fail(library, event, 504, "the instance did not respond")
             self._timeline.complete(event, "the client timed out")
-            raise httpx.ReadTimeout("timed out", request=request) from None
+            raise library.ReadTimeout("timed out", request=request) from None
         self._complete(event, start["status"], "")
-        body = _Body(connection, request, timeout_s)
+        body = _body_class(library)(library, connection, request, timeout_s)
         headers = [(name, value) for name, value in start.get("headers", ())]
         if not any(name.lower() == b"content-length" for name, _ in headers):
-            return httpx.Response(start["status"], headers=headers, stream=body)
+            return library.Response(start["status"], headers=headers, stream=body)
         try:  # the balancer buffers a body of known length, so that no client gets half of one
             content = b"".join([chunk async for chunk in body])
-        except httpx.ReadError:
-            return self._fail(event, 502, "the connection to the instance was lost")
+        except library.ReadError:
+            return self._fail(library, event, 502, "the connection to the instance was lost")
         finally:
             channel.close()
         preview = content[:_PREVIEW_BYTES].decode(errors="replace")
         self._timeline.complete(
             event, f"{start['status']} {preview}{'...' * (len(content) > _PREVIEW_BYTES)}"
         )
-        return httpx.Response(start["status"], headers=headers, stream=httpx.ByteStream(content))
+        return library.Response(
+            start["status"], headers=headers, stream=library.ByteStream(content)
+        )
 
     def _complete(self, event: Event, status: int, note: str) -> None:
         self.statuses[status] += 1
         self.statuses_under_faults[status] += self._nemesis.is_active
         self._timeline.complete(event, f"{status}{note}")
 
-    def _fail(self, event: Event, status: int, reason: str) -> httpx.Response:
+    def _fail(self, library: Any, event: Event, status: int, reason: str) -> Any:
         self._complete(event, status, f", {reason}")
-        return httpx.Response(status, json={"detail": reason})
+        return library.Response(status, json={"detail": reason})
 
 
 class ServiceClient(httpx.AsyncClient):
@@ -273,10 +298,18 @@ class ServiceClient(httpx.AsyncClient):
         return super().build_request(method, url, **options)
 
 
-class _Body(httpx.AsyncByteStream):
+@cache
+def _body_class(library: Any) -> type[_Body]:
+    return type("Body", (_Body, library.AsyncByteStream), {})
+
+
+class _Body:
     """The body of a response, as it arrives."""
 
-    def __init__(self, connection: _Connection, request: httpx.Request, timeout_s: float) -> None:
+    def __init__(
+        self, library: Any, connection: _Connection, request: httpx.Request, timeout_s: float
+    ) -> None:
+        self._library = library
         self._connection, self._request, self._timeout_s = connection, request, timeout_s
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
@@ -285,9 +318,11 @@ class _Body(httpx.AsyncByteStream):
             try:
                 message = await self._connection.receive(self._timeout_s)
             except ChannelClosed:
-                raise httpx.ReadError("the connection was lost", request=self._request) from None
+                raise self._library.ReadError(
+                    "the connection was lost", request=self._request
+                ) from None
             except TimeoutError:
-                raise httpx.ReadTimeout("timed out", request=self._request) from None
+                raise self._library.ReadTimeout("timed out", request=self._request) from None
             has_more = message.get("more_body", False)
             yield bytes(message.get("body", b""))
 

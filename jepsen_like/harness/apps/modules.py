@@ -47,6 +47,7 @@ class ModuleIsolation(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         self._shared = (*shared, *_OWN_PACKAGES)
         paths = {sysconfig.get_path(key) for key in ("stdlib", "platstdlib", "purelib", "platlib")}
         self._library_paths = [Path(each).resolve() for each in (*paths, *site.getsitepackages())]
+        self._library_paths += _list_installed_elsewhere(self._library_paths)
         self._packages = {
             name.partition(".")[0] for name, each in _loaded_modules() if _imports_paxos(each)
         }
@@ -90,10 +91,10 @@ class ModuleIsolation(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         )
 
     def _is_in_library(self, path: str) -> bool:
-        parents = Path(path).resolve().parents
+        resolved = Path(path).resolve()
         return any(
             each in self._library_paths or each.name in ("site-packages", "dist-packages")
-            for each in parents
+            for each in (resolved, *resolved.parents)
         )
 
     @contextmanager
@@ -116,6 +117,9 @@ class ModuleIsolation(importlib.abc.MetaPathFinder, importlib.abc.Loader):
                 sys.modules.pop(name, None)
             sys.modules.update(modules)
             self._active = modules
+            # Django caches its URL resolver, which would serve one copy of the views to everyone.
+            if clear := getattr(sys.modules.get("django.urls"), "clear_url_caches", None):
+                clear()
 
     # --- the import system calls these ---
 
@@ -156,6 +160,18 @@ class ModuleIsolation(importlib.abc.MetaPathFinder, importlib.abc.Loader):
             exec(self._code[name] or "", vars(module))  # noqa: S102 - this is an import
         elif spec.origin:
             loader.exec_module(module)  # such as pytest's, which rewrites assertions
+
+
+def _list_installed_elsewhere(library_paths: Collection[Path]) -> set[Path]:
+    """Return the packages that pip has put into other directories, as ``--target`` does."""
+    directories = {Path(each).resolve() for each in sys.path}.difference(library_paths)
+    return {
+        directory / line.partition(",")[0].partition("/")[0]
+        for directory in directories
+        for record in directory.glob("*.dist-info/RECORD")
+        for line in record.read_text("utf-8").splitlines()
+        if line
+    }
 
 
 def _package_spec(name: str, paths: Any) -> ModuleSpec:

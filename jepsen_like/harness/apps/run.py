@@ -12,7 +12,7 @@ from typing import Any, Literal
 import trio
 
 import paxos
-from jepsen_like.harness.apps import bound_clocks, frames
+from jepsen_like.harness.apps import bound_clocks, caught_errors, frames
 from jepsen_like.harness.apps.environment import simulated_environment
 from jepsen_like.harness.apps.errors import is_unavailable
 from jepsen_like.harness.apps.http import LoadBalancer
@@ -123,6 +123,7 @@ class AppRun(Simulation):
             interrupt_blocked_calls(self) as was_blocked,
             self.setup.isolation.installed(),
             self.balancer.installed(),
+            caught_errors.observe(self, self.is_own_file),
             ExitStack() as stack,
         ):
             self.run(main)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 import threading
 import traceback
@@ -9,8 +10,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
+from jepsen_like.world import threads
 from jepsen_like.world.simulation import Simulation
 from paxos.runtime.user_code.debuggers import is_debugger_attached
+from paxos.runtime.user_code.thread_inspection import read_stack
 from paxos.support import simulation as seams
 
 BLOCKED_S_MAX = 20.0
@@ -32,7 +35,9 @@ def interrupt_blocked_calls(simulation: Simulation) -> Iterator[threading.Event]
         return
 
     def interrupt(_: int, frame: FrameType | None) -> None:
-        modules = {each.f_globals.get("__name__") for each, _ in traceback.walk_stack(frame)}
+        stacks = [read_stack(each.ident or 0) for each in threads.running]
+        frames = itertools.chain(traceback.walk_stack(frame), *stacks)
+        modules = {each.f_globals.get("__name__") for each, _ in frames}
         if not (is_debugger_attached() or "bdb" in modules):
             was_blocked.set()
             seams.refuse(

@@ -152,7 +152,7 @@ def sleep():
 
 
 def wait():
-    threading.Event().wait()
+    threading.Event().wait(1)
 
 
 def run_program():
@@ -473,3 +473,24 @@ def test_thread_of_a_library_is_refused_with_the_name_of_that_library(library):
         await asyncio.sleep(1)
 
     assert "The call comes from some_library" in report_of(scenario)
+
+
+@slow
+def test_library_that_pip_has_installed_into_another_directory_is_imported_once(
+    tmp_path, monkeypatch
+):
+    (tmp_path / "vendored.py").write_text("class Cache: ...")
+    (tmp_path / "vendored-1.dist-info").mkdir()
+    (tmp_path / "vendored-1.dist-info" / "RECORD").write_text("vendored.py,,\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    async def scenario(world):
+        async def read():
+            await write()
+            return __import__("vendored").Cache
+
+        first, second = await world.start(read, instances=2)
+        assert first is second
+
+    run(scenario, machines={})
+    del sys.modules["vendored"]

@@ -1,13 +1,17 @@
 """An ASGI application in the simulated world."""
 
 import asyncio
+import subprocess
+import sys
 import time
+from pathlib import Path
 
 import httpx
 import pytest
 from fastapi import FastAPI
 
 from jepsen_like.harness import InsufficientCoverage
+from tests.docs.pages import ROOT
 from tests.jepsen_like.harness.apps.programs import service
 from tests.jepsen_like.harness.apps.programs.service import app
 from tests.jepsen_like.harness.apps.support import report_of, run
@@ -171,3 +175,10 @@ def test_wrong_path_under_faults_is_no_pass_although_the_setup_succeeds():
 
     with pytest.raises(InsufficientCoverage, match=r"under faults.* 404"):
         run(scenario)
+
+
+def test_django_is_served():
+    checks = Path(service.__file__).with_name("django_checks.py")
+    command = [sys.executable, "-m", "pytest", "-q", "-o", "python_functions=check_*", checks]
+    output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
+    assert "3 passed in" in output, output

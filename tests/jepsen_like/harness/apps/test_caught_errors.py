@@ -1,0 +1,126 @@
+"""A failed request fails the test, however the framework hides the reason."""
+
+import asyncio
+import logging
+from unittest import mock
+
+import pytest
+from fastapi import HTTPException
+
+import paxos
+from jepsen_like.harness import app_test
+from tests.jepsen_like.harness.apps.support import report_of, run
+
+pytestmark = pytest.mark.slow
+
+START = {"type": "http.response.start", "status": 200}
+BODY = {"type": "http.response.body"}
+
+
+def serve(handle, method="GET"):
+    """Return a scenario that allows any status from an application, which calls ``handle``."""
+
+    async def app(scope, receive, send):
+        if scope["type"] == "http" and scope["path"] == "/ok":
+            await send(START)
+            await send(BODY)
+        elif scope["type"] == "http":
+            await handle(send)
+
+    async def scenario(world):
+        web = await world.serve(app, instances=1)
+        await web.get("/ok")
+        response = await web.request(method, "/")
+        assert method != "HEAD" or not response.content
+        await asyncio.sleep(1)
+
+    return scenario
+
+
+def catch(make_error, status, is_logged):
+    async def handle(send):
+        try:
+            raise make_error()
+        except Exception:
+            if is_logged:
+                logging.getLogger("site").exception("the request has failed")
+        await send(START | {"status": status})
+        await send(BODY)
+
+    return serve(handle)
+
+
+def wrap_timeout():
+    error = RuntimeError("the stock is unavailable")
+    error.__cause__ = TimeoutError()
+    return error
+
+
+@pytest.mark.parametrize(("status", "is_logged"), [(500, True), (500, False), (503, True)])
+def test_exception_behind_a_server_error_fails_the_test(status, is_logged):
+    report = report_of(catch(lambda: KeyError("tea"), status, is_logged))
+    assert "KeyError: 'tea'" in report and "raise make_error()" in report
+
+
+@pytest.mark.parametrize(
+    ("make_error", "status"),
+    [
+        (TimeoutError, 500),
+        (wrap_timeout, 500),
+        (lambda: paxos.CommandFailed("no stock"), 500),
+        (lambda: ExceptionGroup("tasks", [TimeoutError()]), 500),
+        (lambda: HTTPException(500), 500),
+        (KeyError, 404),
+    ],
+)
+def test_error_that_a_fault_or_the_application_explains_passes(make_error, status):
+    assert run(catch(make_error, status, is_logged=True)).runs == 1
+
+
+def test_exception_that_a_library_logs_after_the_response_fails_the_test():
+    async def handle(send):
+        await send(START)
+        await send(BODY)
+        future = asyncio.get_running_loop().run_in_executor(None, lambda: {}["tea"])
+        await asyncio.wait([future])
+        context = {"message": "a background job has failed", "exception": future.exception()}
+        asyncio.get_running_loop().default_exception_handler(context)
+
+    assert "KeyError: 'tea'" in report_of(serve(handle))
+
+
+@pytest.mark.parametrize(
+    ("messages", "fact"),
+    [
+        ([], "without a complete response"),
+        ([START], "without a complete response"),
+        ([BODY], "http.response.start is due"),
+        ([START, BODY, BODY], "the response is complete"),
+        ([START, BODY | {"body": "text"}], "must be bytes"),
+        ([START | {"headers": [(b"location", b"a\nb")]}, BODY], "does not allow the header"),
+        ([START | {"headers": [(b"content-length", b"1")]}, BODY], "shorter"),
+        ([START | {"headers": [(b"content-length", b"0")]}, BODY | {"body": b"a"}], "longer"),
+    ],
+)
+def test_response_that_a_real_server_refuses_fails_the_test(messages, fact):
+    async def handle(send):
+        for message in messages:
+            await send(message)
+
+    assert fact in report_of(serve(handle))
+
+
+def test_response_to_head_has_no_body():
+    async def handle(send):
+        await send(START | {"headers": [(b"content-length", b"3")]})
+        await send(BODY | {"body": b"tea"})
+
+    assert run(serve(handle, "HEAD")).runs == 1
+
+
+@app_test(machines={}, examples=1, faults=())
+@mock.patch("platform.node", return_value="mocked")
+async def test_mock_reaches_the_test(world, node, tmp_path):
+    async with paxos.open_client() as client:
+        await client.config.put("key", 1)
+    assert node() == "mocked" and tmp_path.is_dir()
