@@ -6,7 +6,9 @@ This module imports only the standard library, because the pytest plugin may loa
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 
 TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
@@ -32,6 +34,10 @@ class Budget:
         return f"{self.examples} examples" if self.seconds is None else f"{self.seconds:g}s"
 
 
+def _write_line(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+
+
 @dataclass(frozen=True, slots=True)
 class Options:
     """The options of one cluster test.
@@ -43,6 +49,7 @@ class Options:
         report: The directory for HTML failure reports, or None to write none.
         budget: The limits of the search.
         test: The test ID, used in the replay command.
+        show_progress: Shows a line while an application test runs.
     """
 
     seed: int | None = None
@@ -50,6 +57,7 @@ class Options:
     report: Path | None = None
     budget: Budget = Budget()
     test: str = ""
+    show_progress: Callable[[str], None] = field(default=_write_line, compare=False, repr=False)
 
 
 def parse_budget(text: str) -> Budget:

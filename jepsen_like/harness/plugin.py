@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Generator
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -115,7 +116,16 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         report=config.getoption("paxos_report"),
         budget=config.getoption("paxos_budget") or Budget(),
         test=f"{path}::{item.nodeid.partition('::')[2]}",
+        show_progress=partial(_show_progress, config),
     )
+
+
+def _show_progress(config: pytest.Config, text: str) -> None:
+    """Write past the capture. A worker of xdist shares only standard error with the terminal."""
+    capture = config.pluginmanager.getplugin("capturemanager")
+    with nullcontext() if capture is None else capture.global_and_fixture_disabled():
+        sys.stderr.write(f"\n{text} ")  # like pytest, leave the line open for the test's outcome
+        sys.stderr.flush()
 
 
 # An old-style hook wrapper: the new style makes every test run fail with pluggy before 1.2.

@@ -64,7 +64,7 @@ class Channel:
     Attributes:
         on_ready: Called when frames have arrived, or the other end has closed.
         on_send: Called with the frames of each ``send_nowait``.
-        on_receive: Called with frames when they arrive.
+        on_receive: Called with frames when they arrive. It may replace them in the list.
     """
 
     peer: Channel
@@ -155,9 +155,9 @@ class Channel:
         if frames is None:
             peer._mark_closed()
         else:
-            peer._inbox += frames
             if peer.on_receive is not None:
                 peer.on_receive(frames)
+            peer._inbox += frames
         peer.on_ready()
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -165,6 +166,16 @@ class Simulation(trio.abc.Instrument):
             process.kill()
         else:
             self._nursery.start_soon(run)
+
+    @contextmanager
+    def acting_as(self, process: Process) -> Iterator[None]:
+        """Count the code of the block as that of a process. The block must not await."""
+        previous = self._current
+        self._switch_to(process)
+        try:
+            yield
+        finally:
+            self._switch_to(previous)
 
     def read_wall_clock_us(self) -> int:
         """Return the virtual time in microseconds since the Unix epoch."""

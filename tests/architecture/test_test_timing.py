@@ -31,7 +31,9 @@ EXEMPT = {
     "tests.tasks.hostile_tasks": "task functions, which workers run as a user's code",
     "tests.jepsen_like.test_time_limit": "an endless loop is what the time limit must stop",
     "tests.jepsen_like.harness.apps.programs.bank": "it runs in an app_test, on virtual time",
+    "tests.jepsen_like.harness.apps.test_caught_errors": "likewise",
     "tests.jepsen_like.harness.apps.test_processes": "likewise",
+    "tests.jepsen_like.harness.apps.test_stale_reads_and_leases": "likewise",
     "tests.jepsen_like.harness.apps.test_web": "likewise",
 }
 OLD_RELEASE_PROGRAMS = re.compile(

@@ -16,7 +16,15 @@ from typing import Any, get_args, overload
 from jepsen_like.harness import cluster_warnings, failure_text
 from jepsen_like.harness.apps import findings, report, shrinking
 from jepsen_like.harness.apps.modules import ModuleIsolation
-from jepsen_like.harness.apps.plan import FAULTS, Plan, decode_token, draw_plan, encode_token
+from jepsen_like.harness.apps.plan import (
+    FAULTS,
+    Plan,
+    Workload,
+    decode_token,
+    draw_plan,
+    encode_token,
+)
+from jepsen_like.harness.apps.progress import Progress
 from jepsen_like.harness.apps.run import AppRun, Backend, Setup
 from jepsen_like.harness.apps.transfer import Transfer
 from jepsen_like.harness.apps.world import World
@@ -81,7 +89,8 @@ def app_test(
         machines: For an application that only opens clients, the state machine factories by name.
             The world then runs three nodes with these and the built-in state machines.
         backend: The library of the test and its processes, "asyncio" or "trio".
-        faults: The fault types to inject: "delay", "disconnect", "partition", "kill", "power cut".
+        faults: The fault types to inject: "delay", "disconnect", "partition", "kill", "power cut",
+            "stale read", "lost lease".
         examples: The number of seeds to run.
         timeout: The virtual seconds after which a run fails.
         shared_modules: The names of modules or packages that all processes and runs share, such as
@@ -199,18 +208,22 @@ class AppTest:
         deadline = time.monotonic() + (budget.seconds or float("inf"))
         base = secrets.randbits(32) if self.options.seed is None else self.options.seed
         seeds, warnings = stream(base, "seeds"), dict[str, None]()
-        request_count = 0  # of the latest run without faults, such as the first
+        workload = Workload()  # the most of any run without faults, such as the first
         self.tally = coverage.tally
         code = inspect.unwrap(self._function).__code__
-        for number in range(1, (budget.examples or self._examples) + 1):
-            run = self._execute(draw_plan(seeds.getrandbits(32), self._faults, request_count))
+        examples = budget.examples or self._examples
+        progress = Progress(self._name, examples, budget.seconds, self.options.show_progress)
+        for number in range(1, examples + 1):
+            run = self._execute(draw_plan(seeds.getrandbits(32), self._faults, workload))
             if run.error is not None:
+                progress.report_failure(number)
                 raise self._shrink_and_report(run, number)
             coverage.add(run)
             if not run.nemesis.injected:
-                request_count = max(request_count, run.nemesis.request_count)
+                workload = Workload(*map(max, workload, run.nemesis.workload))
             texts = (*findings.describe_sharing(run), *findings.describe_unseen_writes(run, code))
-            warnings |= dict.fromkeys(texts)
+            warnings |= dict.fromkeys((*texts, *findings.describe_fresh_reads(run)))
+            progress.update(number)
             if time.monotonic() > deadline:
                 break
         for text in warnings:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import partial
 from types import CodeType
 from unittest import mock
 
@@ -65,9 +65,9 @@ def _is_bug(error: BaseException) -> bool:
 
 
 @contextmanager
-def observe(simulation: Simulation, is_own_file: Callable[[str], bool]) -> Iterator[None]:
+def observe(simulation: Simulation, is_own: Callable[[str], bool]) -> Iterator[None]:
     """Fill in ``RequestErrors``, and fail the run if a library logs an exception of the user's."""
-    is_own, real_handle = cache(is_own_file), logging.Logger.handle
+    real_handle = logging.Logger.handle
 
     def on_raise(code: CodeType, _: int, error: BaseException) -> None:
         if (errors := _request.get()) is None or not isinstance(error, Exception):

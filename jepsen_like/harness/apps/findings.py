@@ -78,6 +78,15 @@ def describe_sharing(run: AppRun) -> Iterator[str]:
             )
 
 
+def describe_fresh_reads(run: AppRun) -> Iterator[str]:
+    """Yield a warning for each state machine that has kept a read from being stale."""
+    for name in run.past.instances:
+        yield (
+            f"stale reads were not tested, because the state machine {name!r} is an instance, of"
+            " which no second one can be made. Pass its factory to open_node"
+        )
+
+
 def describe_unseen_writes(run: AppRun, test: CodeType) -> Iterator[str]:
     """Yield a warning for each global that the test names, but only other processes have filled."""
     own_modules = run.process(TEST_PROCESS).data.modules

@@ -61,16 +61,21 @@ class ModuleIsolation(importlib.abc.MetaPathFinder, importlib.abc.Loader):
                     self._specs.setdefault(name, _package_spec(name, paths_of_package))
         self.originals: Modules = {name: sys.modules[name] for name in self._specs}
         self._code: dict[str, CodeType | None] = {}
+        self._is_own_by_path: dict[str, bool] = {}
         self._active = self.originals
         self._imported: list[str] = []  # since the last switch
 
     def is_own_file(self, path: str) -> bool:
         """Return whether a file is the source of a module that is copied or shared on request."""
-        return any(spec.origin == path for spec in self._specs.values()) or any(
-            vars(module).get("__file__") == path
-            and _is_within(name, self._shared[: -len(_OWN_PACKAGES)])
-            for name, module in _loaded_modules()
-        )
+        if path not in self._is_own_by_path:  # a file that runs has been imported
+            self._is_own_by_path[path] = any(
+                spec.origin == path for spec in self._specs.values()
+            ) or any(
+                vars(module).get("__file__") == path
+                and _is_within(name, self._shared[: -len(_OWN_PACKAGES)])
+                for name, module in _loaded_modules()
+            )
+        return self._is_own_by_path[path]
 
     def _find_own(self, name: str, module: ModuleType) -> ModuleSpec | None:
         """Return the spec of a loaded module if it is the user's."""

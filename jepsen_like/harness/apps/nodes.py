@@ -38,6 +38,7 @@ class Nodes:
 
     Attributes:
         hosts: The names of the processes that are nodes, in the order of the node IDs.
+        setups: For each host, the last process that has opened a node, and how it did.
         has_clients: Whether any process has opened a client.
     """
 
@@ -49,6 +50,7 @@ class Nodes:
         on_open: Callable[[StartOptions], None],
     ) -> None:
         self.hosts: list[str] = []
+        self.setups: dict[str, tuple[Process, ClusterFile, StartOptions]] = {}
         self.has_clients = False
         self._simulation, self._make_fixture = simulation, make_fixture
         self._get_instances, self._on_open = get_instances, on_open
@@ -86,6 +88,7 @@ class Nodes:
         disk = self._disks[node]
         self._storages[node] = storage = _fence(disk.open(), cluster.identity(node))
         process.on_kill.append(partial(storage.crash, disk))
+        self.setups[process.name] = process, cluster, options
         self._on_open(options)
         clock = self._simulation.read_wall_clock_us
         return cluster, node, simulate_options(options, process, cast("Storage", storage), clock)

@@ -15,7 +15,9 @@ from typing import Any, NamedTuple
 
 from jepsen_like.sim.rng import stream
 
-FAULTS = ("delay", "disconnect", "partition", "kill", "power cut")
+STALE_READ, LOST_LEASE = "stale read", "lost lease"
+
+FAULTS = ("delay", "disconnect", "partition", "kill", "power cut", STALE_READ, LOST_LEASE)
 
 TOKEN_PREFIX = "a1-"  # noqa: S105 - not a secret
 
@@ -26,7 +28,7 @@ _DURATIONS_S = (0.3, 1, 3, 6, LONG_S, 20)
 """They straddle the election timeout, a client's timeout and a worker's lease."""
 
 _FAULTS_PER_RUN = (1, 1, 2, 2, 3, 4)  # more would often stop the cluster, and mask each other
-_WEIGHTS = {"delay": 4, "partition": 2}  # these have more variants that matter
+_WEIGHTS = {"delay": 4, "partition": 2, STALE_READ: 3, LOST_LEASE: 5}  # by variants that matter
 _TOKEN_BYTES_MAX = 64 * 1024
 _DIRECTIONS = ("from", "to", "to and from")
 
@@ -36,6 +38,7 @@ class Fault(NamedTuple):
 
     Attributes:
         request: It is triggered by the request with this number, counted in ``World.faults``.
+            For a lost lease, only the reports of completed tasks count.
         after_s: It begins this long after that request was sent.
         kind: One of ``FAULTS``.
         target: The request's "sender" or "receiver", all "nodes", the name of a process, or a
@@ -59,20 +62,41 @@ class Plan(NamedTuple):
     faults: tuple[Fault, ...] = ()
 
 
-def draw_plan(seed: int, kinds: Sequence[str], request_count: int) -> Plan:
-    """Return a plan for a test that makes about ``request_count`` requests without faults."""
-    if not kinds or not request_count:
+class Workload(NamedTuple):
+    """What a test sends in ``World.faults``, and thus what faults can strike.
+
+    Attributes:
+        requests: The number of requests of any kind.
+        bounded_reads: The number of reads with ``max_age``.
+        reports: The number of requests that report a completed task.
+    """
+
+    requests: int = 0
+    bounded_reads: int = 0
+    reports: int = 0
+
+
+def draw_plan(seed: int, kinds: Sequence[str], workload: Workload) -> Plan:
+    """Return a plan with only such faults as can strike a workload."""
+    chances = {STALE_READ: workload.bounded_reads, LOST_LEASE: workload.reports}
+    kinds = [kind for kind in kinds if chances.get(kind, workload.requests)]
+    if not kinds:
         return Plan(seed)
     rng = stream(seed, "faults")
     weights = [_WEIGHTS.get(kind, 1) for kind in kinds]
     chosen = rng.choices(kinds, weights, k=rng.choice(_FAULTS_PER_RUN))
-    faults = (_draw_fault(rng, kind, request_count) for kind in chosen)
+    faults = (_draw_fault(rng, kind, workload) for kind in chosen)
     return Plan(seed, tuple(sorted(faults, key=lambda fault: fault[:2])))
 
 
-def _draw_fault(rng: Random, kind: str, request_count: int) -> Fault:
-    request, any_process = rng.randrange(request_count), rng.randrange(720)
+def _draw_fault(rng: Random, kind: str, workload: Workload) -> Fault:
+    request, any_process = rng.randrange(workload.requests), rng.randrange(720)
     direction = rng.choice(_DIRECTIONS)
+    if kind == STALE_READ:  # early, because a client never reads a state older than it has seen
+        return Fault(rng.choice((0, request)), 0, kind, "nodes", direction, LONG_S)
+    if kind == LOST_LEASE:
+        report = rng.randrange(workload.reports)
+        return Fault(report, 0, kind, "sender", direction, rng.choice(_DURATIONS_S))
     # Most bugs need one of two faults, so half of their kind are exactly these.
     if kind == "delay" and rng.random() < 0.5:  # a request outlasts its timeout and its lease
         return Fault(request, 0, kind, "sender", "to and from", LONG_S)

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import Any, Literal
+from typing import Literal
 
 import trio
 
@@ -20,6 +20,8 @@ from jepsen_like.harness.apps.modules import ModuleIsolation, Modules
 from jepsen_like.harness.apps.nemesis import TEST_PROCESS, Nemesis
 from jepsen_like.harness.apps.nodes import NODE_COUNT, Nodes
 from jepsen_like.harness.apps.plan import Plan
+from jepsen_like.harness.apps.scans import SharedScans
+from jepsen_like.harness.apps.stale_reads import PastStates
 from jepsen_like.harness.apps.timeline import Timeline
 from jepsen_like.harness.apps.traffic import Traffic
 from jepsen_like.harness.apps.watchdog import interrupt_blocked_calls
@@ -43,6 +45,7 @@ class Setup:
     storage: Callable[[], StorageFixture]
     timeout_s: float
     isolation: ModuleIsolation
+    scans: SharedScans = field(default_factory=SharedScans)
     clock_references: list[bound_clocks.Reference] = field(
         default_factory=bound_clocks.find_references
     )
@@ -86,7 +89,6 @@ class AppRun(Simulation):
         self.applications: list[object] = []
         self.lives: list[Process] = []
         self.instances: dict[str, Sequence[str]] = {}
-        self._traffic = Traffic(self.tally, self.timeline if is_verbose else None, self.fail)
         self.placement = self.nodes = Nodes(
             self,
             setup.storage,
@@ -94,6 +96,10 @@ class AppRun(Simulation):
             lambda options: self._traffic.learn_machines(options.machines or {}),
         )
         self.nemesis = Nemesis(self, plan.faults, self.timeline, self.nodes.hosts)
+        self.past = PastStates(self, self.nodes)
+        self._traffic: Traffic = Traffic(
+            self.tally, self.timeline if is_verbose else None, self, self.nemesis, self.past
+        )
         self.balancer = LoadBalancer(self, self.timeline, self.nemesis)
         self._dedicated_nodes: list[str] = []
         self._advance_wall_clock: Callable[[], None] = lambda: None
@@ -122,7 +128,9 @@ class AppRun(Simulation):
         with (
             interrupt_blocked_calls(self) as was_blocked,
             self.setup.isolation.installed(),
+            self.setup.scans.installed(),
             self.balancer.installed(),
+            self.past.recording(),
             caught_errors.observe(self, self.is_own_file),
             ExitStack() as stack,
         ):
@@ -203,15 +211,13 @@ class AppRun(Simulation):
 
     def on_connect(self, channel: Channel, is_client: bool) -> None:
         """Let the connection's requests trigger faults, and observe those of a client."""
-
-        def on_send(sent: list[Any]) -> None:
-            # Faults are scarce, so none is spent on a client's handshakes and repeats.
-            if not is_client or self._traffic.on_send(channel, sent):
-                self.nemesis.on_request(channel.own_host, channel.other_host)
-
-        channel.on_send = on_send
         if is_client:
+            channel.on_send = partial(self._traffic.on_send, channel)
             channel.on_receive = partial(self._traffic.on_receive, channel)
+        else:
+            channel.on_send = lambda _: self.nemesis.on_request(
+                channel.own_host, channel.other_host
+            )
 
     def find_caller(self, process: Process) -> str:
         """Return the user's part of the stack."""

@@ -1,4 +1,4 @@
-"""The commands and reads of all clients, as seen on the simulated network."""
+"""The commands and reads of all clients, as seen and changed on the simulated network."""
 
 from __future__ import annotations
 
@@ -8,18 +8,31 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from jepsen_like.harness.apps.nemesis import Nemesis
+from jepsen_like.harness.apps.stale_reads import PastStates
 from jepsen_like.harness.apps.timeline import Event, Timeline
 from paxos import codec
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.core.messages import KEEPALIVE, FreshRead, Read, ReadAnswer, Results, Status, Submit
+from paxos.core.messages import (
+    KEEPALIVE,
+    FreshAnswer,
+    FreshRead,
+    Read,
+    ReadAnswer,
+    Results,
+    Status,
+    Submit,
+)
 from paxos.core.state_machine import CRASH_PREFIX, request_name
 from paxos.testing.display import BytesFormatter, make_formatter
 from statemachines.edge_config import format as config
+from statemachines.task_log import format as task_log
 from statemachines.typed.interface import KEYED_COMMAND, KeyedCommand, display_key
 
 if TYPE_CHECKING:
     from jepsen_like.harness.run import Tally
     from jepsen_like.world.network import Channel
+    from jepsen_like.world.simulation import Simulation
 
 
 _CONFIG_OPERATIONS = {
@@ -89,25 +102,45 @@ def _split_key(data: bytes) -> tuple[bytes, str]:
     return data, ""
 
 
+def _find_completed_task(command: bytes) -> str | None:
+    """Return the ID of a task that a command for the task log reports as completed, if any."""
+    with suppress(ValueError):  # the application may send any bytes
+        match msgpack.unpackb(command, strict_map_key=False):
+            case [_, task_log.COMPLETE, str(task), *_]:
+                return task
+            case [_, task_log.EXCHANGE, _, _, _, list(reports), *_]:
+                return next((each[2] for each in reports if each[1] == task_log.COMPLETE), None)
+    return None
+
+
 class Traffic:
     """Counts what clients have completed. For a report, it also adds that to the timeline.
 
     Args:
         tally: Receives the counts.
         timeline: Receives the requests, or None to save the time of formatting them.
-        fail: Ends the run with an error.
+        simulation: The run.
+        nemesis: Is notified of requests, and decides which reads are stale.
+        past: Answers those reads.
     """
 
     def __init__(
-        self, tally: Tally, timeline: Timeline | None, fail: Callable[[Exception], None]
+        self,
+        tally: Tally,
+        timeline: Timeline | None,
+        simulation: Simulation,
+        nemesis: Nemesis,
+        past: PastStates,
     ) -> None:
-        self._tally, self._timeline, self._fail = tally, timeline, fail
+        self._tally, self._timeline = tally, timeline
+        self._simulation, self._nemesis, self._past = simulation, nemesis, past
         # A worker's polls would drown the rest, so the task queue is left out.
         self._formatters: dict[str, BytesFormatter] = {"config": _ConfigFormatter()}
         # A request that a client sends again has one event.
         self._requests: dict[Hashable, tuple[Event, BytesFormatter, bytes]] = {}
         self._sent: set[Hashable] = set()
         self._reads: dict[tuple[Channel, int], Hashable] = {}
+        self._bounded_reads: dict[tuple[Channel, int], tuple[FreshRead, float]] = {}
         self._final_events: set[int] = set()
 
     def learn_machines(self, machines: Mapping[str, Any]) -> None:
@@ -117,20 +150,27 @@ class Traffic:
                 factory = machine if callable(machine) else lambda machine=machine: machine
                 self._formatters[name] = make_formatter(factory)
 
-    def on_send(self, channel: Channel, frames: list[bytes]) -> bool:
-        """Observe frames from a client. Return whether they have a request that is no repeat."""
-        count = len(self._sent)
-        for message in _decode(codec.decode_client, frames):
+    def on_send(self, channel: Channel, frames: list[bytes]) -> None:
+        """Observe frames from a client."""
+        count, completed_task = len(self._sent), None
+        for _, message in _decode(codec.decode_client, frames):
             if isinstance(message, Submit):
                 for number, command in enumerate(message.commands, message.first):
+                    if message.machine == "tasks" and (message.session, number) not in self._sent:
+                        completed_task = completed_task or _find_completed_task(command)
                     self._add((message.session, number), channel, message.machine, command)
             elif isinstance(message, Read) and message.number != KEEPALIVE.number:
                 key = (channel.own_host, message.number, message.query)
                 self._reads[channel, message.number] = key
-                max_age_us = message.max_age if isinstance(message, FreshRead) else 0
-                bound = f" with max_age={max_age_us / 1e6:g}" if max_age_us else ""
+                bound = ""
+                if isinstance(message, FreshRead) and message.max_age:
+                    self._bounded_reads[channel, message.number] = message, self._simulation.now
+                    bound = f" with max_age={message.max_age / 1e6:g}"
                 self._add(key, channel, message.machine, message.query, bound)
-        return len(self._sent) > count
+        if len(self._sent) > count:  # faults are scarce, so none is spent on handshakes and repeats
+            self._nemesis.on_request(channel.own_host, channel.other_host)
+        if completed_task is not None:
+            self._nemesis.on_report(channel, completed_task)
 
     def _add(
         self, key: Hashable, channel: Channel, machine: str, data: bytes, note: str = ""
@@ -147,20 +187,34 @@ class Traffic:
             self._requests[key] = event, formatter, data
 
     def on_receive(self, channel: Channel, frames: list[bytes]) -> None:
-        """Observe frames for a client."""
-        for message in _decode(codec.decode_answer, frames):
+        """Observe frames for a client, and make the answers stale that a fault strikes."""
+        for index, message in _decode(codec.decode_answer, frames):
             if isinstance(message, Results):
                 for result in message.results:
                     self._tally.commands += result.status in (Status.DONE, Status.FAILED)
                     self._tally.refusals += result.status == Status.FAILED
                     self._complete((message.session, result.request), result.status, result.data)
             elif isinstance(message, ReadAnswer) and message.number != KEEPALIVE.number:
+                origin = f" from {channel.other_host}"
+                if (older := self._find_stale_answer(channel, message)) is not None:
+                    origin += ", stale" * (older.data != message.data)
+                    message, frames[index] = older, codec.encode(older)
                 self._tally.reads += message.status == Status.DONE
                 key = self._reads.get((channel, message.number))
-                self._complete(key, message.status, message.data, f" from {channel.other_host}")
+                self._complete(key, message.status, message.data, origin)
                 if message.status == Status.DONE:  # another client may use the same number
                     self._requests.pop(key, None)
                     self._sent.discard(key)
+
+    def _find_stale_answer(self, channel: Channel, answer: ReadAnswer) -> FreshAnswer | None:
+        request = self._bounded_reads.pop((channel, answer.number), None)
+        if request is None or not isinstance(answer, FreshAnswer):
+            return None
+        if (fault := self._nemesis.on_bounded_read()) is None:
+            return None
+        older = self._past.find_oldest(channel.other_host, *request, answer)
+        fault.stale_reads += older is not None
+        return older
 
     def _complete(self, key: Hashable, status: int, data: bytes, origin: str = "") -> None:
         if self._timeline is not None and key in self._requests:
@@ -177,12 +231,14 @@ class Traffic:
             self._timeline.complete(event, text + origin)
         if status == Status.FAILED and data.startswith(CRASH_PREFIX.encode()):
             # Here, because the application's error handler would turn it into a status.
-            self._fail(MachineCrashed(data.decode(errors="replace")))
+            self._simulation.fail(MachineCrashed(data.decode(errors="replace")))
 
 
-def _decode(decode: Callable[[bytes], object], frames: Iterable[bytes]) -> Iterator[object]:
-    for frame in frames:
+def _decode(
+    decode: Callable[[bytes], object], frames: Iterable[bytes]
+) -> Iterator[tuple[int, object]]:
+    for index, frame in enumerate(frames):
         try:
-            yield decode(frame)
+            yield index, decode(frame)
         except codec.ProtocolError:
             pass  # it belongs to the handshake

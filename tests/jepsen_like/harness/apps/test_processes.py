@@ -18,7 +18,7 @@ import paxos
 import transports
 from jepsen_like.harness import ClusterTestWarning, InsufficientCoverage, app_test
 from jepsen_like.harness.apps import shrinking, watchdog
-from jepsen_like.harness.apps.plan import FAULTS, decode_token, draw_plan, encode_token
+from jepsen_like.harness.apps.plan import FAULTS, Workload, decode_token, draw_plan, encode_token
 from jepsen_like.harness.cluster_warnings import defer_warnings
 from paxos.net.poller import Poller
 from tests.jepsen_like.harness.apps.programs import bank
@@ -297,7 +297,7 @@ async def test_pytest_fixtures_and_parameters_reach_the_test(tmp_path, world, va
 
 
 def test_token_holds_the_plan_and_rejects_damage():
-    plan = draw_plan(5, FAULTS, 20)
+    plan = draw_plan(5, FAULTS, Workload(20, 1, 1))
     token = encode_token(plan, "digest")
     assert decode_token(token) == (plan, "digest")
     for damaged in (
