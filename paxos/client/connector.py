@@ -118,6 +118,7 @@ class Connector:
         subscription: The second connection, on which a nearby follower sends results.
         nearby_url: The replica that serves this client's follower reads, if it uses them.
         discovers_replicas: Whether the client fails over to members that it was not opened with.
+        hello_settings: What the client says about itself in each handshake.
         nursery: Runs the tasks that dial. The client sets it when it starts.
         wake: Requests an iteration of the client, from any thread; see ``EmbeddedNodeChannel``.
     """
@@ -148,6 +149,7 @@ class Connector:
         self.subscription = ResultSubscription(transport_for, poller)
         self.nearby_url: str | None = None
         self.discovers_replicas = True
+        self.hello_settings = ""
         self.nursery: trio.Nursery | None = None
         self.wake: Callable[[], None] = poller.wake
 
@@ -190,7 +192,7 @@ class Connector:
                     self.wake = channel.host(self._run_once_embedded)
                 # A successor would refuse the old ID before it could say what it replaces.
                 cluster = self.identity.cluster if self.identity.is_pinned else ""
-                hello = Hello(cluster, Kind.CLIENT, feature=FEATURE)
+                hello = Hello(cluster, Kind.CLIENT, feature=FEATURE, settings=self.hello_settings)
                 connection.hello_sent_at = self._now()
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:

@@ -215,6 +215,7 @@ class Reporter:
             since,
             covers_all_keys=self._covers_all_keys,
             backlog=self._backlog,
+            names_itself=True,
         )
         self._next_report_at = now + INTERVAL_MIN_S
         try:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from types import MappingProxyType
-from typing import Any, Final, get_args
+from typing import Any, Final, Protocol, get_args, runtime_checkable
 
 from paxos.fleet.key_layout import parse_report_key, probe_key, report_key, reports_prefix
 from paxos.fleet.reports import Health, ProgramReport
@@ -25,6 +25,18 @@ DELETE_BATCH_MAX: Final = 100
 """Maximum number of keys deleted in one transaction."""
 
 
+STATUS_TIMEOUT_S: Final = 2.0
+"""How long ``Fleet.sites`` waits for a node's status. It is short, because a node may hang."""
+
+
+@runtime_checkable
+class _StatusClient(Protocol):
+    """A client that can ask the nodes for their status, as this library's clients can."""
+
+    async def members_status(self, *, timeout: float) -> dict[str, dict[str, Any]]:  # noqa: ASYNC109
+        """See ``Client.members_status``."""
+
+
 class Fleet:
     """A client for the status of a cluster's sites.
 
@@ -34,6 +46,7 @@ class Fleet:
     """
 
     def __init__(self, client: FleetClient, machine: str = "config") -> None:
+        self._client = client
         self._store = EdgeConfigClient(client, machine)
         self._site_reader = SiteStatusReader(client, machine)
 
@@ -43,7 +56,12 @@ class Fleet:
         Args:
             below: Include only sites whose path starts with this prefix.
         """
-        return await self._site_reader.read(below)
+        return await self._site_reader.read(below, self._read_statuses)
+
+    async def _read_statuses(self) -> Iterable[Mapping[str, Any]]:
+        if not isinstance(self._client, _StatusClient):
+            return ()
+        return (await self._client.members_status(timeout=STATUS_TIMEOUT_S)).values()
 
     async def report(
         self,

@@ -40,6 +40,8 @@ class EdgeReport:
         covers_all_keys: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or
             earlier receives only the keys that are paths.
         backlog: The commands that the site has sent, and that wait or were rejected.
+        names_itself: Whether the edge names itself to the nodes; see ``paxos.fleet.presence``. An
+            edge of release 1.1.0 or earlier does not.
     """
 
     sync_status: SyncStatus
@@ -52,6 +54,7 @@ class EdgeReport:
     stopped: bool = False
     covers_all_keys: bool = True
     backlog: Backlog = field(default_factory=Backlog)
+    names_itself: bool = False
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
@@ -76,6 +79,7 @@ class EdgeReport:
                 "since": self.since,
                 "stopped": self.stopped,
                 "any_key": self.covers_all_keys,
+                "names_itself": self.names_itself,
                 **({} if self.backlog == Backlog() else {"backlog": asdict(self.backlog)}),
             }
         )
@@ -101,6 +105,7 @@ class EdgeReport:
                 fields.get("stopped") is True,
                 fields.get("any_key") is True,
                 Backlog.from_json(fields["backlog"]) if "backlog" in fields else Backlog(),
+                fields.get("names_itself") is True,
             )
         except KeyError, TypeError, ValueError, OverflowError:
             return None

@@ -1,8 +1,8 @@
 """Site status, computed by comparing each site's reports with its desired configuration.
 
-The status uses only replicated state; sites are never contacted. This module defines when a site is
-unhealthy, lagging or drifting. Values are cached by revision, so repeated reads fetch only the
-values that changed.
+The status uses replicated state, and what the nodes know about the edges' connections; sites are
+never contacted. This module defines when a site is unhealthy, lagging or drifting.
+Values are cached by revision, so repeated reads fetch only the values that changed.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.backlog import Backlog
 from paxos.fleet.key_layout import ReportKey, parse_report_key, source_keys
+from paxos.fleet.presence import Presence
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
@@ -36,13 +37,13 @@ from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.protocols import RecipeClient
 
-State = Literal["bad", "held", "lags", "offline", "rejected", "drifts", "changing", "fine"]
+State = Literal["bad", "held", "offline", "lags", "rejected", "drifts", "changing", "fine"]
 """The status of a site. If several apply, the first in this list is used.
 
 - "bad": a program reports bad health.
 - "held": the cluster does not take the commands that the site has sent.
+- "offline": an edge of the site has stopped, has lost its connection, or has fallen silent.
 - "lags": the site is out of sync, and not merely because of a recent change.
-- "offline": an edge of the site has stopped, or has missed two heartbeats.
 - "rejected": the cluster has rejected commands of the site, and nobody has dismissed them.
 - "drifts": a program is running with a value other than the configured one.
 - "changing": the site has not received a recent change yet.
@@ -52,8 +53,8 @@ State = Literal["bad", "held", "lags", "offline", "rejected", "drifts", "changin
 STATES_BY_SEVERITY: Final[tuple[State, ...]] = (
     "bad",
     "held",
-    "lags",
     "offline",
+    "lags",
     "rejected",
     "drifts",
     "changing",
@@ -108,10 +109,15 @@ class Site:
         drifts: The settings whose running value differs from the configured value.
         runs: All running values that programs reported, by setting name.
         told: The time of the latest report, in seconds since the Unix epoch.
-        seen: The time of the latest report by the site's edge, in seconds since the Unix epoch.
-            With several edges, the earliest such time. None if the site has no edge.
+        seen: The time of the last sign of life of the site's edge, in seconds since the Unix epoch.
+            With several edges, an offline one counts first, and then the earliest time. None if
+            the site has no edge.
         backlog: The sent commands that waited or were rejected at the site's edges, as of their
             last reports.
+        offline_reason: Why an edge of the site counts as offline, or "". It is also set if a more
+            severe state applies.
+        state_since: A time since which the site has had ``state``, in seconds since the Unix epoch,
+            or None if the reports do not tell. For "fine", it is ``since``.
     """
 
     name: str
@@ -127,6 +133,8 @@ class Site:
     told: float
     seen: float | None = None
     backlog: Backlog = field(default_factory=Backlog)
+    offline_reason: str = ""
+    state_since: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +144,10 @@ class _StoredReport:
     reporter: ReportKey
     report: EdgeReport | ProgramReport
     written_at: float
+
+
+StatusSource = Callable[[], Awaitable[Iterable[Mapping[str, Any]]]]
+"""Returns the status documents of the cluster's nodes."""
 
 
 async def _run_inline[T](function: Callable[..., T], *arguments: Any) -> T:
@@ -167,8 +179,13 @@ class SiteStatusReader:
         self._run = run
         self._value_cache: dict[str, KeyValue] = {}  # cache of the values used by the last read
 
-    async def read(self, prefix: str = "") -> tuple[Site, ...]:
-        """Return the sites whose path starts with ``prefix``, sorted by severity, then name."""
+    async def read(
+        self, prefix: str = "", statuses: StatusSource | None = None
+    ) -> tuple[Site, ...]:
+        """Return the sites whose path starts with ``prefix``, sorted by severity, then name.
+
+        Without ``statuses``, only its reports tell whether an edge is offline.
+        """
         listing = await read_listing(self._store, [""], keys_only=True, level=self._read_level)
         keys: dict[str, KeySummary] = {item.key: item for item in listing.items}
         report_keys = await self._run(_find_report_keys, keys, prefix)
@@ -185,7 +202,12 @@ class SiteStatusReader:
             for name, key in settings.items()
             if key in configured_items
         }
-        return await self._run(_evaluate_sites, keys, reports, desired) if reports else ()
+        if not reports:
+            return ()
+        has_edges = any(each.reporter.is_edge for each in reports)
+        presence = Presence(await statuses() if statuses and has_edges else (), time.time())
+        sites: tuple[Site, ...] = await self._run(_evaluate_sites, keys, reports, desired, presence)
+        return sites
 
     async def _read(self, revision: int, summaries: Iterable[KeySummary]) -> dict[str, KeyValue]:
         """Return values at a revision, fetching only those that are not cached."""
@@ -253,13 +275,16 @@ def _setting_key(site: str, name: str) -> str:
 
 
 def _evaluate_sites(
-    keys: Mapping[str, KeySummary], all_reports: Iterable[_StoredReport], desired: Mapping[str, Any]
+    keys: Mapping[str, KeySummary],
+    all_reports: Iterable[_StoredReport],
+    desired: Mapping[str, Any],
+    presence: Presence,
 ) -> tuple[Site, ...]:
     """Return the status of every site that has reported, sorted by severity, then name."""
     reports_by_site: dict[str, list[_StoredReport]] = defaultdict(list)
     for each in all_reports:
         reports_by_site[each.reporter.site].append(each)
-    evaluator = _SiteEvaluator(keys, desired, time.time())
+    evaluator = _SiteEvaluator(keys, desired, presence, time.time())
     sites = [evaluator.site(name, reports) for name, reports in reports_by_site.items()]
     return tuple(sorted(sites, key=lambda site: (STATES_BY_SEVERITY.index(site.state), site.name)))
 
@@ -275,11 +300,16 @@ class _SiteEvaluator:
     Args:
         keys: All keys in the store.
         desired: The configured value of each device setting.
+        presence: What the nodes know about the edges' connections.
         now: The current time, in seconds since the Unix epoch.
     """
 
     def __init__(
-        self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
+        self,
+        keys: Mapping[str, KeySummary],
+        desired: Mapping[str, Any],
+        presence: Presence,
+        now: float,
     ) -> None:
         self._all_keys_sync_index = SyncStatusIndex(
             (key, item.mod_revision) for key, item in keys.items()
@@ -289,6 +319,7 @@ class _SiteEvaluator:
         )
         self._revision_times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
         self._desired_values = desired
+        self._presence = presence
         self._now = now
 
     def site(self, name: str, reports: Sequence[_StoredReport]) -> Site:
@@ -307,7 +338,7 @@ class _SiteEvaluator:
         drifts = tuple(self._find_drifts(name, running))
         unhealthy_reports = [each for each in program_reports if each.health == "bad"]
         lag: State = "fine"
-        revision = desired = since = age = None
+        revision = desired = since = age = changed_at = None
         if edge_reports:
             # With several edges, the one furthest behind determines the site's status.
             report, written_at = min(edge_reports, key=lambda edge: (edge[0].through, edge[1]))
@@ -317,18 +348,29 @@ class _SiteEvaluator:
             lag = self._lag_state(report.sync_status, status)
             revision, desired = report.sync_status.revision, status.revision
             since, age = report.received_at(written_at), report.age
+            if desired > revision:  # a deletion leaves no time behind
+                changed_at = self._revision_times.get(desired)
+        seen, offline_reason = self._judge_edges(reports)
         backlog = Backlog.total(report.backlog for report, _ in edge_reports)
         state_flags = {
             lag: True,
             "bad": bool(unhealthy_reports),
-            "offline": any(
-                report.is_offline(self._now - written_at) for report, written_at in edge_reports
-            ),
+            "offline": bool(offline_reason),
             "held": bool(backlog.held),
             "rejected": bool(backlog.rejected),
             "drifts": bool(drifts),
         }
         state = next(each for each in STATES_BY_SEVERITY if state_flags.get(each))
+        state_times = {
+            "bad": min(
+                (each.written_at for each in reports if each.report in unhealthy_reports),
+                default=None,
+            ),
+            "offline": seen,
+            "lags": changed_at,
+            "changing": changed_at,
+            "fine": since,
+        }
         return Site(
             name=name,
             state=state,
@@ -343,9 +385,22 @@ class _SiteEvaluator:
             drifts=drifts,
             runs=running,
             told=max(each.written_at for each in reports),
-            seen=min((written_at for _, written_at in edge_reports), default=None),
+            seen=seen,
             backlog=backlog,
+            offline_reason=offline_reason,
+            state_since=state_times.get(state),
         )
+
+    def _judge_edges(self, reports: Iterable[_StoredReport]) -> tuple[float | None, str]:
+        """Return ``Site.seen`` and ``Site.offline_reason``."""
+        edges = [
+            self._presence.judge(each.reporter.name, each.report, each.written_at)
+            for each in reports
+            if isinstance(each.report, EdgeReport)
+        ]
+        if not edges:
+            return None, ""
+        return min(edges, key=lambda edge: (not edge.offline_reason, edge.seen))
 
     def _lag_state(self, actual: SyncStatus, desired: SyncStatus) -> State:
         if actual == desired:
@@ -384,6 +439,8 @@ def site_to_json(site: Site) -> dict[str, Any]:
         "told": site.told,
         "seen": site.seen,
         "backlog": asdict(site.backlog),
+        "offline_reason": site.offline_reason,
+        "state_since": site.state_since,
     }
 
 

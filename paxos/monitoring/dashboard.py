@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -119,7 +119,8 @@ class Dashboard:
         live = LiveCluster([self._node.url], status["cluster_id"], TIMEOUT_S, self._transport_for)
         statuses = await live.ask_members()
         machine_diagnostics: list[Diagnostic] = []
-        machines = await self._machines_document(machine_diagnostics)
+        responding = [each for each in statuses.values() if not isinstance(each, str)]
+        machines = await self._machines_document(responding, machine_diagnostics)
         # Check for ACLs after all reads, so that no value written after the first grant is shown.
         redact = self._value_visibility == "hide" or (
             self._value_visibility == "auto" and self._node.has_acls
@@ -154,7 +155,9 @@ class Dashboard:
             **summarize_machines(own, reports),
         }
 
-    async def _machines_document(self, diagnostics: list[Diagnostic]) -> dict[str, Any]:
+    async def _machines_document(
+        self, statuses: Sequence[Mapping[str, Any]], diagnostics: list[Diagnostic]
+    ) -> dict[str, Any]:
         """Summarize the configuration stores and task logs from this node's local state.
 
         A diagnostic is appended to ``diagnostics`` for each problem of a site or task, and for each
@@ -169,7 +172,7 @@ class Dashboard:
                     stats = await EdgeConfigClient(self._client, name).stats("local")
                     configurations[name] = {"keys": stats.keys, "revision": stats.revision}
                     fleet = self._fleet_caches.setdefault(name, _FleetCache(self._client, name))
-                    if sites := await fleet.document():
+                    if sites := await fleet.document(statuses):
                         fleets[name] = sites
                         diagnostics += check_sites(name, sites["states"])
                 elif isinstance(machine, TaskLog):
@@ -198,11 +201,15 @@ class _FleetCache:
         self._cached_document: dict[str, Any] = {}
         self._expires_at = 0.0
 
-    async def document(self) -> dict[str, Any]:
+    async def document(self, statuses: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         """Return the site counts by state and the sites to show. Empty if there are no sites."""
+
+        async def get_statuses() -> Sequence[Mapping[str, Any]]:
+            return statuses
+
         if trio.current_time() >= self._expires_at:
             start = trio.current_time()
-            sites = await self._site_reader.read()
+            sites = await self._site_reader.read("", get_statuses)
             counts = Counter(site.state for site in sites)
             states = {state: counts[state] for state in SITE_STATES if counts[state]}
             rows = [site_to_json(site) for site in sites[:SITES_MAX]]

@@ -156,6 +156,25 @@ async def test_invalid_report_is_rejected_before_any_write(
 
 
 @trio_test
+async def test_state_is_dated_from_its_cause_and_offline_outranks_lag(
+    autojump_clock: MockClock,
+) -> None:
+    world = FakeFleet()
+    await world.put(bad__fps="25", late__fps="25", stopped__fps="25")
+    for site in ("bad", "late", "stopped"):
+        await world.edge(site)
+    await trio.sleep(660)
+    await world.fleet.report("bad", health="bad")
+    last = EdgeReport(SyncStatus(3, 1), 6, ("stopped/",), 660.0, 0.5, stopped=True)
+    await world.store.put(report_key("stopped", "e1", is_edge=True), last.encode(), JSON)
+    await world.put(late__fps="30", stopped__fps="30")
+    await trio.sleep(300)
+    found = await world.fleet.sites()
+    assert [site.state for site in found] == ["bad", "offline", "lags"]
+    assert {(site.since, site.state_since) for site in found} == {(EPOCH / 1e6, EPOCH / 1e6 + 660)}
+
+
+@trio_test
 async def test_malformed_reports_are_ignored() -> None:
     world = FakeFleet()
     for number, value in enumerate(

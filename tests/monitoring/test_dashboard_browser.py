@@ -12,15 +12,18 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 import paxos
 from paxos import cluster as cluster_file
+from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
+from paxos.fleet import sites
 from paxos.logging.setup import logger
-from paxos.monitoring import http
+from paxos.monitoring import dashboard, http
 from paxos.monitoring.page import load_page
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec, task_spec
@@ -163,6 +166,46 @@ async def test_bad_site_turns_the_banner_red(free_ports: list[int], tmp_path: Pa
         async with open_tab(tmp_path, url) as tab:
             assert "paxos fleet" in await tab.wait_for("bad health at 1 site", "#state")
             assert await banner_kind(tab) == "bad"
+
+
+async def test_stopped_and_killed_edges_both_look_dead(
+    free_ports: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reporting, "DEBOUNCE_S", 0.0)
+    monkeypatch.setattr(reporting, "JITTER_S", 0.0)
+    monkeypatch.setattr(follower, "STOP_TIMEOUT_S", 30.0)
+    monkeypatch.setattr(dashboard, "SITES_TTL_S", 0.0)
+    monkeypatch.setattr(dashboard, "TTL_TO_SCAN_TIME_RATIO", 0)
+    monkeypatch.setattr(sites, "LAG_GRACE_PERIOD_S", 0.0)
+    main, address = Cluster(tmp_path / "cluster"), f"127.0.0.1:{free_ports[0]}"
+    main.file = replace(main.file, serving=replace(main.file.serving, http=address))
+
+    def run_edge(site: str) -> Any:
+        return open_edge([main.url], tmp_path / site, scope=[f"{site}/"], listen=ANY_PORT)
+
+    async with main.up() as client, open_tab(tmp_path, f"http://{address}/") as tab:
+        async with run_edge("killed"):
+            async with run_edge("stopped"):
+                await tab.wait_for("2 fine", "#tables")
+            await client.config.put("stopped/fps", 25)
+            monkeypatch.setattr(follower.Follower, "report_stop", AsyncMock())
+        await tab.wait_for("offline at 2 sites", "#state")
+        shown = await tab.text("#tables")
+        assert re.search(r"killed\toffline\t0\t(\d+ s)\t\1\tits edge is not connected", shown)
+        assert re.search(r"stopped\toffline\t0, not \d+\t(\d+ s)\t\1\tits edge was stopped", shown)
+        assert "last seen" in shown
+        assert await banner_kind(tab) == "bad"
+
+
+async def test_offline_site_shows_how_long_it_is_offline_and_not_the_age_of_its_revision(
+    free_ports: list[int], tmp_path: Path
+) -> None:
+    async with stub_dashboard(free_ports[0], tmp_path) as (node, tab):
+        (site,) = node.status["fleets"]["config"]["sites"]
+        now = time.time()
+        site |= {"state": "offline", "since": now - 3e5, "state_since": now - 180}
+        await tab.wait_for("offline", "#tables")
+        assert await tab.text("[data-name=for]") == "3 min"
 
 
 async def test_edge_dashboard_is_about_the_edge(free_ports: list[int], tmp_path: Path) -> None:

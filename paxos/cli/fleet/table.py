@@ -75,8 +75,8 @@ def fleet(
     \b
       bad       a program at the site reports bad health
       held      the cluster does not take the commands that the site has sent
+      offline   the site's edge has stopped, is not connected, or is silent
       lags      the site has not applied a change that is minutes old
-      offline   the site's edge has stopped, or has been silent for 25 minutes
       rejected  the site has rejected commands that nobody has dismissed
       drifts    a program's active settings differ from the configuration
       changing  the site has not yet applied a recent change
@@ -166,7 +166,7 @@ def _site_row(site: Site, now: float) -> list[str]:
         site.name or "(all)",
         StyledCell(site.state, ERROR_STYLE) if has_problem else site.state,
         revision,
-        _format_age(site.since, now),
+        _format_age(site.state_since, now),
         _format_age(site.seen, now),
         "; ".join(_site_notes(site, now)),
     ]
@@ -182,9 +182,10 @@ def _site_notes(site: Site, now: float) -> list[str]:
         for each in site.drifts
     ]
     backlog = site.backlog.describe(now)
-    return [
-        note for note in (site.detail, backlog and f"commands: {backlog}", *drift_notes) if note
-    ]
+    if site.backlog.held or site.backlog.rejected:
+        backlog += " (see `paxos edge queue` at the site)"
+    notes = (site.offline_reason, site.detail, backlog and f"commands: {backlog}", *drift_notes)
+    return [note for note in notes if note]
 
 
 def _format_value(value: Any) -> str:

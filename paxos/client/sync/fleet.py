@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from paxos.client.client import LevelName
 from paxos.client.sync.interface import BlockingClient
@@ -12,13 +13,17 @@ from paxos.fleet import fleet, rollouts, schemas
 
 
 class _FleetAdapter(AsyncAdapter):
-    """An ``AsyncAdapter`` that also has ``read_many``, which the fleet APIs need."""
+    """An ``AsyncAdapter`` that also has the methods that the fleet APIs need."""
 
     async def read_many(
         self, machine: str, queries: Sequence[bytes], *, level: LevelName = "linearizable"
     ) -> list[Outcome]:
         """Call ``Client.read_many``."""
         return self._client.read_many(machine, queries, level=level)
+
+    async def members_status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:  # noqa: ASYNC109
+        """Call ``Client.members_status``."""
+        return self._client.members_status(timeout=timeout)
 
 
 class _FleetWrapper[T](SyncWrapper[T]):

@@ -6,7 +6,7 @@ The client creates the wrappers, such as ``client.tasks``, so they cannot import
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientThread
@@ -58,6 +58,9 @@ class BlockingClient(Protocol):
 
     def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Perform a read barrier and return its slot."""
+
+    def members_status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
+        """Fetch the status of every member."""
 
     def wait_for_cleanup(self, cleanup: Cleanup) -> None:
         """Wait briefly for the cleanup of an interrupted recipe."""

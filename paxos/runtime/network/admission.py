@@ -331,7 +331,7 @@ class HandshakeHandler:
         is_batch_missing: Callable[[LogEnd], bool],
         has_distant_peers: Callable[[], bool],
         get_succession: Callable[[], str],
-        admit_client: Callable[[Connection], None],
+        admit_client: Callable[[Connection, str], None],
         admit_peer: Callable[[Connection, Voter, int, str], None],
         drop: Callable[[Connection, str], None],
         fail: Callable[[Connection, str], None],
@@ -445,7 +445,7 @@ class HandshakeHandler:
             return False
         if hello.kind is Kind.CLIENT:
             connection.is_operator = is_operator(hello)
-            self._admit_client(connection)
+            self._admit_client(connection, hello.settings)
         else:
             connection.feature = hello.feature
             self._admit_peer(connection, peer, hello.boot, hello.settings)

@@ -30,6 +30,7 @@ from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net import handshake
 from paxos.net.connection_quota import parse_host
+from paxos.net.edge_name import parse_edge_name
 from paxos.net.fragments import BUFFERING_FRAGMENT_BYTES, FRAGMENT_BYTES, Fragmenter
 from paxos.net.handshake import Hello, Welcome
 from paxos.net.lingering import LingeringChannels
@@ -42,6 +43,7 @@ from paxos.runtime.network.admission import (
     LocalRollback,
     PeerRollback,
 )
+from paxos.runtime.network.edge_connections import EdgeConnections
 from paxos.runtime.options import NodeOptions
 from paxos.transport import (
     BufferingChannel,
@@ -338,6 +340,8 @@ class ConnectionManager:
         """The connection to each connected peer; a subset of ``_connections``."""
         self._clients: dict[ClientId, Connection] = {}
         """The connection of each client; a subset of ``_connections``."""
+        self.edges = EdgeConnections()
+        """The connections of the clients that are edges."""
         self._receiving: dict[Channel, Connection] = {}
         """The connections on which a read has ended inside a frame, for ``take_receiving``."""
         self._lingering = LingeringChannels()
@@ -863,6 +867,7 @@ class ConnectionManager:
             )
         elif origin is not None:
             del self._clients[origin]
+            self.edges.remove(connection)
             self.events.append(ClientDown(origin))
             self._log.debug(
                 "client disconnected", client=origin, remote=connection.channel.remote, why=reason
@@ -889,7 +894,9 @@ class ConnectionManager:
 
     # --- after a handshake ------------------------------------------------------------------------
 
-    def _admit_client(self, connection: Connection) -> None:
+    def _admit_client(self, connection: Connection, settings: str) -> None:
+        if edge_name := parse_edge_name(settings):
+            self.edges.add(connection, edge_name)
         self._limits.add_client(connection)
         connection.replied_at = connection.received_at  # the ``Welcome`` counts as a response
         self.last_client_id += 1

@@ -149,4 +149,5 @@ class Reporter:
             purge=self.purger.status(),
             policy=extensions.policy.status() if extensions.policy else None,
             code=self.user_code.fingerprint,
+            edge_connections=self.connections.edges.status(now.monotonic),
         )
