@@ -306,7 +306,7 @@ async def test_long_detail_breaks_no_other_column_and_does_not_widen_the_page(
     async with stub_dashboard(free_ports[0], tmp_path) as (node, tab):
         await tab.resize(width)
         (site,) = node.status["fleets"]["config"]["sites"]
-        site |= {"site": "warehouse", "state": "changing", "detail": "x" * 300 + " so hot" * 100}
+        site |= {"site": "store-9", "state": "changing", "detail": "x" * 300 + " so hot" * 100}
         await tab.wait_for("so hot", "#tables")
         lines = await tab.evaluate(
             """[...document.querySelectorAll('[data-name=site], [data-name=state]')].map(cell => {
