@@ -11,7 +11,7 @@ import paxos
 from paxos.cluster.model import SETTING_FIELDS
 from paxos.cluster.tuning import VARIABLE_KEYS
 from paxos.core.settings import variable_of
-from paxos.formation.settings import read_settings
+from paxos.formation.settings import read_settings, reject_empty
 from paxos.formation.variables import SETTINGS
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_command
@@ -169,3 +169,10 @@ def test_new_node_refuses_a_misspelled_archive_that_may_have_its_data(tmp_path, 
     monkeypatch.setenv("PAXOS_ARCHIEVE", str(tmp_path / "archive"))
     with pytest.raises(paxos.ConfigurationInvalid, match=r"PAXOS_ARCHIEVE .*PAXOS_ARCHIVE"):
         read_settings(data=tmp_path / "a", url=URL)
+
+
+def test_leftover_development_switch_does_not_allow_an_empty_archive(monkeypatch):
+    monkeypatch.setenv("PAXOS_DEV", "1")
+    monkeypatch.setenv("PAXOS_URL", "tcp://127.0.0.1:7001")
+    with pytest.raises(paxos.ConfigurationInvalid, match="PAXOS_ARCHIVE is set but empty"):
+        reject_empty({"PAXOS_ARCHIVE": ""})
