@@ -82,3 +82,10 @@ def test_node_remembers_only_the_latest_closed_connections() -> None:
         edges.add(connection := Connection(0.0), str(number))
         edges.remove(connection)
     assert list(edges.status(1.0)["closed"]) == [str(n) for n in range(1, CLOSED_MAX + 1)]
+
+
+def test_idle_client_with_the_name_of_an_edge_does_not_hide_it() -> None:
+    edges = EdgeConnections()
+    edges.add(Connection(9.0), "e")
+    edges.add(Connection(1.0), "e")
+    assert edges.status(10.0)["open"] == {"e": 1.0}

@@ -33,8 +33,9 @@ class EdgeConnections:
 
     def status(self, now: float) -> dict[str, dict[str, float]]:
         """Return the seconds since each edge's last frame, for open and for closed connections."""
-        # After a power failure, an edge has a dead connection too. The newer one comes later.
-        open_times = {name: each.received_at for each, name in self._open.items()}
+        # After a power failure, an edge has a dead connection too. The latest frame counts.
+        by_time = sorted(self._open.items(), key=lambda item: item[0].received_at)
+        open_times = {name: each.received_at for each, name in by_time}
         return {
             state: {name: round(max(0.0, now - time), 1) for name, time in times.items()}
             for state, times in (("open", open_times), ("closed", self._closed))
