@@ -113,14 +113,16 @@ class Gate:
         tolerated_count = int(round(plan.tolerate * len(sites), 6))  # 0.29 * 100 is below 29
         if len(self._failed) > tolerated_count:
             return Verdict(failure=build_health(self._failed, self._silent).told())
-        if len(sites) - passed_count <= tolerated_count:
+        has_evidence = passed_count or len(self._failed) == len(sites)
+        if has_evidence and len(sites) - passed_count <= tolerated_count:
             return Verdict(has_passed=True)
         return Verdict(to_probe=tuple(to_probe), delay_s=max(delay_s, len(sites) / SITES_PER_S_MAX))
 
     def _is_acknowledged(self, evidence: SiteEvidence) -> bool:
         """Return True if the site had the change, and was bad, at an operator's last resume."""
         known = self._rollout.state.known
-        return 0 < evidence.bad <= known and evidence.changed <= known
+        has_change = not (evidence.is_lacking or evidence.is_drifting)
+        return has_change and 0 < evidence.bad <= known and evidence.changed <= known
 
     def _update_soak(
         self, site: str, evidence: SiteEvidence, began: float, now: float

@@ -97,17 +97,17 @@ class RolloutRecords:
         """Read all rollouts, sorted by name."""
         return [rollout for name in await self.names() if (rollout := await self.find(name))]
 
-    async def overlapping_earlier(self, rollout: ObservedRollout) -> list[ObservedRollout]:
-        """Read the rollouts that were created before this one, and share a key with it."""
-        earlier = []
+    async def overlapping(self, rollout: ObservedRollout) -> list[ObservedRollout]:
+        """Read the other rollouts that share a key with this one."""
+        others = []
         for name in await self.names():
             try:
                 other = await self.find(name)
             except RolloutCorrupt:
                 continue  # no driver can run it, and it must not block a hotfix
-            if other and other.created < rollout.created and other.plan.overlaps(rollout.plan):
-                earlier.append(other)
-        return earlier
+            if other and other.created != rollout.created and other.plan.overlaps(rollout.plan):
+                others.append(other)
+        return others
 
     async def write_state(self, rollout: ObservedRollout, state: State) -> bool:
         """Replace a rollout's state. Return False if it has changed since it was read."""

@@ -24,6 +24,7 @@ from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.rollout_plan import (
     ABSENT_CONTENT_TYPE,
+    RESUMABLE_PHASES,
     ObservedRollout,
     backup_prefix,
     value_key,
@@ -83,6 +84,9 @@ class StepExecutor:
         existing = await self.read(list(targets))
         unchanged = [key for key, new in targets.items() if has_same_value(existing.get(key), new)]
         restorable = await self._find_restorable(earlier, unchanged)
+        # A retry with the same value takes over what the unfinished rollout has saved.
+        superseded = [each for each in earlier if each.state.phase in RESUMABLE_PHASES]
+        inherited = await self._find_restorable(superseded, [k for k in unchanged if targets[k]])
         conditions, operations = [rollout.unchanged_condition], list[Operation]()
         remaining_bytes = STEP_BYTES_MAX
         updated_site_count = state.reached
@@ -90,9 +94,10 @@ class StepExecutor:
             for setting, value in values.items():
                 key = f"{site}/{setting}"
                 current = existing.get(key)
-                if key not in unchanged:
-                    size = _value_size(current) + _value_size(value)
-                    changes = [_make_put_or_delete(key, value), _save(rollout, key, current)]
+                if key not in unchanged or key in inherited:
+                    previous = inherited.get(key, current)
+                    size = _value_size(previous) + _value_size(value)
+                    changes = [_make_put_or_delete(key, value), _save(rollout, key, previous)]
                     guards = []
                 elif (saved := restorable.get(key)) is not None:
                     size = _value_size(saved)

@@ -203,31 +203,38 @@ class Rollouts:
         )
         await self._records.names()  # a client that may not list them leaves no rollout behind
         await self._records.create(name, plan, values)
-        await self._supersede_earlier(await self._records.load(name))
+        await self._supersede(await self._records.load(name))
         return await self.get(name)
 
-    async def _supersede_earlier(self, rollout: ObservedRollout) -> Sequence[ObservedRollout]:
+    async def _supersede(self, rollout: ObservedRollout) -> Sequence[ObservedRollout]:
         """Stop the earlier rollouts that share a key with this one, and return them.
 
         This runs after the rollout was created, so it sees all earlier ones, even if they were
         started at the same moment. Every driver repeats it before it writes, because the client
         that created the rollout may have crashed. A step of a stopped rollout cannot commit.
         """
-        earlier = await self._records.overlapping_earlier(rollout)
-        why = f"{SUPERSEDED_BY}{rollout.name}, which changes the same settings"
-        for each in earlier:
-            other: ObservedRollout | None = each
-            while (
-                other is not None
-                and other.created == each.created
-                and other.state.phase in RESUMABLE_PHASES
-                and not other.state.is_superseded
-                and not await self._records.write_state(
-                    other, replace(other.state, phase="stopped", why=why)
-                )
-            ):
-                other = await self._records.find(each.name)
+        earlier = []
+        for other in await self._records.overlapping(rollout):
+            if other.created < rollout.created:
+                earlier.append(other)
+                await self._stop_for(other, rollout)
+            elif other.state.phase != "rolled back":  # a client of 1.1.0 has not stopped this one
+                await self._stop_for(rollout, other)
         return earlier
+
+    async def _stop_for(self, earlier: ObservedRollout, later: ObservedRollout) -> None:
+        why = f"{SUPERSEDED_BY}{later.name}, which changes the same settings"
+        current: ObservedRollout | None = earlier
+        while (
+            current is not None
+            and current.created == earlier.created
+            and current.state.phase in RESUMABLE_PHASES
+            and not current.state.is_superseded
+            and not await self._records.write_state(
+                current, replace(current.state, phase="stopped", why=why)
+            )
+        ):
+            current = await self._records.find(earlier.name)
 
     async def get(self, name: str) -> Rollout:
         """Return the named rollout. Raise ``CommandFailed`` if it does not exist."""
@@ -398,7 +405,7 @@ class Rollouts:
                     state = await self._roll_back(observed)
                 else:
                     if observed.created not in earlier:
-                        earlier[observed.created] = await self._supersede_earlier(observed)
+                        earlier[observed.created] = await self._supersede(observed)
                     state = await self._roll_forward(observed, earlier[observed.created])
                 if state is not None:
                     await self._records.write_state(observed, state)

@@ -260,3 +260,34 @@ async def test_canary_that_has_reported_is_known_although_it_is_not_among_the_si
 ) -> None:
     async with running_sites(SITES) as world:
         assert (await roll_out(world, sites=["b"], canary=["a/"])).sites == ("a", "b")
+
+
+@trio_test
+async def test_resume_does_not_pass_a_bad_canary_that_runs_the_old_value(autojump_clock):
+    async with running_sites(["b"]) as world:
+        fleet = Fleet(FakeConnection(world.store))
+        await fleet.report("a", health="bad", detail="disk", runs={"model": "v1"})
+        assert (await roll_out(world)).phase == "stopped"
+        await world.rollouts.resume("x")
+        assert (await world.rollouts.drive("x")).phase == "stopped"
+        assert await world.model("b") == "v1"
+
+
+@trio_test
+async def test_resume_does_not_pass_a_canary_whose_old_value_was_put_back(autojump_clock):
+    async with running_sites(["b"]) as world:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: roll_out(world, sites=SITES))
+            await trio.sleep(20)
+            await Fleet(FakeConnection(world.store)).report("a", health="bad")
+        await world.config.put("a/model", b"v1", TEXT)
+        await world.rollouts.resume("x")
+        assert (await world.rollouts.drive("x")).phase == "stopped"
+        assert await world.model("b") == "v1"
+
+
+@trio_test
+async def test_full_tolerance_still_waits_for_the_soak_time(autojump_clock):
+    async with running_sites(SITES) as world:
+        assert (await roll_out(world, tolerate=1)).phase == "done"
+        assert trio.current_time() >= SOAK_S

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -115,3 +116,33 @@ async def test_corrupt_rollout_does_not_block_a_hotfix(autojump_clock: MockClock
         await world.config.put(".rollouts/feature/state", b"{")
         await world.rollouts.start("hotfix", {"model": "v3"}, soak=0)
         assert (await world.rollouts.drive("hotfix")).phase == "done"
+
+
+@trio_test
+async def test_rollback_of_a_retry_with_the_same_value_restores_the_canary(autojump_clock):
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("first", {"model": "v2"}, canary=["a"], by_hand=True)
+        await rollouts.drive("first")
+        await rollouts.start("retry", {"model": "v2"}, soak=0)
+        await rollouts.drive("retry")
+        await rollouts.rollback("retry")
+        await rollouts.drive("retry")
+        assert [await world.model(site) for site in SITES] == ["v1"] * 3
+
+
+@trio_test
+async def test_rollout_that_a_hotfix_of_release_1_1_did_not_stop_stops_itself(
+    autojump_clock, monkeypatch
+):
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("feature", {"model": "v2"}, canary=["a"], by_hand=True)
+        await rollouts.drive("feature")
+        with monkeypatch.context() as old_client:
+            old_client.setattr(Rollouts, "_stop_for", AsyncMock())
+            await rollouts.start("hotfix", {"model": "v3"}, soak=0)
+            await rollouts.drive("hotfix")
+        await rollouts.resume("feature")
+        assert (await rollouts.drive("feature")).why == SUPERSEDED
+        assert [await world.model(site) for site in SITES] == ["v3"] * 3

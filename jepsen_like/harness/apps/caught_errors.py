@@ -31,7 +31,7 @@ class RequestErrors:
     """The latest exceptions of one HTTP request.
 
     Attributes:
-        raised: The latest that has passed through the user's code, whoever has caught it.
+        raised: The latest that has passed through the user's code, even if it was caught.
         logged: The latest that was logged as an error.
     """
 
