@@ -61,8 +61,12 @@ def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_p
         assert cluster("status", "--check").exit_code == 0
 
 
+def plain_shop():
+    return typed.Machine(shop.Shop, shop.Restock, check_determinism=False)
+
+
 def test_status_warns_of_idempotency_keys_near_their_quota_and_names_the_setting(tmp_path):
-    machine = "shop=tests.evolution.shop:machine"
+    machine = "shop=tests.cli.cluster.test_quota:plain_shop"
     with replicas(tmp_path / "c", "tcp", 1, "segments", "--machine", machine) as cluster:
         cluster.start(1)
         assert "2.0 GiB" in cluster("quota", "--machine", "shop").stdout
