@@ -24,7 +24,12 @@ from contextlib import suppress
 
 from paxos.codec import ProtocolError, decode_configurations, encode_configurations
 from paxos.codec.newer_format import UPGRADE_ADVICE, NewerFormat
-from paxos.core.config import FEATURE_CONSTANT_ROLLBACK, FEATURE_EFFECTS, FEATURE_HOST_ISOLATION
+from paxos.core.config import (
+    FEATURE_BATCH_ENTROPY,
+    FEATURE_CONSTANT_ROLLBACK,
+    FEATURE_EFFECTS,
+    FEATURE_HOST_ISOLATION,
+)
 from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 
@@ -46,6 +51,9 @@ SNAPSHOT_VERSION_LEVEL_11 = 4
 SNAPSHOT_VERSION_LEVEL_12 = 5
 """The same for feature level 12."""
 
+SNAPSHOT_VERSION_LEVEL_13 = 6
+"""The same for feature level 13."""
+
 PIECE_BYTES_MAX = 128 * 1024
 """Maximum size of each byte string that ``encode`` yields.
 
@@ -53,7 +61,7 @@ All but the last are at least half this size.
 """
 
 _MAGIC = b"paxsnap"
-_SUPPORTED_VERSIONS = range(SNAPSHOT_VERSION, SNAPSHOT_VERSION_LEVEL_12 + 1)
+_SUPPORTED_VERSIONS = range(SNAPSHOT_VERSION, SNAPSHOT_VERSION_LEVEL_13 + 1)
 _NO_CALENDAR = 2**64 - 1
 _RECORD_HEADER_STRUCT = struct.Struct(">BII")  # kind, body length, running checksum
 _RECORD_PREFIX_STRUCT = struct.Struct(">BI")
@@ -172,6 +180,8 @@ def has_corrupt_format_number(data: bytes) -> bool:
 
 
 def _format_version(head: SnapshotHead) -> int:
+    if any(each.configuration.feature >= FEATURE_BATCH_ENTROPY for each in head.governing):
+        return SNAPSHOT_VERSION_LEVEL_13
     if any(each.configuration.feature >= FEATURE_CONSTANT_ROLLBACK for each in head.governing):
         return SNAPSHOT_VERSION_LEVEL_12
     if any(each.configuration.feature >= FEATURE_HOST_ISOLATION for each in head.governing):

@@ -249,6 +249,13 @@ RECORDS_12 = (
 )
 """Records of format 7, with a change to feature level 12."""
 
+LEVEL_13 = Configuration(8, Quorums.majority([Voter(1, 101)]), feature=13)
+RECORDS_13 = (
+    AcceptedRecord(_BALLOT, 42, Value(None, b"", Change(LEVEL_13))),
+    DecidedRecord(42, Value(None, b"", Change(LEVEL_13))),
+)
+"""Records of format 8, with a change to feature level 13."""
+
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
 

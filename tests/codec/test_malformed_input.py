@@ -175,7 +175,7 @@ def test_unknown_record_tag_is_included_in_the_error(version: int) -> None:
         codec.decode_record(bytes([version << 4 | 1]) + ENTRIES[0][1:])
 
 
-@pytest.mark.parametrize("version", [8, 15])
+@pytest.mark.parametrize("version", [9, 15])
 def test_record_of_a_later_release_asks_for_an_upgrade(version: int) -> None:
     with pytest.raises(ProtocolError, match=f"format {version};.*upgrade this program"):
         codec.decode_record(bytes([version << 4 | 1]) + ENTRIES[0][1:])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from paxos.codec.snapshot import (
     PIECE_BYTES_MAX,
-    SNAPSHOT_VERSION_LEVEL_12,
+    SNAPSHOT_VERSION_LEVEL_13,
     SnapshotInvalid,
     encode,
     read,
@@ -155,8 +155,8 @@ def test_splice_of_two_snapshots_is_rejected() -> None:
 def test_wrong_magic_or_unsupported_version_is_rejected_with_the_reason() -> None:
     with pytest.raises(SnapshotInvalid, match="not a snapshot"):
         read_snapshot(b"PK\x03\x04 something else")
-    later = BYTES[:7] + bytes([SNAPSHOT_VERSION_LEVEL_12 + 1]) + BYTES[8:]
-    with pytest.raises(SnapshotInvalid, match=r"format 6; this release reads 1, 2, 3, 4, 5"):
+    later = BYTES[:7] + bytes([SNAPSHOT_VERSION_LEVEL_13 + 1]) + BYTES[8:]
+    with pytest.raises(SnapshotInvalid, match=r"format 7; this release reads 1, 2, 3, 4, 5, 6"):
         read_snapshot(later)
 
 

@@ -155,9 +155,9 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
             # reads one, which marks it as in use and then as closed.
             refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
             if recorded in release.SINCE_0_9 and (storage, has_compacted) == ("sqlite", False):
-                assert "not a record: it begins with 7" in refusal  # the format of level 12
+                assert "not a record: it begins with 8" in refusal  # the format of level 13
             else:
-                assert "the version that wrote it" in refusal or "has format 5" in refusal
+                assert "the version that wrote it" in refusal or "has format 6" in refusal
             await rolling.step()
             await rolling.end_load()
 

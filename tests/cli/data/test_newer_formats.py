@@ -40,15 +40,15 @@ def url():
 
 
 def newer_snapshots(patch):
-    patch.setattr(snapshot, "SNAPSHOT_VERSION_LEVEL_12", 6)
+    patch.setattr(snapshot, "SNAPSHOT_VERSION_LEVEL_13", 7)
     patch.setattr(snapshot, "_SUPPORTED_VERSIONS", range(1, 7))
 
 
 def newer_records(patch):
-    patch.setattr(records, "RECORD_VERSION_LEVEL_12", 8)
+    patch.setattr(records, "RECORD_VERSION_LEVEL_13", 9)
     patch.setattr(records, "_record_version", lambda _: 8)
     for kind in (3, 4):
-        patch.setitem(records._RECORD_DECODERS, 0x80 | kind, records._RECORD_DECODERS[0x10 | kind])
+        patch.setitem(records._RECORD_DECODERS, 0x90 | kind, records._RECORD_DECODERS[0x10 | kind])
 
 
 def newer_segments(patch):
@@ -161,7 +161,7 @@ def test_newer_data_directory_is_refused_and_left_alone(tmp_path, change, lines)
 
 
 def test_backup_or_history_of_a_newer_cluster_asks_for_an_upgrade(tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshot, "SNAPSHOT_VERSION_LEVEL_12", 6)
+    monkeypatch.setattr(snapshot, "SNAPSHOT_VERSION_LEVEL_13", 7)
     with paxos.blocking.open_node(data=tmp_path / "data", url=url(), builtins=True) as node:
         node.client.config.put("a", 1)
         for line in (f"backup {tmp_path}/backup", "inspect --state config"):
@@ -266,7 +266,7 @@ def test_newer_development_state_waits_aside_for_the_upgrade(tmp_path, caplog):
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [(b"paxsnap\x05", b"paxsnap\x07"), (b" format 1\n", b" format 3\n"), (b'{"', b'{"x":1,"')],
+    [(b"paxsnap\x06", b"paxsnap\x07"), (b" format 1\n", b" format 3\n"), (b'{"', b'{"x":1,"')],
 )
 def test_damage_that_looks_like_a_newer_format_is_called_corrupt(tmp_path, old, new, caplog):
     record_cluster(tmp_path)
