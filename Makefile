@@ -184,12 +184,12 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 	$(PY) -m venv --clear $(OLDEST)
 	$(PY) .ci/oldest.py >$(OLDEST)/constraints.txt
 	$(OLDEST)/bin/python -m pip --disable-pip-version-check --quiet install --no-compile \
-		--constraint $(OLDEST)/constraints.txt --editable '.[test,etcd,formats,secure]'
+		--constraint $(OLDEST)/constraints.txt --editable '.[test,etcd,formats]'
 	@touch $@
 
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
-	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,s3,secure,bench]'
+	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,s3,bench]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev
@@ -198,10 +198,10 @@ $(VENV)/.docs: $(VENV)/.dev
 
 # Tests build the wheels of earlier releases with hatchling, and have no network to fetch it.
 $(VENV)/.dev: $(VENV)/.made pyproject.toml
-	$(INSTALL) --editable '.[test,dev,etcd,formats,s3,schemas,secure]' hatchling
+	$(INSTALL) --editable '.[test,dev,etcd,formats,s3,schemas]' hatchling
 	@touch $(VENV)/.runtime $@
 
 # What the README, the quickstart and the tutorial install. Their tests have no network.
 $(VENV)/.wheels: $(VENV)/.dev
-	$(PIP) download --dest $(VENV)/wheels '.[test,secure]' fastapi uvicorn hatchling
+	$(PIP) download --dest $(VENV)/wheels '.[test]' fastapi uvicorn hatchling
 	@touch $@

@@ -1,7 +1,7 @@
 """Prints the oldest release that pyproject.toml allows of each direct dependency, as constraints.
 
 Usage: python .ci/oldest.py >constraints.txt
-       pip install --constraint constraints.txt --editable '.[test,etcd,formats,secure]'
+       pip install --constraint constraints.txt --editable '.[test,etcd,formats]'
 
 It needs nothing but Python, and pyproject.toml stays the only list. A dependency whose lower
 bound cannot be read is refused: it would be tried at its newest release, and nobody would notice.

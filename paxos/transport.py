@@ -34,6 +34,10 @@ class TransportError(PaxosError):
         return hide_url_secrets(super().__str__())
 
 
+class TlsUnsupported(TransportError):
+    """The server accepted the connection, but did not answer in TLS."""
+
+
 class ChannelClosed(PaxosError):
     """The channel was closed by either side or by the network. The message gives the reason."""
 

@@ -129,8 +129,8 @@ def transport_for(
         if credentials is None:
             raise TransportError(
                 f"{url}: tls:// requires a certificate (mutual TLS), but none is configured: set"
-                " PAXOS_TLS_CERT, pass tls_cert, or use a cluster.toml that sets a certificate in"
-                " [tls]"
+                " PAXOS_SECRET or PAXOS_TLS_CERT, pass secret or tls_cert, or use a cluster.toml"
+                " that sets a certificate in [tls]"
             )
         from transports.tls.transport import TlsTransport
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
-from paxos.transport import Channel, Transport
+from paxos.transport import Channel, TlsUnsupported, Transport
 from transports import ENCRYPTED, ENCRYPTED_AS
 
 if TYPE_CHECKING:
@@ -41,6 +41,21 @@ def enforce_tls(transport_for: Callable[..., Transport]) -> Callable[..., Transp
     return create_tls_transport
 
 
+def prefer_tls(transport_for: Callable[..., Transport]) -> Callable[..., Transport]:
+    """Like ``enforce_tls``, but dial a ``tcp://`` or ``ws://`` server without TLS if it has none.
+
+    Only nodes that migrate to a secret do so, because they accept plaintext from anybody anyway.
+    """
+
+    def create_transport(url: str, **options: Any) -> Transport:
+        secure = enforce_tls(transport_for)(url, **options)
+        if to_tls_url(url) == url:
+            return secure
+        return _FallbackTransport(secure, transport_for(url, **options))
+
+    return create_transport
+
+
 def _normalize_scheme(scheme: str) -> str:
     """Normalize a scheme as ``urlsplit`` does: drop spaces and control characters, lowercase it."""
     return "".join(each for each in scheme if each > " ").lower()
@@ -60,3 +75,22 @@ class _UpgradingTransport:
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         return self._transport.listen(to_tls_url(url), doorbell, accept)
+
+
+class _FallbackTransport:
+    """Listens with ``secure``, and dials with ``plain`` if the server does not speak TLS."""
+
+    def __init__(self, secure: Transport, plain: Transport) -> None:
+        self._secure, self._plain = secure, plain
+        self.schemes = secure.schemes
+
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
+        try:
+            return await self._secure.connect(url, doorbell, nursery)
+        except TlsUnsupported:
+            return await self._plain.connect(url, doorbell, nursery)
+
+    def listen(
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+    ) -> AbstractAsyncContextManager[str]:
+        return self._secure.listen(url, doorbell, accept)

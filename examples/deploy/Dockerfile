@@ -7,7 +7,7 @@ COPY paxos /source/paxos
 COPY transports /source/transports
 COPY statemachines /source/statemachines
 COPY jepsen_like /source/jepsen_like
-RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir "/source[metrics,s3,secure]"
+RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir "/source[metrics,s3]"
 
 FROM python:3.15-slim
 COPY --from=build /opt/paxos /opt/paxos

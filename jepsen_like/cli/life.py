@@ -12,7 +12,6 @@ import shlex
 import zipfile
 from collections.abc import Sequence
 from contextlib import closing
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -154,10 +153,10 @@ def _validate_environment(events: Sequence[str], release: Path | None) -> None:
         raise click.UsageError(f"{UPGRADE} needs the previous release; give its wheel as --release")
     if release is not None and not zipfile.is_zipfile(release):
         raise click.BadParameter(f"{release} is not a wheel", param_hint="--release")
-    if find_spec("cryptography") is None:
-        raise click.UsageError("the run issues certificates; install the extra `secure`")
     for name in os.environ:
-        if name.startswith(("PAXOS_TLS", "PAXOS_TOKEN", "PAXOS_CLUSTER", "PAXOS_CONFIG")):
+        if name.startswith(
+            ("PAXOS_SECRET", "PAXOS_TLS", "PAXOS_TOKEN", "PAXOS_CLUSTER", "PAXOS_CONFIG")
+        ):
             raise click.UsageError(f"unset {name}, because the run's own clients would use it")
 
 

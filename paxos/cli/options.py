@@ -337,7 +337,7 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
 
 
 def configure_endpoint_tls(endpoints: Iterable[str]) -> None:
-    """Use the ``PAXOS_TLS_*`` variables, or else ``PAXOS_CONFIG`` if any endpoint uses TLS."""
+    """Use the variables' secret or certificate, or else ``PAXOS_CONFIG`` for TLS endpoints."""
     import transports
 
     config_path = os.environ.get(CONFIG_ENV_VAR)
@@ -379,6 +379,9 @@ def configure_tls_and_proxy(cluster: ClusterFile, node: int | None = None) -> No
 
 def target_from_cluster(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
     """Return all replicas of a cluster as a target."""
+    from paxos.cluster.secret_use import with_secret
+
+    cluster = with_secret(cluster)
     configure_tls_and_proxy(cluster)
     urls = cluster.urls
     return Target(tuple(urls.values()), timeout_s, as_json, cluster.cluster, urls, cluster)

@@ -35,7 +35,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
         if cluster.tls is None:
             raise CredentialsInvalid(
                 f"{cluster.path}: no certificates are configured, but a TLS connection needs them;"
-                " set PAXOS_TLS_CERT, or add a [tls] table as `paxos init --secure` writes it"
+                " set PAXOS_SECRET or PAXOS_TLS_CERT, or add a [tls] table"
             )
         token = os.environ.get(TOKEN_ENV_VAR, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))

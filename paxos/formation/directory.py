@@ -377,7 +377,8 @@ class NodeDirectory:
         if me.uses_tls and not uses_tls:
             raise ConfigurationInvalid(
                 f"the node in {self._path} was started with TLS, and never falls back to plaintext:"
-                f" pass its certificate again (PAXOS_TLS_CERT), or delete '{CANDIDATE_FILE}'"
+                " give it its secret or certificate again (PAXOS_SECRET, PAXOS_TLS_CERT), or delete"
+                f" '{CANDIDATE_FILE}'"
             )
         if logs and logs[-1].incarnation == me.incarnation:
             self._files.rename(CANDIDATE_FILE, JOINING_FILE)  # the last write of ``_install``

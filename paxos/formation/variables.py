@@ -13,6 +13,7 @@ from difflib import get_close_matches
 from paxos.cluster.tuning import VARIABLE_KEYS, nearest_key
 from paxos.core.settings import variable_of
 from paxos.net.shared_settings import MUST_MATCH_KEYS
+from paxos.security.secret import SECRET_FILE_VARIABLE, SECRET_VARIABLE
 from paxos.support.development_defaults import TRUE_VALUES
 
 SETTINGS: Mapping[str, str] = {
@@ -24,6 +25,7 @@ SETTINGS: Mapping[str, str] = {
     "http": "the monitoring endpoints are gone, so probes and scrapes fail",
     "archive": "the cluster's policy supplies the archive and its retention",
     "restore": "empty nodes form no cluster while the archive has data",
+    "secret": "the node refuses to start",
     "tls_cert": "it accepts plaintext connections from anyone",
     "tls_key": "the node refuses to start",
     "tls_ca": "the node refuses to start, or trusts only the CAs of its bundle",
@@ -84,6 +86,8 @@ def find_misspelled(arguments: Mapping[str, object], own_url: str) -> dict[str, 
     """
     present = {name: value for name, value in os.environ.items() if value.strip()}
     known = {name: variable_of(name) for name in (*SETTINGS, *MUST_MATCH_KEYS)}
+    if SECRET_FILE_VARIABLE in present:
+        present[SECRET_VARIABLE] = present.pop(SECRET_FILE_VARIABLE)
     misspelled = {}
     for variable in sorted(present.keys() - known.values()):
         upper = variable.upper()
@@ -111,6 +115,8 @@ def _similar_name(variable: str) -> str:
     if not (prefix := _PREFIX_PATTERN.match(variable.lower())):
         return ""
     word = re.sub("^(?:ssl|mtls)", "tls", variable.lower()[prefix.end() :])
+    if re.fullmatch("(cluster|shared)_?secret.*", word):
+        return "secret"
     is_about_tls = bool(_TLS_PATTERN.search(word))
     if is_about_tls and re.search("crl|revo[ck]", word):
         return "tls_revoked"

@@ -127,7 +127,6 @@ def bootstrap_from_snapshot(
         ClusterFileInvalid: A URL is invalid.
         SnapshotInvalid: The state is corrupt.
         MachineInvalid: A state machine cannot be loaded.
-        MakingUnavailable: The new cluster needs a CA, but the ``secure`` extra is not installed.
         StorageError: A data directory could not be created.
         OSError: The directory or a file could not be written.
     """

@@ -42,7 +42,7 @@ def _check_settings(
         yield (
             f"{variable} is not a setting, and has no effect",
             f"rename it to {intended}, or unset it",
-            is_unprotected or intended.startswith("PAXOS_TLS_"),
+            is_unprotected or intended.startswith(("PAXOS_SECRET", "PAXOS_TLS_")),
         )
     for variable, reason in policy.get("ignored", {}).items():
         # An operator who sets PAXOS_HTTP_VALUES probably means to hide them.

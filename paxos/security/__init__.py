@@ -1,5 +1,1 @@
-"""Authentication: mutual TLS (mTLS) credentials, tokens, and the certificate authority (CA).
-
-Using certificates requires only the standard library. Issuing them with ``authority`` requires the
-``secure`` extra.
-"""
+"""Authentication: mutual TLS (mTLS) credentials, the shared secret, tokens, and the CA."""

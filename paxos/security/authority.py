@@ -24,6 +24,7 @@ from paxos.net.peer_identity import WILDCARD_ID, Role, check_name
 from paxos.security import certificates
 from paxos.security.credentials import format_date
 from paxos.security.revocation import read_revocation_list
+from paxos.security.secret import ADMIN_NAME
 from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
 from paxos.storage.disk import (
     PRIVATE_MODE,
@@ -33,7 +34,7 @@ from paxos.storage.disk import (
 )
 
 TLS_DIRECTORY = "tls"
-INITIAL_ADMIN_NAME = "admin"
+INITIAL_ADMIN_NAME = ADMIN_NAME
 """The name of the first administrator."""
 
 _CA_CERT_FILE = "authority.pem"
@@ -117,7 +118,6 @@ class Authority:
         """Create the CA, and issue certificates for each node and the first administrator.
 
         Raises:
-            MakingUnavailable: The ``cryptography`` package is not installed.
             OSError: A file could not be written. Files written before it remain.
         """
         pair = certificates.make_authority(self._cluster)
@@ -227,7 +227,6 @@ class Authority:
 
         Raises:
             AuthorityRefused: The CA's private key is missing, or its certificate has expired.
-            MakingUnavailable: The ``cryptography`` package is not installed.
             ValueError: The name or a host is invalid.
             OSError: A file could not be read or written.
         """

@@ -1,7 +1,7 @@
 """Generation of keys and X.509 certificates for a cluster's certificate authority (CA).
 
-This module does no file I/O. It requires the ``cryptography`` package from the ``secure`` extra;
-using the certificates requires only the standard library.
+This module does no file I/O. It imports ``cryptography`` on first use, because that takes longer
+than most commands.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import secrets
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from paxos.core.errors import ConfigurationInvalid
 from paxos.net.peer_identity import WILDCARD_ID, Role, identity_uri
 
 CA_VALIDITY_DAYS = 3650
@@ -32,9 +31,11 @@ _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-
 _CLOCK_SKEW_TOLERANCE = datetime.timedelta(hours=1)
 """Certificates are backdated by this much to tolerate clock skew."""
 
-
-class MakingUnavailable(ConfigurationInvalid):
-    """The ``cryptography`` package is not installed. The message explains how to install it."""
+_ALWAYS = (
+    datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
+    datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC),
+)
+"""The validity period of a certificate that depends on no clock."""
 
 
 class CertificateAndKey(NamedTuple):
@@ -61,13 +62,27 @@ def make_authority(cluster: str, days: float = CA_VALIDITY_DAYS) -> CertificateA
     name = _make_x509_name(
         crypto, f"paxos cluster {cluster if cluster != WILDCARD_ID else secrets.token_hex(16)}"
     )
+    return _self_sign(crypto, _certificate_builder(crypto, name, name, key.public_key(), days), key)
+
+
+def derive_authority(seed: bytes, label: str) -> CertificateAndKey:
+    """Create a CA that never expires, and that depends only on 32 secret bytes and a hex label."""
+    crypto = _import_cryptography()
+    curve = crypto.ec.SECP256R1()
+    key = crypto.ec.derive_private_key(int.from_bytes(seed) % (curve.group_order - 1) + 1, curve)
+    name = _make_x509_name(crypto, f"paxos secret {label}")
+    serial = int(label, 16) + 1
+    builder = _certificate_builder(crypto, name, name, key.public_key(), None, serial=serial)
+    return _self_sign(crypto, builder, key, is_deterministic=True)
+
+
+def _self_sign(
+    crypto: Any, builder: Any, key: Any, *, is_deterministic: bool = False
+) -> CertificateAndKey:
     key_usage = dict.fromkeys(_KEY_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
-    builder = (
-        _certificate_builder(crypto, name, name, key.public_key(), days)
-        .add_extension(crypto.x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(crypto.x509.KeyUsage(**key_usage), critical=True)
-    )
-    return _sign(crypto, builder, key, key)
+    builder = builder.add_extension(crypto.x509.BasicConstraints(True, 0), critical=True)
+    builder = builder.add_extension(crypto.x509.KeyUsage(**key_usage), critical=True)
+    return _sign(crypto, builder, key, key, is_deterministic=is_deterministic)
 
 
 def read_expiry(certificate: bytes) -> float:
@@ -120,7 +135,7 @@ def issue(
     cluster: str,
     role: Role,
     name: str,
-    days: float = DEFAULT_VALIDITY_DAYS,
+    days: float | None = DEFAULT_VALIDITY_DAYS,
     hosts: Iterable[str] = (),
 ) -> CertificateAndKey:
     """Generate a key and issue a certificate for ``name``.
@@ -131,7 +146,8 @@ def issue(
         cluster: The cluster ID.
         role: The role of the identity.
         name: The name of the identity. For a node, this is its ID.
-        days: The validity period. Tests use a negative value to get an expired certificate.
+        days: The validity period, or None for no limit. Tests use a negative value to get an
+            expired certificate.
         hosts: The DNS names and IP addresses at which clients reach a gateway.
 
     Raises:
@@ -213,26 +229,39 @@ _KEY_USAGES = (
 
 
 def _certificate_builder(
-    crypto: Any, subject: Any, issuer: Any, public_key: Any, days: float, expires_at_max: Any = None
+    crypto: Any,
+    subject: Any,
+    issuer: Any,
+    public_key: Any,
+    days: float | None,
+    expires_at_max: datetime.datetime = _ALWAYS[1],
+    *,
+    serial: int = 0,
 ) -> Any:
-    now = datetime.datetime.now(datetime.UTC)
-    expires_at = now + datetime.timedelta(days=days)
-    if expires_at_max is not None:
-        expires_at = min(expires_at, expires_at_max)
+    if days is None:
+        starts_at, expires_at = _ALWAYS[0], expires_at_max
+    else:
+        now = datetime.datetime.now(datetime.UTC)
+        expires_at = min(now + datetime.timedelta(days=days), expires_at_max)
+        starts_at = min(now, expires_at) - _CLOCK_SKEW_TOLERANCE
     return (
         crypto.x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(public_key)
-        .serial_number(crypto.x509.random_serial_number())
-        .not_valid_before(min(now, expires_at) - _CLOCK_SKEW_TOLERANCE)
+        .serial_number(serial or crypto.x509.random_serial_number())
+        .not_valid_before(starts_at)
         .not_valid_after(expires_at)
         .add_extension(crypto.x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )
 
 
-def _sign(crypto: Any, builder: Any, key: Any, signing_key: Any) -> CertificateAndKey:
-    certificate = builder.sign(signing_key, crypto.hashes.SHA256())
+def _sign(
+    crypto: Any, builder: Any, key: Any, signing_key: Any, *, is_deterministic: bool = False
+) -> CertificateAndKey:
+    certificate = builder.sign(
+        signing_key, crypto.hashes.SHA256(), ecdsa_deterministic=is_deterministic or None
+    )
     pem = crypto.serialization.Encoding.PEM
     private_key_pem = key.private_bytes(
         pem, crypto.serialization.PrivateFormat.PKCS8, crypto.serialization.NoEncryption()
@@ -256,15 +285,9 @@ class _CryptoModules(NamedTuple):
 
 
 def _import_cryptography() -> _CryptoModules:
-    try:
-        from cryptography import x509
-        from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.x509 import oid
-    except ImportError as error:
-        raise MakingUnavailable(
-            f"issuing certificates requires the package 'cryptography' ({error}): run"
-            " pip install 'multipaxos[secure]', or 'pip install cryptography'; only the machine"
-            " that issues certificates needs it"
-        ) from error
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509 import oid
+
     return _CryptoModules(x509, oid, hashes, serialization, ec)

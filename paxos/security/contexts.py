@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from paxos.security.chain import parse_pem_certificates, peer_certificate
+from paxos.security.secret import derive_authority, own_certificate
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 
 _X509_ERR_EXPIRED = 10
@@ -70,6 +73,10 @@ def load_trust_store(files: CredentialFiles, protocol: int) -> TrustStore:
     context.verify_mode = ssl.CERT_REQUIRED
     # Allow trusting one intermediate CA without trusting everything under its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if files.secrets:
+        pem = b"".join(derive_authority(each).certificate for each in files.secrets)
+        context.load_verify_locations(cadata=pem.decode())
+        return TrustStore(context, parse_pem_certificates(pem))
     pem = _read(files.authority)
     try:
         trusted = parse_pem_certificates(pem)
@@ -84,10 +91,30 @@ def load_trust_store(files: CredentialFiles, protocol: int) -> TrustStore:
 
 
 def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
+    if files.secrets:
+        own = own_certificate(files.secrets[0], is_node=files.listens)
+        with _memory_file(own.certificate) as certificate, _memory_file(own.key) as key:
+            context.load_cert_chain(certificate, key)
+        return
     try:
         context.load_cert_chain(files.certificate, files.key, password=_refuse_password)
     except OSError as error:
         raise _diagnose_load_error(files, error) from error
+
+
+@contextmanager
+def _memory_file(data: bytes) -> Iterator[str]:
+    """Yield a path from which a few KB can be read once. The ssl module reads keys only by path."""
+    if hasattr(os, "memfd_create"):
+        reader = writer = os.memfd_create("paxos-tls")
+    else:  # as on macOS. A pipe is second choice: a fork at this moment would keep it open
+        reader, writer = os.pipe()
+    try:
+        with open(writer, "wb", closefd=writer != reader) as file:
+            file.write(data)
+        yield f"/dev/fd/{reader}"
+    finally:
+        os.close(reader)
 
 
 def _diagnose_load_error(files: CredentialFiles, error: OSError) -> CredentialsInvalid:

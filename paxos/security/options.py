@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TypedDict
 
+from paxos.security.secret import read_secrets
 from paxos.security.settings import CredentialsInvalid, TlsSettings, read_settings
 from paxos.security.tokens import TOKEN_ENV_VAR as TOKEN_VARIABLE
 
@@ -19,6 +20,9 @@ class TlsOptions(TypedDict, total=False):
     With any of them, ``tcp://`` is used as ``tls://``, and ``ws://`` as ``wss://``.
 
     Attributes:
+        secret: The cluster's secret, from which the process derives its certificate. Whoever has it
+            is an administrator. During a rotation, give two, separated by a comma. Its variables
+            are ``PAXOS_SECRET`` and ``PAXOS_SECRET_FILE``. ``PAXOS_TLS_CERT`` overrides those.
         tls_cert: The PEM file with the certificate. A bundle also has the key and the CA.
         tls_key: The PEM file with the private key, unless ``tls_cert`` has it.
         tls_ca: The PEM file with the trusted CAs, unless ``tls_cert`` is a bundle.
@@ -27,6 +31,7 @@ class TlsOptions(TypedDict, total=False):
         tls_revoked: The file with the serial numbers of revoked certificates.
     """
 
+    secret: str | None
     tls_cert: _Path
     tls_key: _Path
     tls_ca: _Path
@@ -43,13 +48,20 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
     """
     for name in options.keys() - TlsOptions.__optional_keys__:
         raise TypeError(f"got an unexpected keyword argument {name!r}")
+    if (secret := options.get("secret")) is not None:
+        for name in sorted(options.keys() - {"secret", "tls_revoked"}):
+            if options.get(name):
+                raise CredentialsInvalid(f"pass either secret or {name}, not both")
     cert, key, ca, revoked = (
         _resolve_path_option(name, options.get(name))  # type: ignore[arg-type]
         for name in ("tls_cert", "tls_key", "tls_ca", "tls_revoked")
     )
     names = options.get("tls_names")
     names = _getenv("tls_names") if names is None else names
-    if not (cert or key or ca or revoked or names):
+    uses_files = secret is None and bool(cert or key or ca or names)
+    if not uses_files and (secrets := read_secrets(secret)):
+        return TlsSettings(revoked=revoked, secret=True, secrets=secrets)
+    if not (uses_files or revoked):
         return None
     if not cert and not (ca and _has_token()):
         raise CredentialsInvalid(

@@ -6,14 +6,16 @@ This module validates the table. It does not read the certificates.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from paxos.core.errors import ConfigurationInvalid
 from paxos.net.peer_identity import parse_identity
+from paxos.security.errors import CredentialsInvalid as CredentialsInvalid
+from paxos.security.secret import SECRET_FILE_VARIABLE, SECRET_VARIABLE, Secret, read_secrets
 
 KEY_DESCRIPTIONS: Mapping[str, str] = {
+    "secret": "true if every process needs the cluster's secret (PAXOS_SECRET), instead of files",
     "authority": "file: certificates of the trusted certificate authorities (CAs)",
     "node_certificate": "file: a node's certificate and key; {node} is replaced by the node ID",
     "node_key": "file: the key of a node, if it is not in the same file; {node} as above",
@@ -26,10 +28,6 @@ KEY_DESCRIPTIONS: Mapping[str, str] = {
 """A description of each key. Paths are relative to the cluster file, and certificates are PEM."""
 
 NODE_PLACEHOLDER = "{node}"
-
-
-class CredentialsInvalid(ConfigurationInvalid):
-    """The TLS files are missing or invalid. The message names the file and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +43,7 @@ class CredentialFiles:
         names: Maps names from an external CA to identities; see ``paxos.net.peer_identity``.
         plain: Whether plaintext connections are also accepted.
         listens: Whether the certificate is also used as a server certificate.
+        secrets: If there are any, the certificate and the CAs are derived from them, and not read.
     """
 
     certificate: Path
@@ -55,13 +54,18 @@ class CredentialFiles:
     names: Mapping[str, str] = field(default_factory=dict)
     plain: bool = False
     listens: bool = False
+    secrets: tuple[Secret, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class TlsSettings:
-    """The contents of ``[tls]``, as described in ``KEY_DESCRIPTIONS``. Omitted keys are empty."""
+    """The contents of ``[tls]``, as described in ``KEY_DESCRIPTIONS``. Omitted keys are empty.
 
-    authority: str
+    ``secrets`` has the values that this process was given, and is never written. If ``secret`` is
+    set without them, as after reading a file, they come from the variables.
+    """
+
+    authority: str = ""
     node_certificate: str = ""
     node_key: str = ""
     certificate: str = ""
@@ -69,6 +73,9 @@ class TlsSettings:
     revoked: str = ""
     plain: bool = False
     names: Mapping[str, str] = field(default_factory=dict)
+    # Processes that share a node compare the ``repr``, also with those of the previous release.
+    secret: bool = field(default=False, repr=False)
+    secrets: tuple[Secret, ...] = field(default=(), repr=False, compare=False)
 
     def files(
         self, path: Path, cluster: str, node: int | None, *, shows_token: bool = False
@@ -82,12 +89,22 @@ class TlsSettings:
             shows_token: Whether the client authenticates with a token, and needs no certificate.
 
         Raises:
-            CredentialsInvalid: The required certificate is not configured.
+            CredentialsInvalid: The required certificate or secret is not configured.
         """
 
         def resolve(name: str) -> Path | None:
             return path.parent / name.replace(NODE_PLACEHOLDER, str(node)) if name else None
 
+        if self.secret:
+            if not (secrets := self.secrets or read_secrets()):
+                raise CredentialsInvalid(
+                    f"{path}: the cluster has a secret, but this process lacks it, and never falls"
+                    f" back to plaintext. Set {SECRET_VARIABLE} or {SECRET_FILE_VARIABLE}"
+                )
+            revoked, is_node = resolve(self.revoked), node is not None
+            return CredentialFiles(
+                path, path, None, revoked, cluster, {}, self.plain, is_node, secrets
+            )
         setting = "certificate" if node is None else "node_certificate"
         certificate = resolve(getattr(self, setting))
         if certificate is None and not shows_token:
@@ -113,11 +130,14 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
     for key, value in values.items():
         if key not in KEY_DESCRIPTIONS:
             raise ValueError(f"unknown key {key!r}; known are: {', '.join(KEY_DESCRIPTIONS)}")
-        if key == "plain" and not isinstance(value, bool):
+        if key in ("plain", "secret") and not isinstance(value, bool):
             raise ValueError(f"key {key!r} is {value!r}; it must be true or false")
-        if key not in ("names", "plain") and (not isinstance(value, str) or not value):
+        if key not in ("names", "plain", "secret") and (not isinstance(value, str) or not value):
             raise ValueError(f"key {key!r} is {value!r}; it must name a file")
-    if "authority" not in values:
+    if values.get("secret"):
+        for key in sorted(values.keys() - {"secret", "plain", "revoked"}):
+            raise ValueError(f"key {key!r} has no effect with secret = true: remove one of them")
+    elif "authority" not in values:
         raise ValueError("key 'authority' is missing: it must name the file of the trusted CAs")
     names = values.get("names", {})
     if not isinstance(names, dict):
@@ -136,5 +156,5 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
 
 def to_table(settings: TlsSettings) -> dict[str, Any]:
     """Return the keys that are set, with the ``names`` table last."""
-    values = {each.name: getattr(settings, each.name) for each in fields(settings)}
+    values = {key: getattr(settings, key) for key in KEY_DESCRIPTIONS}
     return {key: value for key, value in values.items() if value}

@@ -13,6 +13,8 @@ CLEARABLE_VARIABLES = (
     "PAXOS_HTTP",
     "PAXOS_LISTEN",
     "PAXOS_RESTORE",
+    "PAXOS_SECRET",
+    "PAXOS_SECRET_FILE",
     "PAXOS_TLS_CA",
     "PAXOS_TLS_CERT",
     "PAXOS_TLS_KEY",
@@ -27,6 +29,11 @@ TRUE_VALUES = ("1", "true", "yes", "on")
 def is_switched_on() -> bool:
     """Return whether ``PAXOS_DEV`` is on."""
     return os.environ.get("PAXOS_DEV", "").strip().lower() in TRUE_VALUES
+
+
+def is_test_node() -> bool:
+    """Return whether the variables describe a development node on a socket, as ``paxos_node``'s."""
+    return is_switched_on() and os.environ.get("PAXOS_URL", "").startswith("unix://")
 
 
 def default_urls() -> list[str]:

@@ -13,8 +13,6 @@ from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from pathlib import Path
 
@@ -16,8 +15,6 @@ from paxos.security.authority import Authority
 from paxos.security.certificates import read_san_hosts
 from paxos.security.revocation import read_revocation_list
 from tests.cli.replicas import json_lines, paxos
-
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
 
 @pytest.fixture
@@ -62,16 +59,6 @@ def test_secure_cluster_over_websocket_listens_on_wss(tmp_path: Path) -> None:
     made = paxos("init", str(tmp_path), "--replicas", "1", "--secure", "--transport", "ws")
     assert made.exit_code == 0
     assert cluster.load(tmp_path / "cluster.toml").urls == {1: "wss://127.0.0.1:7001"}
-
-
-def test_secure_init_without_cryptography_suggests_install_and_writes_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "cryptography", None)
-    made = paxos("init", str(tmp_path), "--replicas", "3", "--secure")
-    assert made.exit_code == 2
-    assert "pip install 'multipaxos[secure]'" in made.output
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_issued_client_directory_is_complete_but_lacks_the_ca_key(

@@ -18,8 +18,6 @@ from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 
 @pytest.fixture(scope="module", params=["tcp", "ws"])
 def secure(

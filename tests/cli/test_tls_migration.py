@@ -11,8 +11,6 @@ from tests.cli.background_writer import Writer, writing
 from tests.cli.replicas import Replicas, paxos, replicas
 from tests.waiting import wait_until
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 ENCRYPTED = {"tcp": "tls", "ws": "wss"}
 
 

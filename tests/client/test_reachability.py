@@ -69,7 +69,6 @@ async def test_watch_during_a_long_outage_keeps_waiting() -> None:
 def secure(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> cluster_file.ClusterFile:
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     monkeypatch.setattr(reachability, "DENIAL_GRACE_S", 0.0)
     return cluster_file.bootstrap_cluster(
         tmp_path / "c",

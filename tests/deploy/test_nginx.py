@@ -27,7 +27,6 @@ from tests.waiting import wait_until
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
 EXAMPLE = (ROOT / "examples" / "deploy" / "nginx.conf").read_text()
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = [
     pytest.mark.skipif(NGINX is None, reason="nginx is not installed"),
 ]

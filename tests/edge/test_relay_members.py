@@ -21,8 +21,6 @@ from tests.edge.shop import Cloud
 from tests.edge.test_upstream_changes import load_view, store_view
 from transports import transport_for
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 
 async def is_followed(directory, monkeypatch, node, url, *, is_configured=False):
     async def ask_relay(_):

@@ -34,8 +34,6 @@ from transports.memory import RECEIVE_WINDOW_BYTES
 def found(short_lived_path, free_ports):
 
     def make(replicas=1, **options):
-        if options.get("secure"):
-            pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
         file = cluster_file.bootstrap_cluster(
             short_lived_path / "c",
             replicas=replicas,

@@ -328,7 +328,6 @@ def test_listed_peers_in_other_clusters_fail_every_check(hosts: Deployment) -> N
 
 
 def test_node_that_has_used_tls_keeps_it_without_the_option(hosts: Deployment) -> None:
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     start_with_a_key(hosts, "a")
     hosts.run("a", "cert", "init", "--shared", hosts.root / "ca")
     bundle = str(hosts.root / "ca" / "tls" / "node-any.pem")

@@ -277,7 +277,6 @@ def test_unreadable_log_does_not_trigger_node_replacement(
 
 
 async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     file = cluster_file.bootstrap_cluster(
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )

@@ -276,7 +276,6 @@ def test_embedded_node_restores_with_its_factories(hosts: Deployment, archive: s
 
 
 def test_restore_keeps_mutual_tls(hosts: Deployment, archive: str) -> None:
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     hosts.peers = "a"
     hosts.run("a", "cert", "init", "--shared", hosts.root / "ca")
     bundle = ("--tls-cert", str(hosts.root / "ca" / "tls" / "node-any.pem"))
@@ -302,7 +301,6 @@ def test_restore_keeps_mutual_tls(hosts: Deployment, archive: str) -> None:
 
 
 def test_restore_to_before_tls_does_not_turn_it_off(hosts: Deployment, archive: str) -> None:
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     start_archived(hosts, "a")
     slot = put_and_archive(hosts, "a", "plain")
     hosts.run("a", "cert", "init", "--shared", hosts.root / "ca")

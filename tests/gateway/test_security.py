@@ -28,8 +28,6 @@ from tests.gateway.gateways import HANG_S, Gateway
 from tests.waiting import until
 from transports.tls import stream as tls_stream
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 DENIED = (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
 INVALID_TOKEN = (StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
 LOGIN_FAILED = (

@@ -12,7 +12,6 @@ import pytest
 from tests.cli.replicas import replicas
 from tests.gateway.programs import TIMEOUT_S, environment, gateway, read_line, require, running
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.slow
 
 

@@ -32,8 +32,6 @@ from statemachines.task_log.machine import TaskLog
 from tests.browser import Browser, needs_browser
 from tests.monitoring.clusters import DivergentLedger, document
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 SECRET = "hunter2"
 
 

@@ -89,7 +89,6 @@ def test_restore_keeps_the_acl_and_adds_the_new_administrator_only_with_tls(
     old: ClusterFile, secure: bool
 ) -> None:
     if secure:
-        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
         old = replace(old, tls=INITIAL_SETTINGS)
     rights, alices = AccessControlList(), Grant("alice", "read", "config", "a")
     rights.name_administrator("anna")

@@ -48,7 +48,9 @@ NOT_SETTINGS = {
     *("storage", "transport_for", "rng", "wall_clock_us", "exit_on_failure", "shared"),
     *("log_format", "log_level"),
 }
-OTHER_VARIABLES = re.compile(r"PAXOS_(CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)")
+OTHER_VARIABLES = re.compile(
+    r"PAXOS_(SECRET_FILE|PLAINTEXT|CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)"
+)
 """Those of clients and workers, and prefixes."""
 
 
@@ -56,7 +58,7 @@ def test_list_has_every_argument_flag_and_variable():
     functions = (paxos.open_node, paxos.blocking.open_node, read_settings)
     for names in (
         *({*inspect.signature(f).parameters, *TlsOptions.__optional_keys__} for f in functions),
-        {each.name for each in serve.params},
+        {"secret", *(each.name for each in serve.params)},  # `ps` would show it as a flag
     ):
         assert "settings" in names  # it carries the tuning keys
         assert names - NOT_SETTINGS - {"tls", "settings"} | set(VARIABLE_KEYS) == set(SETTINGS)
@@ -78,7 +80,6 @@ class Site:
     """Three nodes with every protection."""
 
     def __init__(self, root: Path) -> None:
-        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
         self.live, self.files = root / "live", {}
         self.port, self.cluster = free_base_port(2 * len(NAMES)), None
         self.urls = {name: f"tcp://127.0.0.1:{self.port + i}" for i, name in enumerate(NAMES)}
@@ -98,6 +99,7 @@ class Site:
             "http": f"127.0.0.1:{self.http_port(name)}",
             "archive": f"{self.live / 'archive'}?retention=30d",
             "restore": "latest" if self.cluster else None,
+            "secret": "",  # the certificate overrides it; see tests/security/test_secret.py
             "tls_cert": str(self.bundle),
             "tls_key": str(self.bundle),
             "tls_ca": str(self.authority.certificate),

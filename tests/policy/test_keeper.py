@@ -92,7 +92,6 @@ class Revoker:
 
 
 def create_secure(directory, replicas=1, **options):
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     made = create(directory, replicas, secure=True, **options)
     return made, Revoker(made.path.parent, made.cluster)
 
@@ -279,7 +278,6 @@ async def test_long_list_is_replicated(tmp_path):
 
 
 async def test_joining_node_has_the_revocations_before_it_listens(tmp_path, monkeypatch):
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     Authority(tmp_path, WILDCARD_ID).create([WILDCARD_ID])
     eve = Revoker(tmp_path, WILDCARD_ID)
     eve.revoke()
@@ -362,7 +360,6 @@ async def test_lost_setting_fails_the_check_until_it_is_forgotten(tmp_path):
 
 
 async def test_lost_variables_do_not_bring_back_earlier_certificates(tmp_path):
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     bundles = []
     for name in ("old", "new"):

@@ -62,7 +62,6 @@ def hosts(tmp_path):
 
 @pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
 def test_archive_of_a_release_continues_with_its_later_revocations(hosts, tmp_path, recorded):
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     hosts.use_tls()
     old = {
         "PYTHONPATH": str(recorded.unpack(tmp_path / "old")),
@@ -165,7 +164,6 @@ def test_archive_is_newer_than_a_survivor_whose_accepted_value_was_not_chosen(ho
 
 
 def test_recovery_keeps_a_revocation_whose_slot_has_an_unchosen_value_in_the_survivor(hosts):
-    pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     hosts.use_tls()
     hosts.start("a")
     own, token = paxos.Grant("node any", "administer"), paxos.Grant("job", "token", "", "0" * 64)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialFiles
@@ -17,7 +15,6 @@ class Certificates:
     """A CA, and the files of the certificates that it issues."""
 
     def __init__(self, directory: Path, cluster: str = CLUSTER) -> None:
-        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
         from paxos.security import certificates
 
         self.making = certificates

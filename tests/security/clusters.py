@@ -5,14 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 import paxos
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.testing.processes import free_base_port
-
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 

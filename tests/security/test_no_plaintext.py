@@ -26,8 +26,6 @@ from tests.waiting import HANG_GUARD_S
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 

@@ -1,8 +1,5 @@
 """Mutual TLS for nodes with a peer list and clients with URLs: a bundle, or an outside CA."""
 
-import shutil
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
 from click.testing import CliRunner
@@ -18,11 +15,8 @@ from paxos.gateway.tls import load_gateway_tls
 from paxos.runtime.network.direct_reads import local_acl_name
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
-from paxos.testing.processes import free_base_port
-from statemachines.edge_config import EdgeConfig
 from tests.security.external_ca import issue
-
-WAIT_S = 60
+from tests.security.peer_nodes import nodes, peer_urls
 
 
 def paxos_cert(*arguments, status=0):
@@ -35,45 +29,6 @@ def paxos_cert(*arguments, status=0):
 def ca(tmp_path):
     paxos_cert("found", "--shared", tmp_path / "ca")
     return tmp_path / "ca" / "tls"
-
-
-def peer_urls(scheme="tcp", count=3):
-    port = free_base_port(count)
-    return [f"{scheme}://127.0.0.1:{port + offset}" for offset in range(count)]
-
-
-@asynccontextmanager
-async def nodes(tmp_path, urls, tls_of_node):
-    """Run a node per URL. Yield a function that wipes one of them, and returns its successor."""
-    scopes, stopped = {}, {}
-
-    async def run(index, task_status=trio.TASK_STATUS_IGNORED):
-        stopped[index] = trio.Event()
-        with trio.CancelScope() as scopes[index]:
-            async with paxos.open_node(
-                data=tmp_path / f"data-{index}",
-                url=urls[index],
-                peers=urls,
-                machines={"config": EdgeConfig()},
-                **tls_of_node(index),
-            ) as node:
-                task_status.started(node)
-                await trio.sleep_forever()
-        stopped[index].set()
-
-    async def wipe(index):
-        scopes[index].cancel()
-        await stopped[index].wait()
-        shutil.rmtree(tmp_path / f"data-{index}")
-        return await running.start(run, index)
-
-    with trio.fail_after(WAIT_S):
-        async with trio.open_nursery() as running:
-            async with trio.open_nursery() as starting:
-                for index in range(len(urls)):
-                    starting.start_soon(running.start, run, index)
-            yield wipe
-            running.cancel_scope.cancel()
 
 
 @pytest.mark.slow

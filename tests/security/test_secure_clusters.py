@@ -24,8 +24,6 @@ from statemachines.edge_config.client import get_query
 from tests.security.clusters import found, node_of
 from tests.waiting import until
 
-pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
 
 def client_of(file: ClusterFile, **options: Any) -> Any:
     return paxos.open_client(file, **options)

@@ -17,7 +17,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import httpx
-import pytest
 import trio
 from h2.settings import SettingCodes
 
@@ -120,8 +119,6 @@ async def _cluster(
 
 @asynccontextmanager
 async def replica(transport: str, directory: Path, secure: bool = False) -> AsyncIterator[Listener]:
-    if secure:
-        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     async with _cluster(directory, transport=transport, secure=secure) as (file, node):
         yield Listener(
             node.url,
@@ -205,8 +202,6 @@ def _json_ranges(*sizes: int) -> bytes:
 async def gateway(
     request: Callable[..., bytes], directory: Path, secure: bool = False
 ) -> AsyncIterator[Listener]:
-    if secure:
-        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     async with _cluster(directory, secure=secure) as (file, _):
         tls = credentials_of(file)().context(listening=False) if secure else None
         if secure:

@@ -32,7 +32,10 @@ TLS_HANDSHAKE_BYTE = b"\x16"
 """The first byte of a TLS connection. No other supported protocol starts with it."""
 
 NOT_TLS_ERROR = "plaintext connection to a TLS-only port"
-TLS_REQUIRED_ERROR = "this port requires TLS: connect with tls:// or wss:// and a certificate"
+TLS_REQUIRED_ERROR = (
+    "this port requires TLS: set PAXOS_SECRET to the cluster's secret, or use a token or a"
+    " certificate"
+)
 
 _CERTIFICATE_REQUIRED = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
 _NO_TLS_1_3_ERROR = "peer does not support TLS 1.3"
@@ -45,7 +48,7 @@ _SSL_ERROR_MESSAGES = {
     # Alerts sent by the peer.
     _CERTIFICATE_REQUIRED: "peer requires a certificate, but none was presented",
     "TLSV1_ALERT_UNKNOWN_CA": "peer rejected our certificate: it is signed by a CA that the peer"
-    " does not trust",
+    " does not trust; check that both sides have the same PAXOS_SECRET or CA",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "peer rejected our certificate: it has expired",
     "SSLV3_ALERT_CERTIFICATE_REVOKED": "peer rejected our certificate: it was revoked",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "peer rejected our certificate: its key usage"
@@ -59,7 +62,10 @@ _VERIFY_ERROR_MESSAGES = {
     62: "peer certificate does not match the host name",
     64: "peer certificate does not match the IP address",
 }
-_UNTRUSTED_CA_ERROR = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
+_UNTRUSTED_CA_ERROR = (
+    "peer certificate is signed by an untrusted CA; check that both sides have the same"
+    " PAXOS_SECRET or CA"
+)
 _UNTRUSTED_CA_CODES = frozenset({2, 18, 19, 20, 21, 24})
 
 

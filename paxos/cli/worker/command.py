@@ -50,6 +50,7 @@ from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
 from paxos.errors import RequestRefused
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
+from paxos.security.secret import SECRET_VARIABLES
 from paxos.storage.base import StorageError
 from paxos.support.exception_groups import unwrap_groups
 from paxos.tasks.functions import TaskFunction
@@ -375,7 +376,9 @@ def program_handler(
                 await trio.to_thread.run_sync(_write_inputs, inputs, job.inputs)
             except OSError as error:
                 raise _temp_dir_error(error) from error
-            environment = dict(os.environ) | job_environment(job, inputs, progress)
+            # Whoever may submit a task controls the program's input, and often sees its output.
+            environment = {k: v for k, v in os.environ.items() if k not in SECRET_VARIABLES}
+            environment |= job_environment(job, inputs, progress)
             async with progress_pipe(progress, work.progress):
                 try:
                     return await run_program(

@@ -39,6 +39,6 @@ fi
 if ! cmp -s "$1/pyproject.toml" wheels/pyproject.toml; then
     echo "downloading the dependencies"
     "$PYTHON" -m pip download --quiet --dest wheels --python-version 3.15 --only-binary :all: \
-        "$1[metrics,s3,secure]" hatchling fastapi uvicorn
+        "$1[metrics,s3]" hatchling fastapi uvicorn
     cp "$1/pyproject.toml" wheels
 fi
