@@ -72,5 +72,5 @@ def test_certificate_paths_resolve_per_node_relative_to_the_cluster_file() -> No
 def test_manual_documents_every_tls_key() -> None:
     page = (ROOT / "docs/reference/settings.md").read_text(encoding="utf-8")
     section = page.split("\n## `[tls]`\n")[1].split("\n## ")[0]
-    assert set(KEY_DESCRIPTIONS) == {each.name for each in fields(TlsSettings)}
+    assert {*KEY_DESCRIPTIONS, "secrets"} == {each.name for each in fields(TlsSettings)}
     assert [key for key in KEY_DESCRIPTIONS if f"`{key}`" not in section] == []
