@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 
 
 DENIAL_HINT = (
-    "A node responded, but the connection was denied. Check the certificate or token, and that the"
-    " URLs, PAXOS_CLUSTER and the cluster file belong to this cluster."
+    "A node responded, but the connection was denied. Check the secret, token or certificate, and"
+    " that the URLs, PAXOS_CLUSTER and the cluster file belong to this cluster."
 )
 
 
@@ -84,7 +84,7 @@ def translate_request_errors() -> Iterator[None]:
         raise CommandError(
             Exit.UNREACHABLE,
             error.reason,
-            "Retrying will not help. Check the certificate or token, and that the URLs, "
+            "Retrying will not help. Check the secret, token or certificate, and that the URLs, "
             "PAXOS_CLUSTER and the cluster file belong to this cluster.",
         ) from error
     except NoReplicaReachable as error:

@@ -380,8 +380,12 @@ def configure_tls_and_proxy(cluster: ClusterFile, node: int | None = None) -> No
 def target_from_cluster(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
     """Return all replicas of a cluster as a target."""
     from paxos.cluster.secret_use import with_secret
+    from paxos.security.errors import CredentialsInvalid
 
-    cluster = with_secret(cluster)
+    try:
+        cluster = with_secret(cluster)
+    except CredentialsInvalid as error:
+        raise CommandError(Exit.USAGE, str(error)) from error
     configure_tls_and_proxy(cluster)
     urls = cluster.urls
     return Target(tuple(urls.values()), timeout_s, as_json, cluster.cluster, urls, cluster)

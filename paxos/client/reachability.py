@@ -34,7 +34,7 @@ certificates do not reach every host at the same moment.
 _DENIAL_PATTERN = re.compile(
     r"peer certificate|peer rejected our certificate|peer requires a certificate"
     r"|presented no certificate|rejected the server|the server authenticated as|invalid token"
-    r"|\bits certificate\b|\bits CA\b|speaks protocol version"
+    r"|\bits certificate\b|\bits CA\b|speaks protocol version|this port requires TLS"
 )
 _OTHER_CLUSTER_PATTERN = re.compile(r"belongs to cluster|a node of cluster")
 

@@ -4,8 +4,10 @@ import os
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 import paxos
+from paxos.cli.program import main
 from paxos.cluster.bootstrap import bootstrap_cluster
 from paxos.cluster.credentials import credentials_of
 from paxos.cluster.machines import DEFAULT_MACHINES
@@ -216,3 +218,13 @@ async def test_development_node_and_embedded_edge_use_the_secret(tmp_path, monke
             assert (await site.client.config.get("site/a")).value == 1
         monkeypatch.delenv("PAXOS_SECRET")
         assert "requires TLS" in await refusal([url])
+
+
+@pytest.mark.parametrize("option", ["--config", "--endpoints"])
+def test_command_reports_a_bad_secret_as_a_usage_error(tmp_path, monkeypatch, option):
+    file = bootstrap_cluster(tmp_path, replicas=1, machines=DEFAULT_MACHINES)
+    monkeypatch.setenv("PAXOS_SECRET", "short")
+    target = str(file.path) if option == "--config" else file.urls[1]
+    result = CliRunner().invoke(main, ["status", option, target])
+    assert result.exit_code == 2
+    assert "openssl rand" in result.output

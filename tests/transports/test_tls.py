@@ -153,7 +153,7 @@ def test_plaintext_client_on_a_tls_port_fails_with_a_reason_on_both_sides(
                 here.close()
             else:
                 told = await refused(near, plain, None, url)
-                assert "the server may require TLS; try wss://" in told
+                assert "the server may require TLS; set PAXOS_SECRET, or try wss://" in told
             assert await log.heard("plaintext connection to a TLS-only port")
             await still_serves(far, near, scheme, sound)
 

@@ -197,7 +197,7 @@ def describe_error(error: Exception) -> str:
     if isinstance(error, trio_websocket.ConnectionRejected):
         hint = explain_status(error.status_code, error.headers) or "no paxos node listens there"
         if error.status_code == _HTTP_UPGRADE_REQUIRED:
-            hint = "the server may require TLS; try wss://"
+            hint = "the server may require TLS; set PAXOS_SECRET, or try wss://"
         if error.status_code == _HTTP_FORBIDDEN and error.body == _FORBIDDEN_TEXT:
             hint = _FORBIDDEN_TEXT.decode()
         return f"refused with HTTP status {error.status_code}: {hint}"
