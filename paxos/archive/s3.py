@@ -1,8 +1,8 @@
 """The store for S3 and compatible services, through obstore.
 
-obstore reads its endpoint and credentials from the ``AWS_`` variables, follows the pages of a
-listing, makes a write atomic, and releases the GIL while it waits. It retries 5xx responses and
-lost connections for a second or so. Longer retries are made here, where Ctrl-C can end them.
+obstore reads its endpoint and credentials from the ``AWS_`` variables, makes a write atomic, and
+releases the GIL while it waits. It retries 5xx responses and lost connections for a second or so.
+Longer retries are made here, where Ctrl-C can end them. ``s3_listings`` verifies its listings.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from obstore.exceptions import AlreadyExistsError, PermissionDeniedError, Precon
 
 from paxos.archive.aws_settings import read_client_options, read_profile
 from paxos.archive.errors import ArchiveUnreachable
+from paxos.archive.s3_listings import VerifiedListings
 from paxos.logging.setup import logger
 
 T = TypeVar("T")
@@ -143,7 +144,7 @@ class S3Store:
         return bool(_CONNECTED_PATTERN.search(text)) and "ConnectError" not in text
 
     def _retry(self, request: Callable[[], T]) -> T:
-        """Make a request that changes nothing. If the store is patient, outlast an outage."""
+        """Make an idempotent request. If the store is patient, outlast an outage."""
         deadline = time.monotonic() + PATIENCE_S
         pause_s = 0.0
         while True:
@@ -164,7 +165,7 @@ class S3Store:
                 return result
 
     def _require_bucket(self) -> None:
-        """Check an empty listing. obstore takes any page with status 200 for one."""
+        """Check that the endpoint is S3, and not a web server that answers every request."""
         try:
             self._retry(partial(self._reader.get, f"absent-{secrets.token_hex(8)}"))
         except FileNotFoundError:
@@ -183,23 +184,33 @@ class S3Store:
     def directories(self) -> list[str]:
         """See ``Store``."""
         with self._translate_errors():
-            names = list(self._retry(self._reader.list_with_delimiter)["common_prefixes"])
-            if not names:
-                self._require_bucket()
-            return names
+            return self._listings.directories()
 
     def keys(self, prefix: str, after: str = "") -> Iterator[tuple[str, int]]:
         """See ``Store``."""
-
-        def list_all() -> list[tuple[str, int]]:
-            pages = self._reader.list(prefix or None, offset=after or None)
-            return [(each["path"], each["size"]) for page in pages for each in page]
-
         with self._translate_errors():
-            found = self._retry(list_all)
-            if not found:
-                self._require_bucket()
-        return iter(found)
+            return iter(self._listings.keys(prefix, after))
+
+    @property
+    def _listings(self) -> VerifiedListings:
+        return VerifiedListings(self._url, self._reader, self._retry, self._temporary_object)
+
+    @contextmanager
+    def _temporary_object(self, key: str) -> Iterator[None]:
+        self._require_bucket()
+        try:
+            self._retry(partial(self._client().put, key, b"paxos\n"))
+        except PermissionDeniedError as error:
+            raise ArchiveUnreachable(
+                f"{self._url}: the listing is empty, and these credentials may not write the"
+                " temporary object that would tell an empty location from a failed listing. Check"
+                " the location against the archive that `paxos status` shows. A node needs the"
+                " permission to put and delete there"
+            ) from error
+        try:
+            yield
+        finally:
+            self._retry(partial(self._delete, [key]))
 
     def read(self, key: str) -> Iterator[bytes]:
         """See ``Store``. Each chunk is a request, so that a retry repeats little."""
