@@ -15,10 +15,15 @@ from paxos.archive.store import open_store
 from paxos.archive.verification import find_corrupt
 from paxos.codec.newer_format import NewerFormat
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.ids import Slot
 from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.preflight import PreflightResult
 
 _ACCESS_REMEDY = "nodes must list, get, put and delete there; run this as the node's user"
+_MISSING_FILES_REMEDY = (
+    "check that this machine has the same volume or endpoint as the other nodes. If files were"
+    " deleted, run `paxos backup` now"
+)
 
 
 def check_writable(location: str) -> PreflightResult:
@@ -40,8 +45,12 @@ def check_writable(location: str) -> PreflightResult:
     return PreflightResult("archive access", f"{location} is writable")
 
 
-def check_restorable(location: str, cluster: str) -> PreflightResult:
-    """Read back everything that a restore of the latest state needs."""
+def check_restorable(location: str, cluster: str, archived_through: Slot) -> PreflightResult:
+    """Read back everything that a restore of the latest state needs.
+
+    The files alone cannot show that they are the latest: a missing volume looks like a new archive.
+    So they must reach ``archived_through``, a slot that the cluster has reported as archived.
+    """
     try:
         parse_archive(location)  # checks that obstore is installed
         store = open_store(f"{location}/{cluster}", is_patient=False)
@@ -61,5 +70,10 @@ def check_restorable(location: str, cluster: str) -> PreflightResult:
     ranges = restorable_ranges(each for each in files if each not in corrupt)
     if files and (not ranges or ranges[-1].last < files[-1].last):
         problems.append(Diagnostic("the latest state cannot be restored", remedy))
-    summary = f"can restore {ranges[-1]}" if ranges else "nothing can be restored yet"
+    if (last := files[-1].last if files else 0) < archived_through:
+        found = f"ends at slot {last}" if files else "has no files"
+        text = f"the cluster has archived slot {archived_through}, but here {location} {found}"
+        problems.append(Diagnostic(text, _MISSING_FILES_REMEDY))
+    summary = f"can restore {ranges[-1]}" if ranges else "nothing can be restored"
+    summary += " yet" * (not ranges and not problems)
     return PreflightResult("archive contents", summary, tuple(problems))

@@ -178,6 +178,7 @@ class ArchiveWriter:
             "location": self._location,
             "retention_s": self._retention_us // 1_000_000,
             "lag_s": round(max(0.0, self.backlog.lag(now)), 3),
+            "archived_through": self._uploads.archived[1],
             "error": failure or next(filter(None, self.errors.values()), ""),
             "is_failing": bool(failure),
             "gaps": [[*map(timestamp_text, gap)] for gap in gaps[-GAPS_REPORTED_MAX:]],

@@ -256,21 +256,28 @@ def check_certificate(identity: Identity, now: float) -> PreflightResult:
     )
 
 
-def check_clocks(offsets: Mapping[int, float]) -> PreflightResult:
+def check_clocks(offsets: Mapping[int, float | None]) -> PreflightResult:
     """Check the clock skew between the replicas and this machine.
 
     Args:
-        offsets: A lower bound on each node's clock offset from this machine, in seconds.
+        offsets: A lower bound on each node's clock offset from this machine, in seconds, or None
+            if the node did not report its clock.
     """
+    measured = {node: offset for node, offset in offsets.items() if offset is not None}
     diagnostics = [
         Diagnostic(
             f"the clock of node {node} differs from this machine's by {offset:+.1f} s",
             "synchronize both clocks with NTP (chrony, systemd-timesyncd)",
         )
-        for node, offset in offsets.items()
+        for node, offset in measured.items()
         if abs(offset) > CLOCK_SKEW_MAX_S
     ]
-    max_skew = max(map(abs, offsets.values()), default=0.0)
+    diagnostics += [
+        Diagnostic(f"node {node} did not report its clock", "check it with `paxos status`")
+        for node in offsets
+        if node not in measured
+    ]
+    max_skew = max(map(abs, measured.values()), default=0.0)
     return PreflightResult(
-        "clocks", f"{len(offsets)} within {max_skew:.1f} s of this one", tuple(diagnostics)
+        "clocks", f"{len(measured)} within {max_skew:.1f} s of this one", tuple(diagnostics)
     )

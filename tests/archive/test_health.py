@@ -153,3 +153,20 @@ async def test_check_fails_while_a_restore_would_not_choose_the_running_cluster(
         await assert_check_fails_until_moved_away(old, archive, new)
         await assert_check_fails_until_moved_away(new, archive, old)  # which has written since
     assert not problem(new, pinned=new.cluster)
+
+
+@pytest.mark.parametrize(("lost", "text"), [("all", "has no files"), ("last", "ends at slot")])
+async def test_doctor_fails_if_it_finds_less_than_the_cluster_has_archived(
+    tmp_path, monkeypatch, lost, text
+):
+    monkeypatch.setattr(intervals, "CHECK_INTERVAL_S", 1000)
+    monkeypatch.setattr(intervals, "AUDIT_INTERVAL_S", 1000)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+        await until(lambda: status(node)["verified_s"] is not None)
+        await add_files(node, [2, 3])
+        files = files_of(made, archive)
+        files.delete(files.list_files() if lost == "all" else files.list_log()[-1:])
+        seen = await command(made, "doctor")
+        assert seen.exit_code == 1 and text in seen.stderr

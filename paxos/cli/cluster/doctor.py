@@ -207,8 +207,10 @@ def _check_before_start(settings: NodeSettings) -> Iterator[PreflightResult]:
 
 def _read_archive(target: Target, responses: Sequence[NodeResponse]) -> Iterator[PreflightResult]:
     document = cluster_document(target.cluster, responses)
-    if document["archive"]:
-        yield check_restorable(document["archive"]["location"], document["cluster_id"])
+    if archive := document["archive"]:
+        # Release 1.1.0 reports no slot, but it verifies only an archive that has one.
+        through = archive.get("archived_through", int(archive.get("verified_s") is not None))
+        yield check_restorable(archive["location"], document["cluster_id"], through)
 
 
 def _current_nodes(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[NodeId]:
@@ -297,10 +299,12 @@ async def _check_sites(target: Target, document: dict[str, Any]) -> list[Preflig
         if node["role"] == "leader" and not node["is_edge"]:
             causes = await read_held_sites(target, node["url"], target.timeout_s)
             findings = tuple(describe_held_sites(causes))
+            if causes is None:
+                remedy = "if the configuration store is large, run this with a longer --timeout"
+                problem = findings[0]._replace(remedy=remedy)
+                return [PreflightResult("edge sites", "not checked", (problem,))]
             if causes:
                 return [PreflightResult("edge sites", f"{len(causes)} held", findings)]
-            for finding in findings:  # a store that is too large to read is not a problem
-                warn(finding.text)
     return []
 
 
@@ -337,10 +341,12 @@ def _check_archive(document: dict[str, Any]) -> Iterator[PreflightResult]:
         yield PreflightResult("archive", "none")
 
 
-async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> dict[int, float]:
-    """Return a lower bound on each node's clock offset from this machine, in seconds."""
+async def _clock_offsets(
+    target: Target, responses: Sequence[NodeResponse]
+) -> dict[int, float | None]:
+    """Return the argument of ``preflight.check_clocks``."""
     live = status_client(target, use_full_timeout=True)
-    offsets = {}
+    offsets: dict[int, float | None] = {}
     for response in responses:
         if response.document is None:
             continue  # avoid waiting for a second timeout
@@ -348,7 +354,8 @@ async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> d
         status = await live.status(response.url)
         after = time.time()
         if isinstance(status, str) or "clock" not in status:
-            continue  # unreachable, or its release does not report the clock
-        clock = status["clock"]
-        offsets[status["node"]] = min(clock - before, 0.0) + max(clock - after, 0.0)
+            offsets[response.document["node"]] = None
+        else:
+            clock = status["clock"]
+            offsets[status["node"]] = min(clock - before, 0.0) + max(clock - after, 0.0)
     return offsets

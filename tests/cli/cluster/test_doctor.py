@@ -9,6 +9,7 @@ import pytest
 
 from paxos import connect
 from paxos.blocking import open_node
+from paxos.cli.cluster import doctor
 from paxos.errors import NoReplicaReachable
 from paxos.operations import diagnostics, preflight
 from paxos.testing.processes import free_base_port
@@ -35,6 +36,27 @@ def test_doctor_reports_an_unreachable_voter_and_exits_1(tmp_path: Path) -> None
         assert "2 of 3 responded" in seen.stdout
         assert "has no archive" in seen.stderr and "PAXOS_ARCHIVE" in seen.stderr
         assert "2 within 0.0 s of this one" in seen.stdout
+
+
+@pytest.mark.slow
+def test_doctor_fails_if_a_later_request_gets_no_response(tmp_path, monkeypatch):
+    class SilentCluster:
+        async def status(self, _url):
+            return "no response"
+
+    async def time_out(*_):
+        return None
+
+    monkeypatch.setattr(doctor, "status_client", lambda *_, **__: SilentCluster())
+    monkeypatch.setattr(doctor, "read_held_sites", time_out)
+    with replicas(tmp_path / "c", count=1) as cluster:
+        cluster.start(1)
+        cluster.leader()
+        seen = cluster("doctor", "--json")
+    findings = {each["what"]: each["findings"] for each in json_lines(seen)[0]["checks"]}
+    assert seen.exit_code == 1
+    assert "node 1 did not report its clock" in findings["clocks"][0]["text"]
+    assert "--timeout" in findings["edge sites"][0]["remedy"]
 
 
 @pytest.fixture
