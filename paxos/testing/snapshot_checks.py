@@ -33,6 +33,7 @@ from paxos.storage.snapshots import BLOCK_PAYLOAD_BYTES, IO_CHUNK_BYTES
 from paxos.testing.storage_cases import (
     Check,
     accepted_batch,
+    crash_states,
     expect,
     expect_raises,
     fail,
@@ -470,7 +471,7 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
             operations.append(partial(compact, through=compaction_slot))
         expected_states.append((len(history.written), snapshot_slot, compaction_slot))
     extra = accepted_batch(history.highest + 9)
-    for number, (fixture, done) in enumerate(factory().crashes(operations)):
+    for number, (fixture, done) in enumerate(crash_states(factory(), operations)):
         context = f"crash {number}, after {done} acts"
         records, snapshot_slot, compaction_slot = expected_states[done - 1] if done else (0, 0, 0)
         storage = fixture.open()

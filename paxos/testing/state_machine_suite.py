@@ -96,7 +96,7 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
     """Run every check on the class given by ``name``, in the form "module:Class".
 
     Raises:
-        StateMachineBroken: A check failed.
+        StateMachineBroken: A check failed, or no command changed the snapshot.
     """
     factory = at_newest(load_factory(name))
     commands = [encode_request(command) for command in exercise.commands]
@@ -112,6 +112,21 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
     check_failures_change_nothing(factory, [*commands, *exercise.malformed])
     check_malformed_refused(factory, commands, exercise.malformed)
     check_queries_change_nothing(factory, commands, queries)
+    _check_state_changes(factory, commands)
+
+
+def _check_state_changes(factory: Factory, commands: Sequence[bytes]) -> None:
+    """Some command changes the snapshot. Otherwise the other checks compare only initial states."""
+    machine, at = factory(), stamps()
+    initial = state_of(machine)
+    for command in commands:
+        run(machine, command, next(at))
+        if state_of(machine) != initial:
+            return
+    raise StateMachineBroken(
+        f"none of the {len(commands)} commands changed the snapshot, so nothing was checked. Add"
+        " commands that succeed and change the state, and check that snapshot() returns all of it"
+    )
 
 
 def load_factory(name: str) -> Factory:

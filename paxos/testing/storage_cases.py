@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import NoReturn
 
@@ -17,7 +17,7 @@ from paxos.core.consensus.records import (
 )
 from paxos.core.consensus.value import NOOP, Value
 from paxos.storage.base import Storage, StorageError
-from paxos.testing.storage_fixtures import IDENTITY, StorageFixture
+from paxos.testing.storage_fixtures import IDENTITY, StorageFixture, StorageOperation
 
 Check = Callable[[Callable[[], StorageFixture]], None]
 
@@ -35,6 +35,17 @@ def expect(condition: object, text: str) -> None:
     """Raise ``StorageBroken`` unless ``condition`` is true."""
     if not condition:
         fail(text)
+
+
+def crash_states(
+    fixture: StorageFixture, operations: Sequence[StorageOperation]
+) -> Iterator[tuple[StorageFixture, int]]:
+    """Yield ``fixture.crashes``, and fail if none of them could have lost a completed operation."""
+    done_max = 0
+    for crashed, done in fixture.crashes(operations):
+        done_max = max(done_max, done)
+        yield crashed, done
+    expect(done_max, "the fixture's crashes() yields no crash after a completed operation")
 
 
 def expect_raises(expected: type[StorageError], call: Callable[[], object], text: str) -> None:

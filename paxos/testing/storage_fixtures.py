@@ -254,8 +254,15 @@ class MemoryFixture:
         self._storage.capacity = 0 if full else 2**40
 
     def flips(self) -> Iterator[tuple[str, StorageFixture]]:
-        """Yield nothing, because the in-memory log has no byte format."""
-        yield from ()
+        """Yield a log with a corrupt snapshot. Its records are objects, without bits to flip."""
+        fixture = MemoryFixture()
+        storage = fixture.open()
+        storage.load()
+        snapshot = storage.begin_snapshot(1)
+        snapshot.write(b"state")
+        fixture.spoil_snapshot(snapshot.finish())
+        storage.close()
+        yield "a snapshot", fixture
 
 
 _CRASH_POINTS = ("before", "unsynced", "synced")

@@ -38,6 +38,7 @@ from paxos.testing.storage_cases import (
     Check,
     StorageBroken,
     accepted_batch,
+    crash_states,
     expect,
     expect_raises,
     expect_records,
@@ -168,7 +169,7 @@ def check_synced_records_survive_any_crash(make: Callable[[], StorageFixture]) -
     written = flatten(batches)
     extra = accepted_batch(99, b"after the crash")
     for number, (fixture, synced) in enumerate(
-        make().crashes([partial(write, batches=[each]) for each in batches])
+        crash_states(make(), [partial(write, batches=[each]) for each in batches])
     ):
         context = f"crash {number}, after {synced} batches"
         storage = fixture.open()
@@ -283,7 +284,9 @@ def check_bit_flip_is_reported(make: Callable[[], StorageFixture]) -> None:
         storage.load()
         write(storage, batches)
         storage.close()
+    has_flips = False
     for description, corrupt_fixture in fixture.flips():
+        has_flips = True
         try:
             with closing(corrupt_fixture.open()) as storage:
                 damage = storage.load().damage
@@ -297,6 +300,7 @@ def check_bit_flip_is_reported(make: Callable[[], StorageFixture]) -> None:
             damage.unknown or not damage.hides_promise,
             f"{description}: hides_promise is set, but no slot is unknown",
         )
+    expect(has_flips, "the fixture's flips() yields no corruption, so its detection is untested")
 
 
 def check_replay_is_the_same_as_in_memory(make: Callable[[], StorageFixture]) -> None:

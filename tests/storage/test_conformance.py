@@ -119,3 +119,12 @@ def test_conformance_suite_detects_staged_records_lost_around_a_compaction(
     monkeypatch.setattr(MemoryStorage, method, lossy)
     with pytest.raises(StorageBroken, match="synced records are lost after"):
         check_records_synced_with_a_compaction_are_kept(MemoryFixture)
+
+
+@pytest.mark.parametrize("method", ["crashes", "flips"])
+def test_suite_fails_if_the_fixture_injects_no_fault(
+    method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MemoryFixture, method, lambda *_: iter(()))
+    with pytest.raises(StorageBroken, match=rf"{method}\(\) yields no"):
+        check_storage(MemoryFixture)

@@ -403,3 +403,21 @@ def test_suite_detects_a_query_that_changes_the_state() -> None:
 def test_suite_detects_a_nondeterministic_query() -> None:
     with pytest.raises(StateMachineBroken, match="query 0 gave"):
         check_queries_change_nothing(AnswersDifferently, COMMANDS, [b"get"])
+
+
+class SavesNothing(Register):
+    def snapshot(self) -> Iterable[bytes]:
+        return []
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "commands"),
+    [("Register", []), ("Register", [b"nonsense"]), ("SavesNothing", COMMANDS)],
+)
+def test_suite_fails_if_no_command_changes_the_snapshot(name: str, commands: list[bytes]) -> None:
+    with pytest.raises(StateMachineBroken, match="nothing was checked"):
+        check_state_machine(f"{__name__}:{name}", Exercise(commands))
