@@ -92,6 +92,8 @@ class Results:
             return "no", "; ".join(names)
         if self.is_interrupted or self.missing_pairs or not self.counts["events"]:
             return "unknown", "the run ended before it had completed its events"
+        if not self.counts["sales"]:
+            return "unknown", "no sale succeeded, so nothing was compared with the ledger"
         return "yes", "the cluster agrees with the ledger, and no work was stuck"
 
     def to_json(self) -> dict[str, Any]:

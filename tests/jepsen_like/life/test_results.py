@@ -6,9 +6,9 @@ from jepsen_like.report.facts import Band
 PAIRS = [("a", "b"), ("b", "c"), ("c", "a")]
 
 
-def life(completed, started="", findings=()):
+def life(completed, started="", findings=(), sales=1):
     bands = [Band(event, "life", 0, 1, 1) for event in completed]
-    return Life("life", 1, [*completed, *started], bands, list(findings))
+    return Life("life", 1, [*completed, *started], bands, list(findings), sales)
 
 
 def test_pair_is_covered_only_if_one_life_completed_both_events_in_a_row():
@@ -20,6 +20,7 @@ def test_pair_is_covered_only_if_one_life_completed_both_events_in_a_row():
 def test_verdict_is_yes_only_for_a_complete_run():
     assert Results([life("abca")], PAIRS, PAIRS).judge()[0] == "yes"
     assert Results([life("abca")], PAIRS, is_interrupted=True).judge()[0] == "unknown"
+    assert Results([life("abca", sales=0)], PAIRS, PAIRS).judge()[0] == "unknown"
     assert Results([], PAIRS).judge()[0] == "unknown"
 
 
