@@ -43,6 +43,7 @@ NODE_STATUS_FIELDS = (
     "waiting",
     "syncs",
     "sync_s",
+    "sync_in_flight_s",
     "cpu_s",
     "quotas",
     "idempotency_keys",

@@ -76,8 +76,8 @@ EXAMPLES = [
     is_flag=True,
     help="Exit with status 1 if there is no leader, a voter is down or cut off from the leader, "
     "the cluster tolerates fewer failures than its peer list should, a peer is in another cluster, "
-    "a disk or quota is full, the archive fails, lags by a minute or has a gap, or an edge cannot "
-    "follow its cluster, upload or forward.",
+    "a disk hangs, a disk or quota is full, the archive fails, lags by a minute or has a gap, or "
+    "an edge cannot follow its cluster, upload or forward.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.

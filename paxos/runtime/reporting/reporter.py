@@ -112,6 +112,7 @@ class Reporter:
             disk_bytes=self.setup.storage.disk_bytes,
             syncs=self.writer.syncs,
             sync_s=self.writer.total_sync_time_s,
+            sync_in_flight_s=self.writer.sync_in_flight_s,
             dropped={
                 "bad frames": connections.bad_frames,
                 "peer outbox full": sum(peer.sends_dropped for peer in connections.peers),

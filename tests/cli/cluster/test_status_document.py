@@ -50,6 +50,7 @@ def test_status_has_the_documented_fields() -> None:
         "waiting": None,
         "syncs": 40,
         "sync_s": 0.5,
+        "sync_in_flight_s": None,
         "cpu_s": 1.5,
         "quotas": None,
         "idempotency_keys": None,
