@@ -24,6 +24,14 @@ rollback. For example, B's directory is copied to D, and the two are then swappe
 handshake can detect that, so the model assumes that it does at once, and the node replaces itself.
 ``docs/operate/recovery.md`` lists the rollbacks that real nodes can miss.
 
+In most seeds, an empty node always has a permit from ``paxos bootstrap``, so that the properties
+above do not depend on it. In a sixteenth, the operator starts, interrupts and repeats that command
+at random, and all disks are lost three times. The properties are:
+
+- A cluster forms only while a command runs that has seen no cluster. No permit is kept for later.
+- The command succeeds only once a cluster has run.
+- After the loss, every node waits and names the command, which then forms a cluster.
+
 A quarter of the seeds have an archive, with the production code of its writer and of the choice
 among its clusters. All disks are lost, the bucket fails, old disks return, and a staging cluster
 shares the archive. The operator leaves settings in place or forgets them on a node, restores two

@@ -37,6 +37,8 @@ class Process:
         started_at: When it was started, in seconds.
         called_at: When a member of another cluster last called it, in seconds.
         answered_at: The step at which each URL gave the last answer that has arrived.
+        is_bootstrapped: Whether a ``paxos bootstrap`` that has seen no cluster has reached it since
+            its last decision.
         check: What it knows about its archive.
         archiver: Its part in archiving, once its log is open.
     """
@@ -56,7 +58,8 @@ class Process:
         self.called_at = float("-inf")
         self.answered_at: dict[str, int] = {}
         self._dialed: tuple[Configuration, dict[Voter, str]] | None = None
-        self.check = ArchiveCheck(host.restore)
+        self.is_bootstrapped = False
+        self.check = ArchiveCheck(host.restore, has_archive=host.has_archive)
         if host.has_archive and not host.restore:
             self.check.objection = "it is checking its archive"
         self.archiver: Archiver | None = None

@@ -9,6 +9,7 @@ from typing import Final
 
 from jepsen_like.formation_sim.consensus import Cluster
 from jepsen_like.formation_sim.disk import Disk
+from jepsen_like.formation_sim.first_starts import FIRST_START_EVENTS, FirstStartOperator
 from jepsen_like.formation_sim.host import Host
 from jepsen_like.formation_sim.operator import MISTAKES, Operator
 from jepsen_like.formation_sim.restores import DISASTERS, RestoreOperator
@@ -28,6 +29,9 @@ ADVICE_INTERVAL_ROUNDS = 6
 
 RESTORE_SEED_PERIOD = 4
 """One of this many seeds has an archive, and disasters instead of the other faults."""
+
+FIRST_START_SEED_PERIOD = 16
+"""In one of this many seeds, a cluster forms only when the operator runs ``paxos bootstrap``."""
 
 GROWTH_ROUNDS = 40
 """Long enough for two new nodes to join, end their probation and find each other."""
@@ -49,6 +53,7 @@ REQUIRED_EVENTS: Final = (
     *(*MISTAKES, "open", "copied", "record its new", "unlisted growth"),
     *("advice: member update", "advice: empty the directory", "advice: delete"),
     *("a new cluster after every disk was lost", "growth while a voter is cut off"),
+    *FIRST_START_EVENTS,
     *(*DISASTERS, "restore", "retire", "refuse", "archived files deleted", "restored for good"),
     *(
         "a restore waits",
@@ -66,6 +71,8 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     try:
         if seed % RESTORE_SEED_PERIOD == 2:
             run.survive_disasters()
+        elif seed % FIRST_START_SEED_PERIOD == 5:
+            run.survive_lost_volumes()
         else:
             run.inject_faults()
             run.heal()
@@ -263,6 +270,23 @@ class _SimulationRun:
             world.invariants.removed = (host.placement.url, host.disk)
             world.record("removal", host)
         self._may_reconfigure = False
+
+    # --- first starts -----------------------------------------------------------------------------
+
+    def survive_lost_volumes(self) -> None:
+        world, rng = self.world, self._rng
+        crash_rate, self._may_reconfigure, self._has_fair_rounds = world.crash_rate, False, False
+        world.invariants.new_node_ids_max = 1000
+        operator = FirstStartOperator(world, self._run_fair_rounds)
+        for _ in range(3):
+            world.crash_rate, world.after_write = crash_rate, self._after_write
+            for _ in range(rng.randrange(STEPS_PER_HOST * self._size // 2)):
+                operator.act()
+                self._run_random_steps(rng.choice((0, 1, 1, 8)))
+            world.crash_rate, world.after_write = 0.0, lambda _: None
+            operator.lose_all_disks()
+            if rng.random() < 0.5:
+                operator.bootstrap()
 
     # --- restores ---------------------------------------------------------------------------------
 

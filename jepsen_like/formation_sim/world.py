@@ -14,6 +14,7 @@ from jepsen_like.formation_sim.disk import Crash, Disk
 from jepsen_like.formation_sim.host import Host, Process
 from jepsen_like.formation_sim.invariants import Invariants
 from jepsen_like.formation_sim.lineage_invariants import LineageInvariants
+from jepsen_like.outcome import Violation
 from paxos.archive.catalog import ArchivedCluster
 from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.points import RestoreRequest, parse_restore_setting
@@ -57,6 +58,8 @@ class World:
         hosts: All hosts, including strays.
         crash_rate: The probability of a crash at each crash point of a durable write.
         after_write: Called after a host has made a durable step.
+        permits_at_once: Whether ``paxos bootstrap`` runs against each empty node before each of its
+            decisions. That is the worst case for the other rules, and what loopback URLs amount to.
     """
 
     def __init__(self, rng: Random, trace: Callable[[str], None] | None) -> None:
@@ -72,6 +75,7 @@ class World:
         self._founded: set[str] = set()
         self.crash_rate = 0.0
         self.after_write: Callable[[Host], None] = lambda _: None
+        self.permits_at_once = True
         self.bucket = Bucket(rng, RETENTION_US)
         self.invariants = Invariants(self.hosts, self.clusters)
         self.lineage = LineageInvariants(self.clusters, self.bucket)
@@ -143,7 +147,10 @@ class World:
         process.begin_round()
         self._use_archive(host, process)
         rules, view, now = process.rules, self._cluster_view(process), self.time_s
+        if self.permits_at_once and not process.cluster:
+            self._permit(process)
         step = rules.decide(now, view)
+        is_bootstrapped, process.is_bootstrapped = process.is_bootstrapped, False
         if isinstance(step, Restore):
             step = self._restore_node(host, process)
         if isinstance(step, Propose | Wait):
@@ -165,6 +172,8 @@ class World:
         if isinstance(step, Bind):
             if not step.record.origin and step.record.cluster not in self._founded:
                 self._founded.add(step.record.cluster)
+                if not (is_bootstrapped or host.has_archive):
+                    raise Violation("no empty cluster", f"{host} forms one without a bootstrap")
                 self.lineage.on_empty_cluster(
                     [h for h in self.hosts if host.placement.lists(str(h))]
                 )
@@ -174,6 +183,11 @@ class World:
         process.execute(step, now)
         self._on_start(host, process)
         self.after_write(host)
+
+    def _permit(self, process: Process) -> None:
+        boot = process.rules.answer(messages.Probe(), self.time_s, None).boot
+        process.rules.answer(messages.Probe(permit=boot), self.time_s, None)
+        process.is_bootstrapped = True
 
     def running(self, cluster: str) -> LogsByVoter:
         """Return the open logs of the largest group of a cluster's nodes that are connected."""
@@ -296,6 +310,17 @@ class World:
             process.called_at = self.time_s
         view = self._cluster_view(process)
         return messages.encode_response(process.rules.answer(request, self.time_s, view))
+
+    def probe_as_administrator(
+        self, url: str, probe: messages.Probe
+    ) -> messages.ProbeResponse | str:
+        """Return the answer to a probe of ``paxos bootstrap``, or why there is none."""
+        host = self.host_at(url)
+        if host is None or (process := host.process) is None or process.has_exited:
+            return "connection refused"
+        request = messages.decode_probe(messages.encode_probe(probe))
+        response = process.rules.answer(request, self.time_s, self._cluster_view(process))
+        return messages.decode_response(messages.encode_response(response))
 
     def propose(self, name: str, step: Propose) -> None:
         """Let a request for a membership change reach the leader."""

@@ -104,6 +104,10 @@ COMMAND_GROUPS = {
         "serve": ("paxos.cli.cluster.serve:serve", "Run one replica until it is stopped."),
     },
     "Deployment": {
+        "bootstrap": (
+            "paxos.cli.cluster.bootstrap:bootstrap",
+            "Let empty nodes form a new cluster, at the first start.",
+        ),
         "edge": (
             "paxos.cli.cluster.edge:edge",
             "Run an edge: a site's local copy of selected keys.",

@@ -115,12 +115,14 @@ class Probe(NamedTuple):
         url: Its URL.
         cluster: Its cluster, if it runs and expects that cluster at the probed URL.
         is_new: Whether it wants to become an additional voter.
+        permit: From ``paxos bootstrap``, the ``boot`` of the process that may form a cluster.
     """
 
     may_bootstrap: bool = False
     url: str = ""
     cluster: str = ""
     is_new: bool = False
+    permit: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +163,7 @@ class ProbeResponse:
         retired: Why its cluster has stopped for good, if it has.
         restore: Its ``restore`` setting, while it is undecided.
         objection: Why its archive forbids a new, empty cluster, while it is undecided.
+        needs_permit: Whether only ``paxos bootstrap`` may make it part of a new, empty cluster.
     """
 
     url: str
@@ -175,11 +178,14 @@ class ProbeResponse:
     retired: str = ""
     restore: str = ""
     objection: str = ""
+    needs_permit: bool = False
 
 
 def encode_probe(probe: Probe) -> bytes:
     """Return the body of a probe. Release 0.7.0 sends and reads only its first byte."""
-    fields = {"url": probe.url, "cluster": probe.cluster, "is_new": probe.is_new}
+    fields: dict[str, object] = {"url": probe.url, "cluster": probe.cluster, "is_new": probe.is_new}
+    if probe.permit:
+        fields["permit"] = probe.permit
     return bytes([probe.may_bootstrap]) + json.dumps(fields, separators=(",", ":")).encode()
 
 
@@ -198,6 +204,7 @@ def decode_probe(body: bytes) -> Probe:
             _validate_field(fields.get("url", ""), str),
             _validate_field(fields.get("cluster", ""), str),
             _validate_field(fields.get("is_new", False), bool),
+            _validate_field(fields.get("permit", 0), int),
         )
 
 
@@ -226,6 +233,8 @@ def encode_response(response: ProbeResponse) -> bytes:
         "restore": response.restore,
         "objection": response.objection,
     }
+    if response.needs_permit:
+        fields["needs_permit"] = True
     return json.dumps(fields, separators=(",", ":")).encode()
 
 
@@ -254,6 +263,7 @@ def decode_response(body: bytes) -> ProbeResponse:
             _validate_field(fields.get("retired", ""), str),
             _validate_field(fields.get("restore", ""), str),
             _validate_field(fields.get("objection", ""), str),
+            _validate_field(fields.get("needs_permit", False), bool),
         )
 
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from ipaddress import ip_address
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
+from paxos.cluster import HOST_AND_PORT
 from paxos.cluster.lineage import Lineage
 from paxos.core.config import Member
 from paxos.net.urls import address, without_scheme
@@ -22,6 +25,7 @@ class Placement(NamedTuple):
             the list of a deployment is not in it.
         is_forwarded: Whether the node binds another address than its URL, which may therefore lead
             to another process.
+        is_embedded: Whether the node runs inside an application, rather than in ``paxos serve``.
     """
 
     url: str
@@ -29,6 +33,17 @@ class Placement(NamedTuple):
     cluster: str = ""
     is_listed: bool = True
     is_forwarded: bool = False
+    is_embedded: bool = False
+
+    @property
+    def is_public(self) -> bool:
+        """Whether a peer's URL may lead to another machine, through a built-in transport.
+
+        Only the spelling counts. With a lookup, the answer would change when DNS fails, and on a
+        host that maps its own name to 127.0.1.1.
+        """
+        urls = map(urlsplit, self.peers)
+        return any(u.scheme in HOST_AND_PORT and not _is_loopback(u.hostname or "") for u in urls)
 
     def is_at(self, url: str) -> bool:
         """Whether ``url`` is this node's."""
@@ -63,3 +78,10 @@ class Placement(NamedTuple):
             self.lists(each.url) and (self.is_listed or not self.is_at(each.url)) for each in voters
         ]
         return 2 * sum(named) > len(named)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.removesuffix(".") == "localhost"

@@ -10,6 +10,11 @@ an operator removed it, and rejoining would undo that.
 
 A node listens for 0.7 s before it forms a cluster. Its peer list may be out of date, and omit the
 running members. Those try to connect to a lost peer twice a second.
+
+Nodes that have lost all their volumes look like new ones. Unless an archive tells the two apart,
+nodes with public URLs therefore need a permit from ``paxos bootstrap`` to form a cluster. A permit
+names one process, is never stored, and counts for that process's next decision only. If the cluster
+cannot form then, the permit is gone, and the command sends another for as long as it runs.
 """
 
 from __future__ import annotations
@@ -39,6 +44,11 @@ UNLISTED_DELAY_S = 15.0
 MEMBERS_MAX = 50
 """No node adds itself to this many members, so that strays leave room for successors."""
 
+_BOOTSTRAP_FIX = (
+    "If this is the first start, run `paxos bootstrap` once. If the cluster has run before, its"
+    " data is missing: check the volumes and PAXOS_DATA, or restore a backup"
+)
+
 _RESTORE_FIX = (
     " PAXOS_RESTORE has no effect, because this node found that cluster at a peer. To restore,"
     " stop all nodes, move every data directory aside (even those that were empty before), and"
@@ -55,12 +65,14 @@ class ArchiveCheck:
         objection: Why no cluster may form now, or "" if the node has no archive or an unused one.
         is_used: Whether the objection is that the archive has data.
         failure: Why the last attempt to restore has failed, or "".
+        has_archive: Whether the node has an ``archive`` setting.
     """
 
     restore: str = ""
     objection: str = ""
     is_used: bool = False
     failure: str = ""
+    has_archive: bool = False
 
 
 class CandidateRules(Survey[None]):
@@ -89,6 +101,8 @@ class CandidateRules(Survey[None]):
         self._archive = archive or ArchiveCheck()
         self._settings = settings
         self._rng = rng
+        # Whether a permit has arrived since the last decision.
+        self._has_permit = False
 
     def _phase(self, now: float) -> Phase:
         return Phase.JOINING
@@ -104,6 +118,17 @@ class CandidateRules(Survey[None]):
     def _expects_cluster(self) -> bool:
         return bool(self._placement.cluster) and not self._archive.restore
 
+    @property
+    def _needs_permit(self) -> bool:
+        placement = self._placement
+        is_part_of_one_program = placement.is_embedded and len(placement.peers) == 1
+        return placement.is_public and not (self._archive.has_archive or is_part_of_one_program)
+
+    @property
+    def _any_peer_needs_permit(self) -> bool:
+        listed = (each for each in self._responses.values() if self._placement.lists(each.url))
+        return self._needs_permit or any(each.needs_permit for each in listed)
+
     def probe_for(self, url: str, own_view: None = None) -> Probe:
         """See ``Survey``."""
         return Probe(self._may_bootstrap, self._placement.url, is_new=not self._me.is_successor)
@@ -114,15 +139,21 @@ class CandidateRules(Survey[None]):
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
-        response = super().answer(probe, now, own_view)
-        archive = self._archive
-        return replace(response, restore=archive.restore, objection=archive.objection)
+        if probe.permit == self._boot:
+            self._has_permit = True
+        return replace(
+            super().answer(probe, now, own_view),
+            restore=self._archive.restore,
+            objection=self._archive.objection,
+            needs_permit=self._me.record is None and self._needs_permit,
+        )
 
     def decide(self, now: float, own_view: None = None) -> Step:
         """See ``Survey``."""
+        has_permit, self._has_permit = self._has_permit, False
         record = self._me.record
         if record is None:
-            return self._decide_unbound(now)
+            return self._decide_unbound(now, has_permit=has_permit)
         initial_member = self._find_own_member(record.founders)
         if initial_member is not None:
             return self._decide_bootstrap(record, initial_member)
@@ -130,7 +161,7 @@ class CandidateRules(Survey[None]):
 
     # --- choosing a cluster -----------------------------------------------------------------------
 
-    def _decide_unbound(self, now: float) -> Step:
+    def _decide_unbound(self, now: float, *, has_permit: bool) -> Step:
         cluster = self._placement.cluster
         found = [
             (response.record, response)
@@ -172,8 +203,9 @@ class CandidateRules(Survey[None]):
                 "a new cluster forms only when every peer is running, empty and has the same peer"
                 f" list, and no peer has a cluster to join ({format_url_errors(blockers)})."
                 " Start every peer, and give all of them the same peers"
+                + (f". {_BOOTSTRAP_FIX}" if self._any_peer_needs_permit else "")
             )
-        return self._decide_founding(now)
+        return self._decide_founding(now, has_permit=has_permit)
 
     def _is_named(self, record: BootstrapRecord, members: Sequence[Member]) -> bool:
         """Whether a listed peer's cluster is ours, and not a stranger's at a reused address."""
@@ -198,7 +230,7 @@ class CandidateRules(Survey[None]):
 
     # --- forming a cluster ------------------------------------------------------------------------
 
-    def _decide_founding(self, now: float) -> Step:
+    def _decide_founding(self, now: float, *, has_permit: bool) -> Step:
         """Decide among peers that are all empty. The archive of each one counts."""
         placement = self._placement
         archive = self._archive
@@ -209,6 +241,8 @@ class CandidateRules(Survey[None]):
         for peer in self._responses.values():
             if peer.objection and placement.lists(peer.url) and not placement.is_at(peer.url):
                 return Wait(f"{peer.url} says: {peer.objection}")
+        if self._any_peer_needs_permit and not has_permit:
+            return Wait(f"every peer is empty. {_BOOTSTRAP_FIX}")
         if not is_due:
             action = "restore" if archive.restore else "form"
             return Wait(

@@ -70,6 +70,9 @@ ROLLBACK_PREFIX = "this data directory went back"
 """Prefix of the refusal from a node that has detected its own rollback. Peers match on it."""
 
 
+NOT_A_NODE_TEXT = "is not a node: only nodes may form or join a cluster"
+"""Ends the refusal of a probe. ``paxos bootstrap`` matches on it."""
+
 WAITING_PREFIX = "waiting: "
 """Prefix of the refusal from a node that has no open log yet. The reason follows."""
 
@@ -377,12 +380,13 @@ def identity_mismatch(frame: bytes, identity: Identity) -> str:
 
     Both sides apply this to the first frame that they receive. A sender that claims a node ID must
     hold that node's certificate, except that a proxy may relay a ``Welcome``. Any identity,
-    including a node, may connect as a client. Only nodes may send or answer a probe. A frame
-    that is not a handshake claims no identity, so it passes.
+    including a node, may connect as a client. Only nodes may answer a probe. An administrator may
+    also send one, for ``paxos bootstrap``. A frame that is not a handshake claims no identity, so
+    it passes.
     """
-    if _frame_kind(frame) in (_PROBE, _PROBE_RESPONSE):
-        is_node = identity.role is Role.NODE
-        return "" if is_node else f"{identity} is not a node: only nodes may form or join a cluster"
+    if (kind := _frame_kind(frame)) in (_PROBE, _PROBE_RESPONSE):
+        roles = (Role.NODE, Role.ADMINISTRATOR) if kind == _PROBE else (Role.NODE,)
+        return "" if identity.role in roles else f"{identity} {NOT_A_NODE_TEXT}"
     try:
         message = decode(frame)
     except HandshakeInvalid:

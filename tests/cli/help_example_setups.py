@@ -121,7 +121,7 @@ def learners(*nodes: int) -> Step:
 
 
 def other_peers(own: str) -> Step:
-    """Start the two other nodes, because a cluster forms only with all of its peers."""
+    """Start the other nodes, because a cluster forms only with all of its peers."""
 
     def step(sandbox: Sandbox) -> None:
         sandbox.variables["PAXOS_PEERS"] = sandbox.localize(PEERS)
@@ -195,6 +195,7 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"paxos (demo|init)": (),
     r"serve --config c/": ("paxos init c --replicas 1 --base-port 7001",),
     r"serve .*--log-format": (),
+    r"paxos bootstrap": (other_peers(""),),
     r"serve --data a": (other_peers("a"),),
     r"serve --data b": (other_peers("b"),),
     r"serve --data c": (other_peers("c"),),

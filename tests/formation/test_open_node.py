@@ -276,15 +276,15 @@ def test_unreadable_log_does_not_trigger_node_replacement(
     assert not (alone["data"] / "candidate").exists()
 
 
-async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
+async def test_tls_probe_is_answered_for_a_node_and_for_the_administrator(tmp_path: Path) -> None:
     file = cluster_file.bootstrap_cluster(
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )
     async with service.open_node(file, 1) as node:
         answer = await probes.probe(node.url, transports_of(file, 2), Probe())
         assert isinstance(answer, ProbeResponse)
-        refusal = await probes.probe(node.url, transports_of(file), Probe())
-        assert "is not a node" in str(refusal)
+        answer = await probes.probe(node.url, transports_of(file), Probe())
+        assert isinstance(answer, ProbeResponse)
 
 
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.NODE])

@@ -138,10 +138,15 @@ def test_node_gives_no_advice_to_start_again_while_a_peer_loads_the_restored_sta
 
 def test_founder_listens_first_and_waits_while_its_old_cluster_calls():
     rules = candidate("a", "a")
-    assert isinstance(rules.decide(CALL_WINDOW_S / 2), Wait)
+
+    def decide_with_permit(now):
+        rules.answer(Probe(permit=BOOT), now)
+        return rules.decide(now)
+
+    assert isinstance(decide_with_permit(CALL_WINDOW_S / 2), Wait)
     rules.answer(Probe(url=url("b"), cluster=CLUSTER), 1.0)
-    assert CLUSTER in rules.decide(CALL_EXPIRY_S).reason
-    assert isinstance(rules.decide(1.0 + CALL_EXPIRY_S), Bind)
+    assert CLUSTER in decide_with_permit(CALL_EXPIRY_S).reason
+    assert isinstance(decide_with_permit(1.0 + CALL_EXPIRY_S), Bind)
 
 
 @pytest.mark.parametrize(

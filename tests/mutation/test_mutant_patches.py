@@ -57,7 +57,7 @@ def test_every_invariant_has_a_mutant() -> None:
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing"),
         *("no deleted log", "no copy joins", "only a named cluster", "fault tolerance"),
         *("no plaintext after TLS", "no lost time", "no foreign data", "one writer"),
-        "staging stops nothing",
+        *("staging stops nothing", "no empty cluster", "no early success"),
     }
     node_properties = {
         *("durable votes", "complete recovery", "covered compaction", "fresh reads"),

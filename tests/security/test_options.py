@@ -78,11 +78,12 @@ def test_nodes_with_certificates_of_an_external_ca_admit_only_mapped_names(tmp_p
 
 
 @pytest.mark.slow
-def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
+def test_connections_require_the_same_ca_and_probes_require_a_node_or_an_administrator(
     tmp_path, ca, monkeypatch
 ):
     urls = peer_urls(count=1)
     paxos_cert("found", "--shared", tmp_path / "other")
+    paxos_cert("issue", "worker", "w", ca.parent, "--shared", ca.parent)
 
     async def probe_with(bundle):
         monkeypatch.setenv("PAXOS_TLS_CERT", str(bundle))
@@ -95,7 +96,8 @@ def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
                 with pytest.raises(paxos.NoReplicaReachable, match="requires TLS"):
                     await plaintext.config.get("a")
             assert (await probe_with(ca / "node-any.pem")).url == urls[0]
-            assert "not a node" in await probe_with(ca / "administrator-admin.pem")
+            assert "not a node" in await probe_with(ca / "worker-w.pem")
+            assert (await probe_with(ca / "administrator-admin.pem")).url == urls[0]
             assert (await paxos.node_status(urls[0]))["node"] == 1
             assert "certificate" in await probe_with(tmp_path / "other/tls/node-any.pem")
 

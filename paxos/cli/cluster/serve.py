@@ -214,9 +214,10 @@ def serve(
     """Run one replica until it is stopped.
 
     Give --data, --url and --peers, the same on every start. The nodes form a cluster once all peers
-    are running. After that, a node with an empty or corrupt directory joins as a new member, and
-    takes over the vote of its former self. A node that cannot proceed, such as one whose directory
-    is from another URL, waits and logs what to do.
+    are running. With public URLs and no archive, that also takes one `paxos bootstrap`. After that,
+    a node with an empty or corrupt directory joins as a new member, and takes over the vote of its
+    former self. A node that cannot proceed, such as one whose directory is from another URL, waits
+    and logs what to do.
 
     For a cluster that `paxos init` created, give --config and --node instead.
 

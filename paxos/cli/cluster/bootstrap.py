@@ -1,0 +1,109 @@
+"""``paxos bootstrap``: the one step that tells a first start from a loss of all volumes."""
+
+from __future__ import annotations
+
+import click
+import trio
+
+import transports
+from paxos.cli.connect import fetch_statuses, run
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.options import Target, admin_options
+from paxos.cli.output import print_json, print_line, warn
+from paxos.client.reachability import is_permanent_error
+from paxos.connect import transports_for
+from paxos.formation import probes
+from paxos.formation.bootstrap_rules import BootstrapRules, Formed
+from paxos.formation.messages import Probe, ProbeResponse
+from paxos.net.handshake import NOT_A_NODE_TEXT, WAITING_PREFIX
+from paxos.net.urls import format_url_errors
+from paxos.support.url_secrets import hide_url_secrets
+from transports.tls.session import TLS_REQUIRED_ERROR
+
+ROUND_INTERVAL_S = 0.2
+"""The pause between rounds of probes. A waiting node decides at least twice a second."""
+
+NOTICE_DELAY_S = 3.0
+"""The reason for a wait is printed once it has lasted this long."""
+
+EXAMPLES = [("after the first start of the nodes in PAXOS_PEERS", "paxos bootstrap")]
+
+
+@click.command("bootstrap", cls=CommandWithExamples, examples=EXAMPLES)
+@admin_options
+def bootstrap(target: Target) -> None:
+    """Let empty nodes form a new cluster.
+
+    Nodes with public URLs and no archive wait for this command, because they cannot tell their
+    first start from a loss of all volumes. Run it once, by hand. In a start script, it would
+    replace a lost cluster with an empty one.
+
+    It needs the secret or an administrator's certificate, unless the nodes use plaintext. It waits
+    up to --timeout for every node to start, and returns when the cluster has a leader. If a node
+    already belongs to a cluster, it changes nothing.
+    """
+    formed = run(_bootstrap, target)
+    if target.json:
+        print_json({"cluster_id": formed.cluster, "is_new": formed.is_new})
+    elif formed.is_new:
+        print_line(f"formed cluster {formed.cluster}")
+    else:
+        print_line(f"cluster {formed.cluster} has already formed; nothing was changed")
+
+
+async def _bootstrap(target: Target) -> Formed:
+    rules = BootstrapRules(target.cluster or "")
+    transport_for = transports_for(target.source, transports.transport_for)
+    reason, notice_at = "no node has answered", trio.current_time() + NOTICE_DELAY_S
+
+    async def ask(url: str, probe: Probe) -> None:
+        answers[url] = await probes.probe(url, transport_for, probe)
+
+    with trio.move_on_after(target.timeout_s):
+        while True:
+            answers: dict[str, ProbeResponse | str] = dict.fromkeys(target.endpoints, "")
+            async with trio.open_nursery() as nursery:
+                for url in target.endpoints:
+                    nursery.start_soon(ask, url, rules.probe)
+            if denials := _denials(answers):
+                raise CommandError(
+                    Exit.UNREACHABLE,
+                    hide_url_secrets(f"the connection was denied ({format_url_errors(denials)})"),
+                    "This command needs the nodes' secret (PAXOS_SECRET_FILE) or an administrator's"
+                    " certificate (PAXOS_TLS_CERT). A token or another certificate is not enough.",
+                )
+            outcome = rules.decide(answers)
+            if isinstance(outcome, Formed):
+                return outcome
+            if outcome.reason != reason:
+                reason, notice_at = outcome.reason, trio.current_time() + NOTICE_DELAY_S
+            elif trio.current_time() >= notice_at:
+                warn(f"waiting: {reason}")
+                notice_at = float("inf")
+            await trio.sleep(ROUND_INTERVAL_S)
+    raise await _timeout_error(target, reason, has_permitted=rules.has_permitted)
+
+
+def _denials(answers: dict[str, ProbeResponse | str]) -> dict[str, str]:
+    """Return the reasons if every node rejects the command's credentials, so waiting is useless."""
+    # A waiting node answers an administrator's probe, and uses the prefix only to refuse a token.
+    texts = (NOT_A_NODE_TEXT, WAITING_PREFIX, TLS_REQUIRED_ERROR)
+    denials = {
+        url: each
+        for url, each in answers.items()
+        if isinstance(each, str) and (is_permanent_error(each) or any(t in each for t in texts))
+    }
+    return denials if len(denials) == len(answers) else {}
+
+
+async def _timeout_error(target: Target, reason: str, *, has_permitted: bool) -> CommandError:
+    """Add the reason of a waiting node, which may know more, such as a peer that it cannot dial."""
+    message = f"gave up after {target.timeout_s:g} s: {reason}"
+    for response in await fetch_statuses(target):
+        if why := response.reason.partition(WAITING_PREFIX)[2]:
+            warn(hide_url_secrets(f"{response.url} is waiting: {why}"))
+    if has_permitted:
+        hint = "The cluster may just have formed. It is safe to run this command again."
+        return CommandError(Exit.UNKNOWN, message, hint)
+    return CommandError(Exit.UNREACHABLE, message, "Nothing was changed.")
