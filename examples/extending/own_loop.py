@@ -1,5 +1,6 @@
 """Three replicas driven by hand: a queue is the network, lists are the disks, time is virtual."""
 
+import os
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
@@ -110,6 +111,7 @@ def start(node: int) -> None:
         unpack=codec.unpack_batch,
         now=now,
         limits=LIMITS,
+        random_bytes=os.urandom,
     )
 
 

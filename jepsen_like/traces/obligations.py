@@ -10,7 +10,7 @@ from collections.abc import Iterator, Set
 from typing import NamedTuple
 
 from jepsen_like.traces.log import LogObserver
-from paxos.codec import unpack_batch
+from paxos.codec import unpack_logged_batch
 from paxos.core.config import FEATURE_CONFIRM_ALWAYS, FEATURE_CONFIRMATION
 from paxos.core.ids import RequestNumber, SessionId, Slot
 from paxos.core.messages import Submit
@@ -91,7 +91,7 @@ class Obligations:
     def _read(self, slot: Slot) -> _Entry:
         value, always_after = self._log.value_of(slot), self._entries[-1].always_after
         is_batch = value.stamp is not None
-        items = unpack_batch(value.commands) if is_batch else []
+        items = unpack_logged_batch(value.commands) if is_batch else []
         submits = [each for each in items if isinstance(each, Submit)]
         feature = self._log.model.configurations[self._log.configuration_of(slot)].feature
         for machine, command in self._new_commands(submits):

@@ -111,14 +111,14 @@ class Backlog:
 
     def lag(self, now: float) -> float:
         """Return the age in seconds of the oldest write that the archive may lack."""
-        oldest = next((at for entry, at in self._queue if entry.value.commands), now)
+        oldest = next((at for entry, at in self._queue if entry.value.has_content), now)
         return now - (oldest if self.missed_since is None else min(oldest, self.missed_since))
 
     def is_due(self, now: float, delay_s: float) -> bool:
         """Whether a slot has waited for ``delay_s``, or a full file for each second of it."""
         if not self._queue or not delay_s or self._size >= delay_s * FILE_BYTES_MAX:
             return bool(self._queue)
-        has_command = next((at for entry, at in self._queue if entry.value.commands), now)
+        has_command = next((at for entry, at in self._queue if entry.value.has_content), now)
         idle_delay_s = IDLE_DELAY_S if self.after >= self.urgent_through else 0.0
         return now - min(has_command, self._queue[0][1] + idle_delay_s) >= delay_s
 

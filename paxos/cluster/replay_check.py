@@ -182,7 +182,7 @@ def check_values_replayable(
     for slot, value in sorted(values.items()):
         if value.stamp is None:
             continue
-        for submit in codec.unpack_batch(value.commands):
+        for submit in codec.unpack_logged_batch(value.commands):
             # An entry of epoch 0 is ignored outside the first batch.
             if isinstance(submit, Activate) and (submit.epoch or is_first_batch):
                 activations.setdefault(submit.machine, submit)

@@ -62,6 +62,7 @@ from paxos.codec.submissions import (
     scan_request_numbers,
     submission_header,
     unpack_batch,
+    unpack_logged_batch,
     wrap_submission,
 )
 
@@ -104,6 +105,7 @@ __all__ = [
     "submission_header",
     "submits_of",
     "unpack_batch",
+    "unpack_logged_batch",
     "wrap_submission",
 ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from dataclasses import replace
 
 from msgpack import Unpacker, unpackb
@@ -23,10 +24,13 @@ from paxos.codec.fields import (
     new_unpacker,
     pack_items,
     read_objects,
+    read_objects_below_level_13,
 )
 from paxos.codec.packer import packer
 from paxos.core.acl import ACCESS
+from paxos.core.config import FEATURE, FEATURE_BATCH_ENTROPY, FEATURE_ISOLATED_SUBMISSIONS
 from paxos.core.consensus.work_window import Work
+from paxos.core.entropy import infer_decoding_level, read_entropy
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
@@ -58,6 +62,8 @@ SUBMIT_URGENT = 0x0D
 
 _SHORT_FRAME_BYTES = 512
 _ARRAY_OF_THREE = b"\x93"
+
+type _ReadObjects = Callable[[Unpacker, memoryview], list[WireValue]]
 
 
 # --- from a client to a replica -----------------------------------------------------------------
@@ -93,7 +99,7 @@ def encode_submit(m: Submit) -> bytes:
 
 def decode_submit(payload: bytes) -> Submit:
     """Decode a submission of commands."""
-    return _unpack_submit(payload, new_unpacker(len(payload)))
+    return _unpack_submit(payload, new_unpacker(len(payload)), read_objects)
 
 
 def encode_urgent_submit(m: UrgentSubmit) -> bytes:
@@ -107,9 +113,9 @@ def decode_urgent_submit(payload: bytes) -> UrgentSubmit:
     return UrgentSubmit(m.session, m.first, m.acked_through, m.machine, m.commands)
 
 
-def _unpack_submit(payload: bytes, unpacker: Unpacker) -> Submit:
+def _unpack_submit(payload: bytes, unpacker: Unpacker, read: _ReadObjects) -> Submit:
     session, first = submission_header(payload)
-    objects = read_objects(unpacker, memoryview(payload)[_HEADER_STRUCT.size :])
+    objects = read(unpacker, memoryview(payload)[_HEADER_STRUCT.size :])
     acked_through, machine, *rest = objects
     commands = tuple(rest)
     if not commands:
@@ -210,15 +216,24 @@ def encode_sender(name: str) -> bytes:
     return packer.pack(check_text_length(name))
 
 
-def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | LeaderEntry]:
+def unpack_batch(
+    commands: bytes, feature: int = FEATURE
+) -> list[Submit | OpenSession | Malformed | Proved | LeaderEntry]:
     """Return the submissions of a decided batch, in order. Never raises.
 
     Every replica must get the same result, even for invalid input. A submission with an invalid
     body becomes ``Malformed`` and does not affect the others. Invalid framing ends the batch with
     one ``Malformed(0, 0)``.
+
+    Args:
+        commands: The batch.
+        feature: The feature level of its slot. Below level 13, one kind of invalid body does spoil
+            the next submission, and a replay must repeat that.
     """
+    read = read_objects if feature >= FEATURE_ISOLATED_SUBMISSIONS else read_objects_below_level_13
+    start = len(read_entropy(commands)) if feature >= FEATURE_BATCH_ENTROPY else 0
     unpacker = new_unpacker(len(commands))  # reused, because each one clears 40 KB of memory
-    payloads, is_complete = _split_batch(commands, unpacker)
+    payloads, is_complete = _split_batch(memoryview(commands)[start:], unpacker)
     if not is_complete:
         unpacker = new_unpacker(len(commands))
     items: list[Submit | OpenSession | Malformed | Proved | LeaderEntry] = []
@@ -236,7 +251,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             items.append(entry)
             continue
         try:
-            items.append(_decode_submission(payload, unpacker))
+            items.append(_decode_submission(payload, unpacker, read))
         except DECODE_ERRORS:
             items.append(_make_malformed(payload))
             unpacker = new_unpacker(len(commands))
@@ -248,9 +263,16 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     return items
 
 
+def unpack_logged_batch(
+    commands: bytes,
+) -> list[Submit | OpenSession | Malformed | Proved | LeaderEntry]:
+    """Like ``unpack_batch``, for a batch from a log whose feature level is not at hand."""
+    return unpack_batch(commands, infer_decoding_level(commands))
+
+
 def find_session_submits(session: SessionId, commands: bytes) -> list[Submit]:
     """Return the Submits of one session in a batch, in order."""
-    items = unpack_batch(commands)
+    items = unpack_logged_batch(commands)
     return [each for each in items if isinstance(each, Submit) and each.session == session]
 
 
@@ -270,7 +292,7 @@ def scan_request_numbers(session_bytes: bytes, commands: bytes) -> list[RequestN
     return numbers
 
 
-def _split_batch(commands: bytes, unpacker: Unpacker) -> tuple[list[WireValue], bool]:
+def _split_batch(commands: memoryview, unpacker: Unpacker) -> tuple[list[WireValue], bool]:
     """Return a batch's objects up to the first invalid one, and whether all were valid.
 
     The Unpacker must be empty, and is left empty if they were.
@@ -287,11 +309,13 @@ def _split_batch(commands: bytes, unpacker: Unpacker) -> tuple[list[WireValue], 
         return payloads, False
 
 
-def _decode_submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
+def _decode_submission(
+    payload: bytes, unpacker: Unpacker, read: _ReadObjects
+) -> Submit | OpenSession:
     """Decode one submission. The Unpacker must be empty, and is left empty unless this raises."""
     tag = payload[0] if payload else None
     if tag in (SUBMIT, SUBMIT_NAMED):
-        return _unpack_submit(payload, unpacker)
+        return _unpack_submit(payload, unpacker, read)
     if tag == OPEN_SESSION:
         return decode_open_session(payload)
     raise ProtocolError("not a submission")

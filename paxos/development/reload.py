@@ -17,6 +17,7 @@ from dataclasses import replace
 from typing import Any
 
 from paxos.core.config import FEATURE
+from paxos.core.entropy import EntropyPool
 from paxos.core.errors import MachineIncompatible, PaxosError
 from paxos.core.messages import Activate
 from paxos.core.serving import hooks, roster
@@ -32,6 +33,7 @@ from paxos.core.state_machine import (
 from paxos.development.saved_state import SavedState
 from paxos.replay.scratch import scratch_machines
 from paxos.runtime.user_code.code_fingerprint import fingerprint_code
+from paxos.support.simulation import random_bytes
 from statemachines.common.machine_kinds import is_task_log
 from statemachines.typed import Machine
 from statemachines.typed.interface import (
@@ -141,7 +143,7 @@ def _migrate_to_newest(
 ) -> Activate:
     newest = supported_versions(machine)[1]
     at = Stamp(head.through, 0, head.time, head.calendar)
-    at.feature = FEATURE
+    at.feature, at._entropy = FEATURE, EntropyPool(random_bytes).take()
     try:
         migrate(machine, version, newest, at._for_purpose(f"migration of {name}"))
     except Exception as error:

@@ -23,12 +23,14 @@ from paxos.core.config import FEATURE_POLICY, Configuration, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
     ARCHIVE,
     POLICY_MACHINE,
     RETENTION,
     REVOKED,
     Policy,
     Rule,
+    lacks_default_confirmation,
     policy_command,
 )
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
@@ -177,6 +179,8 @@ class PolicyKeeper:
             self._listed = credentials.file_revocations
         if policy.slot > self._memory.replicated.slot or self._listed is not listed:
             self._update(policy)
+        if not self._memory.replicated.slot and ALWAYS_CONFIRM not in self._memory.pending:
+            self._adopt_default_confirmation()
         if credentials:
             credentials.cluster_revocations = self._revocations
         if self._stored is not self._memory and trio.current_time() >= self._next_write_at:
@@ -205,8 +209,18 @@ class PolicyKeeper:
             "errors": {task: reason for task, reason in self._errors.items() if reason},
         }
 
-    def _update(self, policy: Policy) -> None:
-        rules = [Rule(REVOKED, entry) for entry in encode_revocations(self._listed)]
+    def _adopt_default_confirmation(self) -> None:
+        """Propose ``confirm always`` if it is due. A later choice overrides the proposal."""
+        replica = self._node.replica
+        executor = replica.executor
+        configuration = replica.agreement.configurations.at(executor.applied_through + 1)
+        # A witness, or a node that has just joined, does not have the cluster's policy.
+        has_policy = executor.has_started and self._node.part is not Part.WITNESS
+        if has_policy and lacks_default_confirmation(executor.policy, configuration):
+            self._update(executor.policy, ALWAYS_CONFIRM)
+
+    def _update(self, policy: Policy, *defaults: Rule) -> None:
+        rules = [*defaults, *(Rule(REVOKED, entry) for entry in encode_revocations(self._listed))]
         if own := self._settings.archive:
             rules += [Rule(ARCHIVE, own.location), Rule(RETENTION, str(own.retention_us))]
         self._memory = self._memory.updated(policy, rules)

@@ -198,6 +198,6 @@ def _runs_user_code(value: Value, machines: Container[str], has_timers: bool) ->
         has_timers
         or any(
             each.machine in machines if isinstance(each, Submit) else isinstance(each, VersionEntry)
-            for each in codec.unpack_batch(value.commands)
+            for each in codec.unpack_logged_batch(value.commands)
         )
     )

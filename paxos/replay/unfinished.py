@@ -36,7 +36,7 @@ def describe_unfinished(entries: Mapping[Slot, Held], record: ResultsRecord, fin
     for slot in range(finished + 1, finished + 1 + SLOTS_MAX):
         if slot not in entries or entries[slot].value.stamp is None:
             continue
-        for each in codec.unpack_batch(entries[slot].value.commands):
+        for each in codec.unpack_logged_batch(entries[slot].value.commands):
             if isinstance(each, Submit) and each.machine in machines:
                 for name in map(command_name, each.commands):
                     first_slots.setdefault(name or f"a command of {each.machine!r}", slot)

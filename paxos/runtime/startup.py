@@ -22,6 +22,7 @@ from paxos.replay.record import ResultsRecord
 from paxos.replay.vote_file import VoteFile, make_confirmation_setup
 from paxos.runtime.reporting.startup_progress import StartupProgress
 from paxos.runtime.setup import NodeSetup
+from paxos.support import simulation
 
 if TYPE_CHECKING:
     from paxos.replay.recorder import ResultsRecorder
@@ -91,6 +92,7 @@ def start_replica(
         on_results=None if recorder is None else recorder.on_results,
         on_replayed=on_replayed,
         confirmation=make_confirmation_setup(machines, vote_file, guard),
+        random_bytes=simulation.random_bytes,
     )
     replica.snapshots.replay_budget.add_replay(progress.replay_s)
     if observer is not None:

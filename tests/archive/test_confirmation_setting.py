@@ -11,6 +11,7 @@ import paxos
 from paxos import cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.config import FEATURE, FEATURE_CONFIRMATION
+from paxos.operations.membership_plans import with_feature_level
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_paxos
@@ -43,6 +44,8 @@ def test_rebuilt_cluster_keeps_the_setting(tmp_path, source, feature, setting):
         ]
         nodes[0].client.config.put("key", "value")
         run("upgrade", "--config", old.path)
+        if setting == "deployments":
+            run("policy", "--confirm", setting, "--config", old.path)
         # A write needs only a quorum, and the recovery reads a single directory.
         wait_until(lambda: len({each.applied_through for each in nodes}) == 1)
         if source == "backup":
@@ -56,3 +59,37 @@ def test_rebuilt_cluster_keeps_the_setting(tmp_path, source, feature, setting):
     with paxos.blocking.open_node(data=new, url=url, builtins=True) as node:
         assert node.client.config.get("key").value == "value"
         assert json_lines(run("policy", "--json", "--endpoints", url))[0]["confirm"] == setting
+
+
+@pytest.mark.parametrize(
+    ("choices", "raised_by", "setting"),
+    [
+        ((), "command", "always"),
+        ((), "program", "always"),
+        (("always", "deployments"), "command", "deployments"),
+    ],
+)
+def test_level_13_confirms_always_unless_the_operator_has_chosen(
+    tmp_path, choices, raised_by, setting
+):
+    file = cluster.bootstrap_cluster(
+        tmp_path, replicas=1, machines=DEFAULT_MACHINES, base_port=free_base_port(1)
+    )
+    file.path.write_text(cluster.dump(replace(file, feature=FEATURE_CONFIRMATION)))
+
+    def current():
+        return json_lines(run("policy", "--json", "--config", file.path))[0]["confirm"]
+
+    with paxos.blocking.open_node(file.path, 1) as node:
+        node.client.config.put("key", "value")
+        for choice in choices:
+            run("policy", "--confirm", choice, "--config", file.path)
+        assert current() == "deployments"
+        if raised_by == "command":
+            other = "always" if choices else "deployments"
+            assert f"--confirm {other}" in run("upgrade", "--config", file.path).output
+            assert current() == setting
+        else:
+            latest = node.client.latest_configuration().configuration
+            node.client.reconfigure(with_feature_level(latest, FEATURE))
+            wait_until(lambda: current() == setting)

@@ -166,3 +166,18 @@ def test_extracting_a_submission_from_another_frame_type_raises() -> None:
 def test_submission_with_an_unwrapped_payload_raises_and_suggests_a_fix(payload: bytes) -> None:
     with pytest.raises(ValueError, match=r"paxos\.codec\.read_submission"):
         Submission(3, 5, 9, payload)
+
+
+@pytest.mark.parametrize("tail", ["c0 c4 05", "c0 92", "c0 93 c0", "c0 cd", "c4 05", "91", "c0"])
+def test_submission_with_an_invalid_tail_is_refused_alone_and_never_split(tail: str) -> None:
+    frame = codec.encode(GOOD) + bytes.fromhex(tail)
+    batch = codec.wrap_submission(frame) + wrapped(GOOD, GOOD)
+    assert codec.unpack_batch(batch) == [Malformed(5, 9), GOOD, GOOD]
+    work = codec.read_submission(1, frame).work
+    assert work is not None
+    assert work.commands == 1
+
+
+def test_truncated_submission_is_malformed_below_level_13() -> None:
+    batch = codec.wrap_submission(codec.encode(GOOD) + b"\x91") + wrapped(GOOD)
+    assert codec.unpack_batch(batch, 12) == [Malformed(5, 9), GOOD]

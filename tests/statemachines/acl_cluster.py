@@ -22,7 +22,7 @@ class AclCluster:
 
     def _executor(self):
         machines = {"config": EdgeConfig(), "jobs": TaskLog()}
-        return Executor(machines, lambda _: self._batch, 1000, 10)
+        return Executor(machines, lambda *_: self._batch, 1000, 10)
 
     def _apply(self, *batch):
         self._batch = batch

@@ -31,8 +31,8 @@ def known_levels(shops):
 def test_either_release_leads_under_load_and_the_setting_stays(shops, old_release, setting):
     shops.variables = dict.fromkeys("abc", old_release)
     shops.form()
-    if setting == "always":
-        shops.run("policy", "--confirm", setting)
+    shops.run("policy", "--confirm", "always")  # without it, the next command leaves no trace
+    shops.run("policy", "--confirm", setting)
     with shops.under_load():
         for upgraded, expected in (("a", [FEATURE, 11, 11]), ("b", [FEATURE, FEATURE, 11])):
             del shops.variables[upgraded]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from paxos.codec import unpack_batch
+from paxos.codec import unpack_logged_batch
 from paxos.core.consensus.value import Value
 from paxos.core.ids import CLOSE_REQUEST, Slot
 from paxos.core.messages import LeaderEntry, OpenSession, Proved, Submit
@@ -15,7 +15,7 @@ from paxos.core.messages import LeaderEntry, OpenSession, Proved, Submit
 
 def describe_request(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
     """Describe the session and request number of a command in a slot."""
-    for submission in unpack_batch(chosen[slot].commands):
+    for submission in unpack_logged_batch(chosen[slot].commands):
         if isinstance(submission, Submit) and command in submission.commands:
             number = submission.first + submission.commands.index(command)
             return f"request {number} of session {submission.session}"
@@ -33,7 +33,7 @@ def find_evicted_session_use(chosen: Mapping[Slot, Value], limit: int) -> str:
     evicted: dict[int, str] = {}
     session_count, text = 0, ""
     for slot in sorted(chosen):
-        for submission in unpack_batch(chosen[slot].commands):
+        for submission in unpack_logged_batch(chosen[slot].commands):
             if isinstance(submission, OpenSession):
                 session_count += 1
                 if len(active) >= limit:

@@ -25,7 +25,7 @@ from jepsen_like.workload.releases import (
     RELEASE_INITIAL,
     STOCK_MACHINE,
 )
-from paxos.codec import unpack_batch
+from paxos.codec import unpack_logged_batch
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
 from paxos.core.serving.policy import POLICY_MACHINE
@@ -71,7 +71,7 @@ class VersionedWorkloadModel:
             value = self._consensus_ledger.chosen[slot]
             if value.stamp is None:
                 continue
-            for entry in unpack_batch(value.commands):
+            for entry in unpack_logged_batch(value.commands):
                 if isinstance(entry, Activate) and entry.machine == ROSTER_NAME:
                     self._update_machine_set(entry, slot)
                     continue

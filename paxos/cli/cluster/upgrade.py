@@ -9,20 +9,39 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import run_admin_operation
+from paxos.cli.connect import open_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import DiscoveryResult
-from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.core.config import FEATURE_CONFIRM_CHOICE, FEATURE_CONFIRMATION, Configuration
+from paxos.core.consensus.quorum import has_small_write_quorum
+from paxos.core.errors import PaxosError
+from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
+    POLICY_MACHINE,
+    Policy,
+    lacks_default_confirmation,
+    policy_command,
+)
 from paxos.errors import NoReplicaReachable
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE
 from paxos.operations.status import describe_divergence
+from paxos.policy.reads import read_policy
 
 SURVEY_ATTEMPTS_MAX = 3
 """All clients reconnect after a deployment, and their TLS handshakes can delay a node's status."""
+
+CONFIRMATION_BEGUN_NOTE = (
+    "results now always wait for confirmation; to go back, run `paxos policy --confirm deployments`"
+)
+CONFIRMATION_KEPT_NOTE = (
+    "results are still confirmed only around deployments; unless you chose that, run"
+    " `paxos policy --confirm always`"
+)
 
 EXAMPLES = [
     ("show each member's release and supported feature level", "paxos upgrade --show"),
@@ -62,7 +81,7 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     if show and hold is not None:
         raise click.UsageError("--show changes nothing: use it without --hold and --release.")
 
-    async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, int]:
+    async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, int, str]:
         needs_all = not show and to is None and hold is None
         discovery = await (_survey_all(cluster) if needs_all else cluster.survey())
         latest = discovery.governing.configuration
@@ -71,16 +90,18 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             target_level = _common_feature_level(discovery)
         if latest.feature < FEATURE_CONFIRMATION <= target_level:
             _require_equal_results(discovery)
+        if hold is None and target_level == latest.feature:
+            return discovery, target_level, ""
+        wanted = plans.with_feature_level(latest, target_level)
         if hold is not None:
-            await cluster.reconfigure(
-                plans.with_version_hold(plans.with_feature_level(latest, target_level), hold)
-            )
-        elif target_level != latest.feature:
-            await cluster.reconfigure(plans.with_feature_level(latest, target_level))
+            wanted = plans.with_version_hold(wanted, hold)
         # No second survey: the nodes may now pause to sort indexes or to migrate.
-        return discovery, target_level
+        if latest.feature < FEATURE_CONFIRM_CHOICE <= target_level:
+            return discovery, target_level, await _raise_with_confirmation(target, cluster, wanted)
+        await cluster.reconfigure(wanted)
+        return discovery, target_level, ""
 
-    discovery, level = run_admin_operation(target, work)
+    discovery, level, confirmation_note = run_admin_operation(target, work)
     before = discovery.governing.configuration
     rows = [_member_fields(discovery, member.node) for member in before.members]
     is_activation_paused = before.holds_versions if hold is None else hold
@@ -95,6 +116,8 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
         print_line(f"raised from feature level {before.feature} to {level}")
     elif hold is None:
         print_line(f"the cluster is at feature level {level}; nothing was changed")
+    if confirmation_note:
+        print_line(confirmation_note)
     if is_activation_paused:
         print_line(ON_HOLD_MESSAGE)
     elif hold is not None:
@@ -107,6 +130,22 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     ]
     if outdated_nodes:
         print_line(f"to raise it further, upgrade node {', '.join(outdated_nodes)} first")
+
+
+async def _raise_with_confirmation(
+    target: Target, cluster: LiveCluster, wanted: Configuration
+) -> str:
+    """Raise the level to one that has ``confirm always`` by default. Return a note about that."""
+    async with open_client(target) as client:
+        policy = await read_policy(client, Policy())
+        await cluster.reconfigure(wanted)
+        if lacks_default_confirmation(policy, wanted):
+            # The nodes propose the same until it is in force, so this only ends their delay.
+            with suppress(PaxosError):
+                await client.submit(POLICY_MACHINE, policy_command(propose=[ALWAYS_CONFIRM]))
+            return CONFIRMATION_BEGUN_NOTE
+    is_settled = policy.always_confirms or has_small_write_quorum(wanted.quorums)
+    return "" if is_settled else CONFIRMATION_KEPT_NOTE
 
 
 async def _survey_all(cluster: LiveCluster) -> DiscoveryResult:

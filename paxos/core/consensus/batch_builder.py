@@ -1,4 +1,4 @@
-"""The contents of a leader's new batches: commands, version activation entries and a timestamp.
+"""The contents of a leader's new batches: random bytes, activations, commands and a timestamp.
 
 The proposer asks for a batch only for a slot in which phase 1 reported nothing. Any value is safe
 there, so nothing in this module can affect agreement.
@@ -6,11 +6,17 @@ there, so nothing in this module can affect agreement.
 
 from __future__ import annotations
 
-from paxos.core.config import FEATURE_CALENDAR, FEATURE_CHAINED_TIME, Configurations
+from paxos.core.config import (
+    FEATURE_BATCH_ENTROPY,
+    FEATURE_CALENDAR,
+    FEATURE_CHAINED_TIME,
+    Configurations,
+)
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
 from paxos.core.consensus.replicated_clock import ReplicatedClock
 from paxos.core.consensus.value import Value
+from paxos.core.entropy import ENTROPY_PREFIX, EntropyPool
 from paxos.core.ids import Instant, Slot, Voter
 
 
@@ -23,12 +29,15 @@ class BatchBuilder:
 
     Attributes:
         clock: The replicated clock. Unlike the other state, it outlives a ballot.
+        entropy: The source of each batch's random bytes. It is None if the values are opaque bytes
+            that no executor reads, as in ``paxos.roles``.
     """
 
     def __init__(self, me: Voter, configurations: Configurations) -> None:
         self._me = me
         self._configurations = configurations
         self.clock = ReplicatedClock()
+        self.entropy: EntropyPool | None = None
         self.reset()
 
     def reset(self) -> None:
@@ -97,6 +106,12 @@ class BatchBuilder:
         if self._me in voters:
             clock.record_reading(self._me, now.wall, now)
         commands, batch = self._preamble if self._pause is None else self._pause[1], None
+        if (
+            self.entropy is not None
+            and configuration.feature >= FEATURE_BATCH_ENTROPY
+            and not commands.startswith(ENTROPY_PREFIX)  # a migration repeats its rehearsal's bytes
+        ):
+            commands = self.entropy.take() + commands
         if self.takes_commands(pending):
             batch = pending.take(now.monotonic)
             commands += b"".join(batch.submissions)

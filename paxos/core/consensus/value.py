@@ -9,6 +9,7 @@ import zlib
 from dataclasses import dataclass
 
 from paxos.core.config import Change
+from paxos.core.entropy import read_entropy
 
 
 @dataclass(slots=True)
@@ -19,8 +20,8 @@ class Value:
         stamp: Replicated time in microseconds, fixed when the value is first proposed. None for a
             no-op or a membership change.
         commands: The clients' submissions, concatenated exactly as received. In a cluster with
-            ACLs, each is preceded by its sender's name. For a membership change, this is the
-            requester's name, or empty.
+            ACLs, each is preceded by its sender's name. The leader's random bytes come first; see
+            ``paxos.core.entropy``. For a membership change, this is the requester's name, or empty.
         change: A membership change. It always has a slot to itself.
         calendar: The wall-clock time of ``stamp``, in microseconds since the Unix epoch. It is None
             at feature levels below ``FEATURE_CALENDAR``, where ``stamp`` is used both for durations
@@ -42,6 +43,11 @@ class Value:
         return self.stamp is None and self.change is None
 
     @property
+    def has_content(self) -> bool:
+        """Whether ``commands`` holds more than the random bytes that even an idle batch has."""
+        return len(self.commands) > len(read_entropy(self.commands))
+
+    @property
     def size(self) -> int:
         """The length of ``commands`` in bytes."""
         return len(self.commands)
@@ -51,7 +57,8 @@ class Value:
             return str(self.change)
         if self.stamp is None:
             return "noop"
-        return f"batch[{len(self.commands)}B {zlib.crc32(self.commands):08x} @{self.stamp}]"
+        content = self.commands.removeprefix(read_entropy(self.commands))  # logs must not show it
+        return f"batch[{len(content)}B {zlib.crc32(content):08x} @{self.stamp}]"
 
 
 NOOP = Value(None, b"")

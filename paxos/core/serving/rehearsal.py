@@ -54,6 +54,7 @@ class _Rehearsal:
     slot: Slot
     result: ResultHash
     started_at: float
+    entropy: bytes
     chunks: Iterator[bytes] | None = None  # while they are hashed in the event loop
     job: BackgroundJob | None = None
     is_canceled: bool = False  # the job reads it
@@ -102,8 +103,9 @@ class RehearsalCoordinator:
             f"migration of {name}"
         )
         at.feature, at.version = executor.acl.feature, self._versions.version_of(name)
+        at._entropy = executor.entropy
         result = ResultHash(MIGRATION_CHECK_BYTES if entry.agreed else None)
-        rehearsal = _Rehearsal(entry, executor.applied_through, result, self._now)
+        rehearsal = _Rehearsal(entry, executor.applied_through, result, self._now, at._entropy)
         self._drop(name)
         self._local_rehearsals[name] = rehearsal
         self.deadline = self._now
@@ -322,6 +324,13 @@ class RehearsalCoordinator:
         if self._is_final_and_current(rehearsal):
             return rehearsal.digest
         return Rehearse(name, version, _full_digest(rehearsal))
+
+    def entropy_of(self, name: str) -> bytes:
+        """Return the random bytes of the final rehearsal, which the activation's batch must repeat.
+
+        A migration that calls ``at.uuid()`` would otherwise not give the result that was agreed.
+        """
+        return self._local_rehearsals[name].entropy
 
     def passes_locally(self, name: str, version: int, since: Slot) -> bool:
         """Whether a full rehearsal has succeeded on this node. Begin one if there was none.

@@ -44,7 +44,7 @@ SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 """The limit for all schemas of a node. They must fit in one frame beside a full batch."""
 
 ACTIVATION_BATCH_PREFIX = b"\x92"
-"""The first byte of a batch that holds an activation with a digest."""
+"""The first byte, after the random ones, of a batch that holds an activation with a digest."""
 
 SKIPPED_MIGRATION_HINT = (
     "raise version=, move that migration to the new version, and deploy;"

@@ -73,7 +73,7 @@ class Replica:
     def __init__(self, feature: int = FEATURE, **methods: Callable[..., Any]) -> None:
         self.machine, self.feature = machine_with(**methods), feature
         self.batch: list[Any] = [Proved("ann"), OpenSession(1)]
-        self.executor = Executor({"m": self.machine}, lambda _: self.batch, 10, 100)
+        self.executor = Executor({"m": self.machine}, lambda *_: self.batch, 10, 100)
         self.noted: list[BaseException] = []
         self.executor.on_error = lambda _machine, _slot, error: self.noted.append(error)
         self.executor.apply(1, Value(1, b"x"), feature)

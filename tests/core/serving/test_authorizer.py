@@ -78,7 +78,7 @@ class ExecutorDriver:
         self.noted: list[str] = []
         self.executor.on_error = lambda machine, slot, error: self.noted.append(str(error))
 
-    def _unpack(self, commands: bytes) -> list[Item]:
+    def _unpack(self, commands: bytes, _feature: int) -> list[Item]:
         return self.batches[int(commands)]
 
     def apply(self, *batch: Item) -> Applied:
@@ -286,4 +286,4 @@ def test_membership_change_is_audited_with_its_requester() -> None:
 
 def test_reserved_acl_state_machine_name_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="can be named"):
-        Executor({ACCESS: PathStore()}, lambda _: [], 1, 1)
+        Executor({ACCESS: PathStore()}, lambda *_: [], 1, 1)

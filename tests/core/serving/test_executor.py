@@ -49,7 +49,7 @@ class ExecutorDriver:
         self.machines = {"b": machine(), "a": machine()}
         self.executor = Executor(self.machines, self._unpack, sessions, 100)
 
-    def _unpack(self, commands: bytes) -> Batch:
+    def _unpack(self, commands: bytes, _feature: int) -> Batch:
         return self.batches[int(commands)]
 
     def apply(self, *batch: Submit | OpenSession | Malformed, stamp: int = 1) -> None:
@@ -247,7 +247,7 @@ class OneChunkTally(Tally):
 def test_restore_rejects_a_snapshot_that_lacks_a_hosted_state_machine() -> None:
     log = ExecutorDriver()
     log.apply(OpenSession(1))
-    wider = Executor({"a": Tally(), "b": Tally(), "c": OneChunkTally()}, lambda _: [], 10, 100)
+    wider = Executor({"a": Tally(), "b": Tally(), "c": OneChunkTally()}, lambda *_: [], 10, 100)
     with pytest.raises(ConfigurationInvalid, match="no state of 'c', which this node runs"):
         wider.restore(snapshot(log.executor))
 
@@ -262,14 +262,14 @@ class OutOfMemoryTally(Tally):
 def test_memory_error_in_restore_is_not_reported_as_misconfiguration() -> None:
     log = ExecutorDriver()
     log.apply(OpenSession(1))
-    wider = Executor({"a": Tally(), "b": Tally(), "c": OutOfMemoryTally()}, lambda _: [], 10, 100)
+    wider = Executor({"a": Tally(), "b": Tally(), "c": OutOfMemoryTally()}, lambda *_: [], 10, 100)
     with pytest.raises(MemoryError):
         wider.restore(snapshot(log.executor))
 
 
 def test_state_machine_without_a_name_is_refused() -> None:
     with pytest.raises(InvariantBroken, match="needs a name"):
-        Executor({"": Tally()}, lambda _: [], 1, 1)
+        Executor({"": Tally()}, lambda *_: [], 1, 1)
 
 
 # --- results ---

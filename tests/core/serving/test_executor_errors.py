@@ -55,7 +55,7 @@ class Alarm:
 
 def executor(machine: Alarm) -> tuple[Executor, list[str]]:
     """Return an executor that has applied one slot, and the errors that it reports."""
-    made = Executor({"a": machine}, lambda _: [], 10, 10)
+    made = Executor({"a": machine}, lambda *_: [], 10, 10)
     told: list[str] = []
     made.on_error = lambda name, slot, error: told.append(f"{name} {slot} {error}")
     made.apply(1, Value(5, b"", None, 5))

@@ -45,7 +45,7 @@ class Lockers:
 
 def results(feature, name, commands, *grants):
     batch = []
-    executor = Executor({"lockers": Lockers()}, lambda _: batch, 10, 10)
+    executor = Executor({"lockers": Lockers()}, lambda *_: batch, 10, 10)
 
     def submit(name, machine, commands):
         slot = executor.applied_through + 1

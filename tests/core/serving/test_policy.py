@@ -8,12 +8,15 @@ import pytest
 
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import FEATURE_POLICY
+from paxos.core.config import FEATURE_CONFIRM_CHOICE, FEATURE_POLICY, Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
+from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Status, Submit
 from paxos.core.serving import policy as policy_module
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.policy import (
+    ALWAYS_CONFIRM,
     ARCHIVE,
     COMMAND_PREFIX,
     FORGOTTEN,
@@ -24,6 +27,7 @@ from paxos.core.serving.policy import (
     Policy,
     Rule,
     decode_policy,
+    lacks_default_confirmation,
     policy_command,
 )
 from paxos.core.serving.purge import PURGE_COMMAND
@@ -175,3 +179,22 @@ def test_client_may_not_propose_an_archive(guarded, name):
 
 def test_node_without_grants_gets_no_session_below_the_feature_level(guarded):
     assert b"no rights" in submit(guarded, PROPOSAL, "node 1", feature=FEATURE_POLICY - 1)[1]
+
+
+def test_proposal_of_confirmation_needs_level_13_and_yields_to_a_choice():
+    proposal = policy_command(propose=[ALWAYS_CONFIRM])
+    choice = policy_command(remove=[ALWAYS_CONFIRM])
+    assert Policy().after(proposal, 5).always_confirms
+    assert not Policy().after(choice, 5).after(proposal, 6).always_confirms
+    assert Policy().after(choice, 5, FEATURE_CONFIRM_CHOICE - 1) == Policy()
+    with pytest.raises(CommandFailed, match="malformed"):
+        Policy().after(proposal, 5, FEATURE_CONFIRM_CHOICE - 1)
+
+
+def test_only_an_unchanged_policy_with_majority_writes_lacks_the_default_confirmation():
+    voters = frozenset(Voter(node, 1) for node in (1, 2, 3))
+    majority, small = Quorums(voters, 2, 2), Quorums(voters, 3, 1)
+    assert lacks_default_confirmation(Policy(), Configuration(1, majority))
+    assert not lacks_default_confirmation(Policy(slot=9), Configuration(1, majority))
+    assert not lacks_default_confirmation(Policy(), Configuration(1, small))
+    assert not lacks_default_confirmation(Policy(), Configuration(1, majority, feature=12))

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from paxos import codec
-from paxos.core.config import FEATURE_REHEARSALS
+from paxos.core.config import FEATURE, FEATURE_REHEARSALS
 from paxos.core.errors import InvariantBroken, MachineIncompatible
 from paxos.core.events import Received
 from paxos.core.ids import Instant, Voter
@@ -321,7 +321,7 @@ def test_log_replay_reproduces_the_migration():
     machine = Notes3()
     executor = executor_of(machine)
     for slot, value in enumerate(log_of(fleet), 1):
-        executor.apply(slot, value, FEATURE_REHEARSALS)
+        executor.apply(slot, value, FEATURE)
     assert tuple(machine.notes) == fleet.notes()
 
 

@@ -71,7 +71,7 @@ class ExecutorDriver:
         self.machine = machine or Journal()
         self.executor = Executor({"j": self.machine}, self._unpack, sessions, window)
 
-    def _unpack(self, commands: bytes) -> Batch:
+    def _unpack(self, commands: bytes, _feature: int) -> Batch:
         return self.batches[int(commands)]
 
     def apply(self, *batch: Submit | OpenSession | Malformed, stamp: int = 1) -> list[Result]:

@@ -180,7 +180,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.model = ReferenceModel()
         self.watchers: list[Watcher] = []
         self.submission: object = OpenSession(1)
-        self.executor = Executor({"config": self.machine}, lambda _: [self.submission], 10, 10_000)
+        self.executor = Executor({"config": self.machine}, lambda *_: [self.submission], 10, 10_000)
         self.slot = 1
         self.session = self.executor.apply(1, Value(10, b"x", calendar=10), FEATURE).opened[0][1]
         self.sent: list[tuple[bytes, Result]] = []

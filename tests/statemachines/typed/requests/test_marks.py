@@ -151,6 +151,14 @@ def test_resent_command_keeps_its_random_values_and_task_ids_in_any_slot_version
     assert drawn_values(AT) == drawn_values(Stamp(9, 3, 77).at_version(2), queue_id=b"c" * 12)
 
 
+def test_resent_command_keeps_its_values_whatever_random_bytes_its_batch_has():
+    first, second = Stamp(1, 0, 0), Stamp(9, 3, 77)
+    first._entropy, second._entropy = b"first", b"second"
+    assert drawn_values(first) == drawn_values(second)
+    # Below level 13, only ``at.random`` has another generator.
+    assert len({*drawn_values(first), *drawn_values(AT)}) == 7
+
+
 @pytest.mark.parametrize("other", [{"number": 2}, {"digest": b"2"}, {"run_id": b"s" * 12}])
 def test_different_sent_commands_share_no_random_value_or_task_id(other):
     assert len({*drawn_values(AT), *drawn_values(AT, **other)}) == 12
