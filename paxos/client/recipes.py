@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING, Protocol, overload
+from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from statemachines.recipes import DEFAULT_TTL_S
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from paxos.fleet.rollouts import Rollouts
     from paxos.fleet.schemas import Schemas
     from paxos.fleet.sites import FleetClient
-    from paxos.fleet.validating_config import ValidatingConfig
     from paxos.tasks import TaskQueue
     from statemachines.edge_config.json_client import ConfigStore
     from statemachines.recipes.counter import Counter
@@ -39,10 +38,13 @@ class RecipesMixin:
 
     @cached_property
     def config(self: RecipeClient) -> ConfigStore:
-        """The configuration store, which the cluster hosts as the state machine ``"config"``."""
-        from statemachines.edge_config.json_client import ConfigStore
+        """The configuration store, which the cluster hosts as the state machine ``"config"``.
 
-        return ConfigStore(self)
+        Its writes raise ``ValueRefused`` if a value violates one of the ``schemas``.
+        """
+        from paxos.fleet.validating_config import ValidatingConfig
+
+        return ValidatingConfig(self)
 
     @cached_property
     def tasks(self: RecipeClient) -> TaskQueue:
@@ -59,14 +61,10 @@ class RecipesMixin:
         return Access(self)
 
     @property
-    def checked_config(self: RecipeClient) -> ValidatingConfig:
-        """The configuration store, with writes validated against ``schemas``.
-
-        Each access creates a new object, so keep it in a variable and reuse it.
-        """
-        from paxos.fleet.validating_config import ValidatingConfig
-
-        return ValidatingConfig(self)
+    def checked_config(self: Any) -> ConfigStore:
+        """The name of ``config`` for validated writes in release 1.1.0."""
+        config: ConfigStore = self.config
+        return config
 
     @property
     def schemas(self: RecipeClient) -> Schemas:

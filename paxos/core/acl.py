@@ -28,6 +28,7 @@ from paxos.core.state_machine import (
     RequiredPermission,
     Stamp,
     WorkerPermission,
+    WriterPermission,
 )
 
 ACCESS = ".access"
@@ -260,6 +261,8 @@ class AccessControlList:
                     grant = None if paths is None else _covering_grant(paths, path)
                     if grant is not None:
                         return grant
+        if isinstance(need, WriterPermission) and self.feature >= need.feature:
+            return self.why(name, machine, RequiredPermission("write", None))
         return None
 
     # --- the state machine interface ---

@@ -176,12 +176,24 @@ class Follower:
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
+        self._has_schemas_in_scope = SCHEMAS_KEY.startswith(
+            self._scope
+        )  # else they are only copied
         self._internal_prefix = f"{internal_prefix(site)}{name}/"
         self._local_client = local
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(CONFIG_MACHINE, local, self._rate_limiter, log)
         self._staleness_tracker = staleness
-        self._reporter = Reporter(local, CONFIG_MACHINE, site, name, staleness, log, rng)
+        self._reporter = Reporter(
+            local,
+            CONFIG_MACHINE,
+            site,
+            name,
+            staleness,
+            log,
+            rng,
+            reports_schemas=self._has_schemas_in_scope,
+        )
         self._log = log
         self._rng = rng
         self._rules = rules
@@ -295,6 +307,7 @@ class Follower:
                 self._log,
                 self._rules,
                 self._on_result,
+                may_write_schemas=self._has_schemas_in_scope,
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._upload, uploader)
@@ -351,18 +364,22 @@ class Follower:
         return None
 
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
-        """Return the scope, narrowed to ``.schemas/`` if the source refuses ``.schemas``.
+        """Return the prefixes to copy: the scope and the schemas, as far as the source serves them.
 
-        Replicas up to release 0.4.0 require permission to read all keys for that prefix.
+        Releases before 2.0.0 serve the schemas only with a grant. Up to release 0.4.0, that grant
+        covers ``.schemas/``, but not ``.schemas``.
         """
-        if SCHEMAS_KEY not in self._scope:
-            return self._scope
+        is_implied = not self._has_schemas_in_scope
+        if not is_implied and SCHEMAS_KEY not in self._scope:
+            return self._scope  # a shorter prefix covers them
         prefix = f"{SCHEMAS_KEY}/"
         try:
             await source.read(
                 CONFIG_MACHINE, key_info_query(SCHEMAS_KEY, "", 1, None), level="session"
             )
         except CommandFailed as failure:
+            if is_implied:
+                return self._scope  # the uploader still validates
             await source.read(CONFIG_MACHINE, key_info_query(prefix, "", 1, None), level="session")
             self._log.warning(
                 "schemas do not apply until the upstream is upgraded",
@@ -370,7 +387,8 @@ class Follower:
                 why=str(failure),
             )
             return tuple(prefix if each == SCHEMAS_KEY else each for each in self._scope)
-        return self._scope
+        has_room = len(self._scope) < DEFAULT_LIMITS.operations_max
+        return (*self._scope, SCHEMAS_KEY) if is_implied and has_room else self._scope
 
     async def _upload(self, uploader: Uploader) -> None:
         """Upload pending writes. The edge keeps following while the cluster refuses them."""

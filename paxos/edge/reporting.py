@@ -22,7 +22,7 @@ from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, classify_error
 from paxos.edge.formats import detect_query_format
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.fleet.backlog import Backlog
-from paxos.fleet.key_layout import probe_key, report_key
+from paxos.fleet.key_layout import SCHEMAS_KEY, probe_key, report_key
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
@@ -76,6 +76,8 @@ class Reporter:
         staleness: Tracks the staleness of the copy.
         log: Logs reports that the cluster rejects.
         rng: The source of jitter.
+        reports_schemas: Whether the schemas are in the scope. If they are only copied, the report
+            omits them, because its readers must be able to read its whole scope.
     """
 
     def __init__(
@@ -87,7 +89,10 @@ class Reporter:
         staleness: EdgeStalenessTracker,
         log: NodeLog,
         rng: random.Random,
+        *,
+        reports_schemas: bool,
     ) -> None:
+        self._reports_schemas = reports_schemas
         self._local_client = local
         self._machine = machine
         self._key = report_key(site, name, is_edge=True)
@@ -199,7 +204,7 @@ class Reporter:
         now = _now()
         through = await self._refresh_sync_status(now)
         await self._refresh_backlog()
-        scope, status_age_s = (await self._read_position()).scope, now - self._status_changed_at
+        scope, status_age_s = await self._read_scope(), now - self._status_changed_at
         since = (
             self._previous_status[1]
             if self._previous_status and self._previous_status[0] == self._status
@@ -250,6 +255,10 @@ class Reporter:
         )
         self._backlog = Backlog.total(map(Backlog.of_queue, queues))
 
+    async def _read_scope(self) -> tuple[str, ...]:
+        scope = (await self._read_position()).scope
+        return tuple(each for each in scope if self._reports_schemas or each != SCHEMAS_KEY)
+
     async def _read_position(self) -> CopyPosition:
         return decode_status(
             (await self._local_client.read(self._machine, status_query())).data
@@ -274,7 +283,7 @@ class Reporter:
     async def _read_sync_status(self) -> tuple[int, SyncStatus]:
         status = SyncStatus()
         revision: int | None = None
-        scope = (await self._read_position()).scope
+        scope = await self._read_scope()
         query_format = await detect_query_format(self._local_client, self._machine, scope)
         self._covers_all_keys = query_format != FORMAT
         for prefix in scope:

@@ -46,6 +46,7 @@ from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.edge.upstream_view import UpstreamView
 from paxos.fleet.backlog import Backlog
+from paxos.fleet.key_layout import SCHEMAS_KEY
 from paxos.logging import setup as log_setup
 from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
@@ -320,7 +321,8 @@ class _Edge:
         settings, routes = self._settings, self._settings.routes
         position = self._copy_status().position
         await self.view.fall_back_to(position.cluster_id)
-        has_copy = set(normalize_scope(position.scope)) == set(settings.scope)
+        copied = set(normalize_scope(position.scope))
+        has_copy = set(settings.scope) in (copied, copied - {SCHEMAS_KEY})
         if not has_copy:
             async with self.view.open_client():
                 pass  # there is nothing to serve yet, so an unusable certificate is an error

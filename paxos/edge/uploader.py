@@ -27,6 +27,7 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.client.events import Done
+from paxos.core.state_machine import CommandFailed
 from paxos.edge.batch_size import BYTES_MAX, BatchSize
 from paxos.edge.conflicts import Conflict, Rules, UploadResult, value_of
 from paxos.edge.failures import (
@@ -47,7 +48,11 @@ from paxos.edge.pending_writes import (
 )
 from paxos.edge.saved_conflicts import build_conflict_puts, split_index, split_value
 from paxos.edge.upload_recovery import find_processed_writes, read_history, read_marker_history
+from paxos.fleet.json_schema import SchemasUnavailable
+from paxos.fleet.key_layout import SCHEMAS_KEY, is_setting_key
+from paxos.fleet.validating_store import SchemaChecker
 from paxos.logging.setup import NodeLog
+from statemachines.common.requests import RequestInvalid
 from statemachines.config_copy.requests import (
     decode_outbox_head,
     decode_outbox_page,
@@ -84,6 +89,7 @@ class Uploader:
         on_result: Called with each result before the edge records it on disk. Delivery is at least
             once: a crash can repeat a call, but cannot skip one.
         clock: Returns the time in seconds, to measure the link's speed.
+        may_write_schemas: Whether the schemas are in the edge's scope, and not just copied.
     """
 
     def __init__(
@@ -96,10 +102,15 @@ class Uploader:
         rules: Rules,
         on_result: Callable[[UploadResult], object],
         clock: Callable[[], float] = trio.current_time,
+        *,
+        may_write_schemas: bool = True,
     ) -> None:
         self._upstream_client = upstream
         self._upstream_store = EdgeConfigClient(upstream, machine)
         self._local_client = local
+        self._schemas = SchemaChecker(upstream, machine)
+        self._has_read_schemas = False  # on this connection
+        self._may_write_schemas = may_write_schemas
         self._machine = machine
         self._prefix = prefix
         self._marker_key = f"{prefix}mark"
@@ -121,6 +132,8 @@ class Uploader:
         # to the writes that succeed, not to the backlog.
         self._batch_size.shrink()
         writes = [head, *await self._read_pending(head.number, bytes_max)]
+        if not (writes := await self._take_valid(writes)):
+            return
         commands = build_batch(writes, self._marker_key, bytes_max)
         started_at = self._clock()
         if len(commands) <= 1:
@@ -129,6 +142,49 @@ class Uploader:
             is_complete = await self._send_batch(writes, commands)
         if is_complete:
             self._batch_size.record(sum(map(len, commands)), self._clock() - started_at)
+
+    async def _take_valid(self, writes: list[PendingWrite]) -> list[PendingWrite]:
+        """Return the writes before the first invalid one. Save the oldest as a conflict if it is.
+
+        A program has validated its write against the edge's copy, which may have been weeks old.
+        """
+        if any(is_setting_key(key) for write in writes for key, *_ in write.changes):
+            await self._update_schemas()
+        for index, write in enumerate(writes):
+            try:
+                await self._validate(write.operations())
+            except RequestInvalid as error:
+                if not index:
+                    self._log_refusal(error)
+                    await self._save_as_conflict(write)
+                return writes[:index]
+        return writes
+
+    async def _update_schemas(self) -> None:
+        """Read the cluster's schemas once per connection, and whenever the copy has others."""
+        store = EdgeConfigClient(self._local_client, self._machine)
+        try:
+            item = (await store.get(SCHEMAS_KEY, level="local")).item
+        except CommandFailed:
+            is_current = False  # the copy lacks them
+        else:
+            is_current = (0 if item is None else item.mod_revision) == self._schemas.revision
+        if not (is_current and self._has_read_schemas):
+            await self._schemas.reload()
+            self._has_read_schemas = True
+
+    async def _validate(self, operations: Sequence[Put | Delete]) -> None:
+        """Raise ``RequestInvalid`` if the cluster must not get these operations."""
+        for each in operations:
+            if each.key.partition("/")[0] == SCHEMAS_KEY and not self._may_write_schemas:
+                raise RequestInvalid(f"{each.key!r} is not in the scope of this edge")
+        try:
+            await self._schemas.validate([each for each in operations if isinstance(each, Put)])
+        except SchemasUnavailable as error:
+            raise CommandFailed(str(error)) from error  # the write waits, and the status says why
+
+    def _log_refusal(self, error: Exception) -> None:
+        self._log.warning("a write of this site was refused", code="write_rejected", why=str(error))
 
     async def _read_pending(self, after: int, bytes_max: int) -> list[PendingWrite]:
         query = outbox_page_query(after, bytes_max)
@@ -175,9 +231,7 @@ class Uploader:
             # stays pending.
             if classify_error(error) not in _PERMANENT_CAUSES:
                 raise
-            self._log.warning(
-                "a write of this site was refused", code="write_rejected", why=str(error)
-            )
+            self._log_refusal(error)
         await self._save_as_conflict(write)
         return False
 
@@ -243,6 +297,7 @@ class Uploader:
                 if resolved_operation is None:
                     return False
                 operations.append(resolved_operation)
+            await self._validate(operations)  # a rule may have merged the values
             outcome = OUTCOME_APPLIED if operations == write.operations() else OUTCOME_RESOLVED
             if await self._try_upload(write, conditions, operations, outcome):
                 return True

@@ -26,6 +26,7 @@ from paxos.connect import TransportFor, open_client
 from paxos.core.acl import ACCESS, BEARER, IMPERSONATE
 from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
 from paxos.gateway.tls import GatewayTls, load_gateway_tls
+from paxos.gateway.validation import ValidatingWriter
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Handlers, Message, RpcError, StatusCode
 from paxos.logging.rate_limit import LogRateLimiter
@@ -74,11 +75,13 @@ class Caller:
         name: The caller's name in logs. Empty in a cluster without security.
         client: The client.
         kv: The key-value interface on that client.
+        writer: Its puts and transactions, validated against the schemas.
     """
 
     name: str
     client: Client
     kv: KvClient
+    writer: ValidatingWriter
 
 
 class _Credential(NamedTuple):
@@ -124,7 +127,12 @@ async def open_caller_registry(
         ):
             if tls is not None:
                 nursery.start_soon(monitor_certificates, tls)
-            caller = Caller("" if tls is None else tls.own.name, client, KvClient(client))
+            caller = Caller(
+                "" if tls is None else tls.own.name,
+                client,
+                KvClient(client),
+                ValidatingWriter(client),
+            )
             yield CallerRegistry(caller, tls, target, timeout_s, nursery)
             nursery.cancel_scope.cancel()
 
@@ -342,7 +350,7 @@ class CallerRegistry:
         async with open_client(
             self._target, timeout=self._timeout_s, transport_for=transport_for
         ) as client:
-            entry.caller = Caller(name, client, KvClient(client))
+            entry.caller = Caller(name, client, KvClient(client), ValidatingWriter(client))
             entry.ready.set()
             with entry.run_scope:
                 while entry.calls or trio.current_time() < entry.idle_since + IDLE_TIMEOUT_S:

@@ -52,7 +52,9 @@ def handlers(callers: CallerRegistry, header: HeaderFactory, writes: FairQueue) 
 
     async def put(call: Call, request: Message) -> Message:
         async with callers.authenticate(call) as caller:
-            result = await writes.run(call, request, lambda: caller.kv.put(_decode_put(request)))
+            result = await writes.run(
+                call, request, lambda: caller.writer.put(_decode_put(request))
+            )
         return _put_response(result, header)
 
     async def delete_range(call: Call, request: Message) -> Message:
@@ -72,7 +74,7 @@ def handlers(callers: CallerRegistry, header: HeaderFactory, writes: FairQueue) 
                 )
             else:
                 result = await writes.run(
-                    call, request, lambda: caller.kv.txn(_decode_txn(request))
+                    call, request, lambda: caller.writer.txn(_decode_txn(request))
                 )
         return _txn_response(result, header)
 

@@ -234,6 +234,9 @@ class ConfigCopy(EdgeConfig):
             return self._pack((FORMAT, *metadata))
         if fields[1] == OUTBOX_HEAD:
             return self._query_outbox_page(fields)
+        is_for_schemas = fields[1:3] == (fmt.GET, fmt.SCHEMAS_KEY)
+        if is_for_schemas and self._cluster_id and not fmt.SCHEMAS_KEY.startswith(self._scope):
+            raise CommandFailed(fmt.SCHEMAS_NOT_COPIED_ERROR)
         return super().query(self._admit_query(query, fields))
 
     def watch(self, query: bytes) -> bytes | None:

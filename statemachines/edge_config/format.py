@@ -157,6 +157,19 @@ SCHEMAS_KEY: Final = ".schemas"
 This key is rewritten on every schema change. Each schema is stored in ``.schemas/PREFIX``.
 """
 
+SCHEMAS_NOT_COPIED_ERROR: Final = (
+    f"{SCHEMAS_KEY!r} is not in the scope of this edge yet; it validates writes as it uploads them"
+)
+
+PUT_PREFIX: Final = b"\x95\x01\x01"
+"""The first bytes of a put in format 1, as encoded by the built-in clients. The key follows."""
+
+GUARDED_PUT_PREFIX: Final = b"\x95\x01\x04\x91\x94\xa8.schemas\x01\x00\x00\x91\x94\x01"
+"""The same for a transaction that makes one put if ``SCHEMAS_KEY`` does not exist.
+
+Most writes of ``client.config`` are such, so from ``FEATURE_SCHEMA_GUARDS`` on they run as puts.
+"""
+
 EDGE_SEGMENT: Final = ".edge"
 """The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
 

@@ -169,7 +169,7 @@ class ConfigStore:
         self._store = EdgeConfigClient(client, machine)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._machine!r} on {self._client!r}>"
+        return f"<ConfigStore {self._machine!r} on {self._client!r}>"
 
     async def put(self, key: str, value: object, *, lease: Leased | None = None) -> PutResult:
         """Write a value. The result has the new store ``revision``.

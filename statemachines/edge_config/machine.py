@@ -25,7 +25,12 @@ from typing import Any
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_COMPACTED_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
+from paxos.core.config import (
+    FEATURE_COMPACTED_DELETIONS,
+    FEATURE_KV,
+    FEATURE_QUOTAS,
+    FEATURE_SCHEMA_GUARDS,
+)
 from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.limits import decode_limits, encode_limits
@@ -42,6 +47,9 @@ from statemachines.edge_config.format import (
     FORMAT,
     FORMAT_ANY_KEY,
     FORMAT_WITH_LEASES,
+    GUARDED_PUT_PREFIX,
+    PUT_PREFIX,
+    SCHEMAS_KEY,
     EdgeConfigLimits,
 )
 from statemachines.edge_config.kv import leasing, ranges
@@ -76,8 +84,6 @@ _KV_LEASE_COMMANDS = {
     kv.TIME_TO_LIVE: leasing.time_to_live,
     kv.LIST_LEASES: leasing.list_leases,
 }
-_ENCODED_PUT_PREFIX = b"\x95\x01\x01"
-"""The first bytes of a put, as encoded by the built-in clients."""
 _COMPARE_FIELDS = {
     fmt.VALUE: VALUE,
     fmt.REVISION: REVISION,
@@ -151,6 +157,8 @@ class EdgeConfig:
             self._store.readers.end_pin_period(at.time)
         if fields[0] != FORMAT and fields[1] in kv.COMMAND_KINDS:
             return self._pack(self._apply_kv_command(fields, at))
+        if command.startswith(GUARDED_PUT_PREFIX) and self._runs_as_put(fields, at):
+            return self._pack((FORMAT, True, self._put((FORMAT, *fields[3][0]), at)[1], (True,)))
         handler = self._command_handlers.get(fields[1])
         if handler is None and at.has_calendar:
             handler = self._feature_gated_handlers.get(fields[1])
@@ -170,19 +178,25 @@ class EdgeConfig:
         trimmed_revision = store.revision
         for position, command in enumerate(commands, at.position):
             try:
-                if command.startswith(_ENCODED_PUT_PREFIX):
+                if is_plain := command.startswith(PUT_PREFIX):
                     _, _, key, value, content_type = unpack_fields(command, FORMAT)
-                    content_type = self._check_put(key, value, content_type, self._limits)
-                    if store.state_bytes >= self._quota.state_bytes:
-                        self._check_state_quota([(key, value)])
-                    if self._leases.lease_by_key:
-                        self._leases.detach(key)
-                    revision = store.put(key, value, content_type, calendar)
-                    results.append(pack((FORMAT, revision)))
+                elif command.startswith(GUARDED_PUT_PREFIX) and self._runs_as_put(
+                    fields := unpack_fields(command, FORMAT), at
+                ):
+                    _, key, value, content_type = fields[3][0]
                 else:
                     if store.revision > trimmed_revision:
                         trimmed_revision = self._trim_history(store.revision)
                     results.append(self.apply(command, at.moved_to(position)))
+                    continue
+                content_type = self._check_put(key, value, content_type, self._limits)
+                if store.state_bytes >= self._quota.state_bytes:
+                    self._check_state_quota([(key, value)])
+                if self._leases.lease_by_key:
+                    self._leases.detach(key)
+                revision = store.put(key, value, content_type, calendar)
+                result = (FORMAT, revision) if is_plain else (FORMAT, True, revision, (True,))
+                results.append(pack(result))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - becomes the result, as in ``apply``
@@ -190,6 +204,14 @@ class EdgeConfig:
         if store.revision > trimmed_revision:
             self._trim_history(store.revision)
         return results
+
+    def _runs_as_put(self, fields: Fields, at: Stamp) -> bool:
+        """Whether a transaction that starts with ``GUARDED_PUT_PREFIX`` amounts to its put."""
+        return (
+            at.feature >= FEATURE_SCHEMA_GUARDS
+            and fields[4] == ()
+            and (SCHEMAS_KEY not in self._store.latest or not self._store.live_version(SCHEMAS_KEY))
+        )
 
     def due(self) -> int | None:
         """Return the time of the lease table's next expiry or tick; see ``Timed``."""

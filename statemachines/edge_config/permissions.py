@@ -27,6 +27,7 @@ from statemachines.edge_config.lease_permissions import (
     lease_holder_permissions,
 )
 from statemachines.edge_config.leases import LeaseTable
+from statemachines.edge_config.schema_permissions import admit_writers, command_read_permission
 
 
 def command_permissions(
@@ -72,9 +73,12 @@ def _transaction_permissions(
     fmt.check_conditions(conditions, limits)
     fmt.check_operations(then, limits)
     fmt.check_operations(otherwise, limits)
-    yield from (RequiredPermission("read", condition[0]) for condition in conditions)
+    yield from (command_read_permission(condition[0]) for condition in conditions)
     for operation in (*then, *otherwise):
-        yield RequiredPermission("read" if operation[0] == fmt.GET else "write", operation[1])
+        if operation[0] == fmt.GET:
+            yield command_read_permission(operation[1])
+        else:
+            yield RequiredPermission("write", operation[1])
         if len(operation) == 5:
             yield RequiredPermission("lease", operation[1])
     keys_by_lease: dict[int, list[str]] = {}
@@ -88,7 +92,13 @@ def _transaction_permissions(
 def query_permissions(
     query: bytes, leases: LeaseTable, limits: EdgeConfigLimits
 ) -> Iterator[RequiredPermission]:
-    """Yield the permissions that a query or watch requires."""
+    """Return the permissions that a query or watch requires."""
+    return map(admit_writers, _query_paths(query, leases, limits))
+
+
+def _query_paths(
+    query: bytes, leases: LeaseTable, limits: EdgeConfigLimits
+) -> Iterator[RequiredPermission]:
     fields = fmt.unpack_request(query)
     kind = fields[1]
     if fields[0] != fmt.FORMAT:

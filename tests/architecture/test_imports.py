@@ -98,6 +98,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_RECORD_LOOKUPS",
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.config.FEATURE_SEND",
+            "paxos.core.config.FEATURE_SCHEMA_GUARDS",
             "paxos.core.config.FEATURE_RESEND",
             "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",

@@ -37,8 +37,8 @@ async def test_schemas_apply_at_an_edge_that_may_read_only_its_scope(spelling, t
         await node.client.schemas.set("*/fps", {"type": "integer", "maximum": 60})
         async with open_edge(secure, tmp_path / "edge", scope=scope, listen=ANY_PORT) as edge:
             with pytest.raises(ValueRefused, match="maximum of 60"):
-                await edge.client.checked_config.put("site-7/fps", 90)
-            await edge.client.checked_config.put("site-7/fps", 50)
+                await edge.client.config.put("site-7/fps", 90)
+            await edge.client.config.put("site-7/fps", 50)
             await wait_for_value(node.client, "site-7/fps", 50)
 
 

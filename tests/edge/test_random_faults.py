@@ -169,7 +169,7 @@ def test_edge_without_write_permission_keeps_replicating() -> None:
         edge = Edge(cluster, rng)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(edge.run)
-            await trio.sleep(10)
+            await trio.sleep(20)  # for the first copy
             assert edge.put("a/1", b"site")
             for value in (b"1", b"2", b"3"):
                 await trio.sleep(10)
@@ -196,6 +196,7 @@ def test_staleness_stays_bounded_and_correct_under_continuous_writes() -> None:
         edge.link.cross = cross
         async with trio.open_nursery() as nursery:
             nursery.start_soon(edge.run)
+            await trio.sleep(1)  # the first copy takes about a dozen round trips
             for _ in range(30):
                 await trio.sleep(1)
                 age = edge.ages.age(elapsed_us(), 0)

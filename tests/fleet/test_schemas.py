@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -23,7 +24,6 @@ from statemachines.edge_config.client import (
     EdgeConfigClient,
     Get,
     Put,
-    RequestInvalid,
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
 from tests.client.flavors import FLAVORS
@@ -110,8 +110,10 @@ def test_schema_prefix_matches_whole_key_segments(prefix: str, key: str, counts:
 async def test_write_that_violates_a_schema_is_rejected_before_it_is_sent() -> None:
     link = FakeConnection(FakeStore())
     await Schemas(link).set("*/*/fps", FPS)
+    config, store = ValidatingConfig(link), ValidatingStore(link)
+    await config.put("site-7/name", "gate")  # the first write loads the schemas
+    await store.put("site-7/name", b"gate")
     sent = link.commands
-    config = ValidatingConfig(link)
     writes: list[Callable[[], Any]] = [
         lambda: config.put("site-7/cam-3/fps", 0),
         lambda: config.compare_and_set("site-7/cam-3/fps", 0, "fast"),
@@ -122,7 +124,7 @@ async def test_write_that_violates_a_schema_is_rejected_before_it_is_sent() -> N
             await write()
     entries = [Put(f"site-7/{number}/fps", b"0", JSON) for number in range(3)]
     with pytest.raises(ValueRefused, match=r"\(and 2 more\)$") as refused:
-        await ValidatingStore(link).import_entries(entries)
+        await store.import_entries(entries)
     assert [misfit.key for misfit in refused.value.misfits] == [entry.key for entry in entries]
     assert link.commands == sent
 
@@ -145,7 +147,7 @@ async def test_valid_write_gives_the_same_result_as_without_schemas(
             await config.transaction([Condition(key, "revision", "==", 9)], [], [Get(key)]),
             await config.import_entries([Put(f"site-8/{at}/fps", b"5", TEXT) for at in range(200)]),
         ]
-        told.append(each)
+        told.append([replace(result, slot=0) for result in each])  # a failed guard takes a slot
     checked, unchecked = told
     assert checked == unchecked
     assert [each.succeeded for each in checked[1:5]] == [False, True, True, False]
@@ -170,12 +172,14 @@ async def test_write_is_revalidated_after_a_concurrent_schema_change() -> None:
 
 
 @trio_test
-async def test_transaction_with_a_validated_key_cannot_write_in_its_else_branch() -> None:
+async def test_transaction_that_writes_in_its_else_branch_is_validated_too() -> None:
     link = FakeConnection(FakeStore())
-    await Schemas(link).set("fps", FPS)
     config = ValidatingStore(link)
-    with pytest.raises(RequestInvalid, match=r"^fps has a schema, and a transaction whose else"):
-        await config.transaction([], [Put("fps", b"25", TEXT)], [Put("other", b"", TEXT)])
+    await config.put("fps", b"0", TEXT)
+    await Schemas(link).set("fps", FPS)
+    with pytest.raises(ValueRefused, match="maximum of 60"):
+        await config.transaction([], [Put("other", b"", TEXT)], [Put("fps", b"90", TEXT)])
+    assert await config.transaction([], [Put("fps", b"25", TEXT)], [Put("other", b"", TEXT)])
     done = await config.transaction(
         [Condition("a", "revision", ">", 0)], [Put("a", b"1")], [Put("b", b"2"), Delete("a")]
     )
@@ -248,7 +252,7 @@ def test_schemas_work_with_every_client_api(run: Any) -> None:
         await client.config.put("site-7/fps", "fast")
         done = await client.schemas.set("*/fps", FPS)
         assert [each.key for each in done.violations] == ["site-7/fps"]
-        config = client.checked_config
+        config = client.config
         with pytest.raises(ValueRefused):
             await config.put("site-7/fps", 0)
         await config.put("site-7/fps", 25)

@@ -288,3 +288,16 @@ async def test_without_a_quorum_liveness_probes_and_serializable_transactions_wo
         assert "\netcd_server_has_leader 0\n" in (await page(gateway, "/metrics"))[1]
         assert (await gateway.call("Txn", success=[stale])).succeeded
         assert (await gateway.error("Txn", success=[stale], failure=[fresh]))[1] == NO_LEADER
+
+
+async def test_value_that_violates_a_schema_is_an_invalid_argument():
+    async with running() as gateway:
+        await gateway.call("Put", key=b"a/fps", value=b"90")
+        await gateway.client.schemas.set("*/fps", {"type": "integer", "maximum": 60})
+        put = {"key": b"a/fps", "value": b"91"}
+        for method, fields in (("Put", put), ("Txn", {"success": [{"request_put": put}]})):
+            with pytest.raises(RpcError, match="maximum of 60") as refusal:
+                await gateway.call(method, **fields)
+            assert refusal.value.code == StatusCode.INVALID_ARGUMENT
+        await gateway.call("Put", key=b"a/fps", value=b"50")
+        assert (await gateway.client.config.get("a/fps")).value == "50"

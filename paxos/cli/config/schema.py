@@ -35,8 +35,8 @@ def schema() -> None:
     """Manage JSON Schemas that validate values.
 
     A schema applies to all keys at or below a prefix. Validation is client-side, before a change is
-    sent. It is done by `paxos config put`, `txn` and `import`, by rollouts, and by
-    `client.checked_config` in Python.
+    sent. It is done by `paxos config put`, `txn` and `import`, by rollouts, edges and the
+    etcd gateway, and by `client.config` in Python.
     """
 
 

@@ -26,6 +26,7 @@ from statemachines.edge_config.lease_permissions import (
     lease_holder_permissions,
 )
 from statemachines.edge_config.leases import LeaseTable
+from statemachines.edge_config.schema_permissions import command_read_permission
 
 
 def command_permissions(
@@ -72,7 +73,7 @@ def _operation_permissions(
         if isinstance(part, PutOp | DeleteOp):
             yield RequiredPermission("write", path)
         if not isinstance(part, PutOp | DeleteOp) or part.prev_kv:
-            yield RequiredPermission("read", path)
+            yield command_read_permission(path)
         if isinstance(part, PutOp) and part.lease:
             yield RequiredPermission("lease", path)
             keys_by_lease.setdefault(part.lease, []).append(path)

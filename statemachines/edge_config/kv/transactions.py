@@ -236,7 +236,7 @@ class TransactionPlan:
         if put.ignore_value and current is not None:
             value, content_type = old_value, current[CONTENT_TYPE]
         else:
-            value, content_type = put.value, _detect_content_type(put.value)
+            value, content_type = put.value, detect_content_type(put.value)
         lease = old_lease if put.ignore_lease else put.lease
         fields = key, value, content_type, created or revision, revision, count + 1, 0, lease
         self._pending_puts[key] = version = cast(Version, fields)
@@ -284,7 +284,8 @@ def _leaf_operations(node: _PlanNode) -> Iterator[RangeOp | PutOp | DeleteOp]:
         yield node
 
 
-def _detect_content_type(value: bytes) -> str:
+def detect_content_type(value: bytes) -> str:
+    """Return the content type that a value of an etcd client is stored with."""
     try:
         value.decode()
     except UnicodeDecodeError:
