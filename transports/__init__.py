@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from paxos.support import simulation
 from paxos.transport import Transport, TransportError
 from transports import address
+from transports.exposure import OpenPort
 from transports.memory import MemoryTransport
 from transports.tcp import TcpTransport
 from transports.unix import UnixTransport
@@ -148,6 +149,22 @@ def transport_for(
         forwarders=Forwarders(forwarders),
         dial=dial,
     )
+
+
+async def check_listen_url(
+    url: str, factory: Callable[[str], Transport], open_port: OpenPort = OpenPort.NODE
+) -> None:
+    """Refuse a public plaintext URL before its listener would, and so before any file is written.
+
+    Only the built-in transports are checked, because another one may give a URL any meaning.
+
+    Raises:
+        TransportError: The host is unknown, or other machines could reach the port.
+    """
+    scheme = url.partition("://")[0].lower()
+    is_built_in = factory is transport_for and scheme not in _factories
+    if scheme in ENCRYPTED_AS and is_built_in and simulation.current() is None:
+        await address.resolve_listen_address(url, address.parse(url, scheme), open_port)
 
 
 def dialler_for(scheme: str, proxy: str = "") -> address.Dial:

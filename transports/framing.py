@@ -40,7 +40,8 @@ SHORT_FRAME_BYTES_MAX = 0xFFFF
 """The largest frame whose length fits in a two-byte header field."""
 
 UNEXPECTED_TLS_ERROR = "TLS connection to a plaintext port: its URL is not tls:// or wss://"
-_TLS_PREFIX = [0x16, 0x03]
+TLS_PREFIX = b"\x16\x03"
+"""The first bytes of every TLS connection. A plaintext listener closes such a connection."""
 _HTTP_PREFIXES = (list(b"HTTP"), list(b"GET "))
 
 _VALID_FRAME_TYPES = frozenset({bytes})
@@ -205,7 +206,7 @@ class FrameDecoder:
         for each in objects:
             if not isinstance(each, bytes):
                 self.error = f"expected a frame, got {type(each).__name__}"
-                if objects[:2] == _TLS_PREFIX:
+                if objects[:2] == list(TLS_PREFIX):
                     self.error = UNEXPECTED_TLS_ERROR
                 elif objects[:4] in _HTTP_PREFIXES:
                     self.error = "peer uses HTTP (ws:// or wss://), but this side does not"

@@ -33,6 +33,7 @@ def isolate() -> None:
     enter_namespaces(CLONE_NEWNS)
     os.environ["PATH"] += ":/usr/sbin:/sbin"
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"  # the hosts are not on loopback
+    os.environ["PAXOS_PLAINTEXT"] = "1"
     _run("ip", "link", "set", "lo", "up")
     _run("mount", "-t", "tmpfs", "none", "/run")  # where ``ip netns`` keeps its names
 

@@ -36,6 +36,7 @@ from paxos.core.limits import Limits, Timing
 from paxos.errors import NoReplicaReachable
 from paxos.operations.join_directory import NewNode
 from paxos.runtime.options import NodeOptions
+from paxos.support.plaintext import PLAINTEXT_VARIABLE
 from paxos.testing.processes import (
     CommandFactory,
     ReplicaProcesses,
@@ -516,6 +517,8 @@ def _make_command_factory(
         else:
             base_command = [sys.executable, "-m", "jepsen_like.live.node"]
             command = [*base_command, "--config", str(files[node]), "--node", str(node)]
-        return [*network.prefix(node), *command]
+        prefix = network.prefix(node)
+        # A namespace's address is not loopback, but its bridge leads to no other machine.
+        return [*prefix, "env", f"{PLAINTEXT_VARIABLE}=1", *command] if prefix else command
 
     return build_command

@@ -1,9 +1,9 @@
 """The follower, which replicates changes from the cluster into an edge's copy.
 
 The follower requests all changes after the copy's revision, then watches for more, and polls every
-few seconds. After an error, it reconnects with backoff. Its source is a replica or a relay (another
-edge). Changes from a relay are served immediately, and verified against the cluster at least once a
-minute. A relay that fails verification is bypassed for ``RELAY_BYPASS_S``.
+few seconds. After an error, it reconnects with backoff. Its source is a replica or, without TLS, a
+relay (another edge). Changes from a relay are served immediately, and verified against the cluster
+at least once a minute. A relay that fails verification is bypassed for ``RELAY_BYPASS_S``.
 
 ``resync`` handles gaps in the history, ``digest_check`` does the verification, ``formats`` adapts
 to old releases, and ``statemachines.config_copy.machine`` validates and applies the changes.

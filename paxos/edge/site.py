@@ -17,7 +17,6 @@ from pathlib import Path
 from random import SystemRandom
 from types import MappingProxyType
 from typing import Any, cast
-from urllib.parse import urlsplit
 
 import trio
 
@@ -58,7 +57,9 @@ from paxos.transport import Transport
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import CopyStatus, decode_status, status_query
 from transports import address
+from transports.exposure import OpenPort
 from transports.memory import MemoryNetwork
+from transports.tls_only import is_encrypted
 
 LISTEN = "tcp://127.0.0.1:7101"
 """The default listen URL, which is reachable only from the same machine."""
@@ -138,13 +139,15 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         site: The path of this site, such as ``site-7``, which must be within the scope. The edge
             stores its reports and conflicts below it. By default the edge keeps its name. A new
             edge uses the first prefix of the scope that is not a shared one such as ``defaults/``.
-        listen: The URL to listen on.
+        listen: The URL to listen on. It has no authentication, so an address other than loopback
+            needs ``PAXOS_PLAINTEXT=1``.
         http: The ``host:port`` on which to serve the dashboard, ``/metrics``, ``/healthz`` and
             ``/readyz``.
-        via: The ``pass_on`` URL of another edge to use as a relay. This edge follows the relay and
-            reaches the cluster through it. The relay's scope must include this edge's scope. Data
-            received from the relay is verified against the cluster.
-        pass_on: The URL on which this edge acts as a relay for other edges.
+        via: The ``pass_on`` URL of another edge, through which this edge reaches the cluster.
+            Without TLS, this edge also follows the relay's copy, whose scope must include its own,
+            and verifies that data against the cluster.
+        pass_on: The URL on which this edge acts as a relay for other edges. If the cluster uses
+            TLS, the relay only forwards connections.
         rate: The download rate limit for catching up, in bytes per second.
         queue_size: The size limit of the commands that ``typed.Client.send`` has stored, in bytes.
             A small disk lowers it.
@@ -159,7 +162,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     Raises:
         ConfigurationInvalid: The directory, a URL, the scope or the site is invalid.
         StorageError: The data directory is in use, corrupt or not writable.
-        TransportError: The edge cannot listen on ``listen``.
+        TransportError: The edge cannot or may not listen on ``listen`` or ``pass_on``.
     """
     simulation.refuse("an edge, which has a real data directory", "use paxos.open_client")
     if on_result is None:
@@ -168,8 +171,13 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         raise TypeError("open_edge() got both on_result and its former name, tell: remove tell")
     scope = validate_scope(scope, rules)
     routes = find_routes(upstream, via, transport_for)
+    if is_encrypted(listen):  # it would lend the edge's permissions to every certificate of the CA
+        raise ConfigurationInvalid(
+            f"{listen}: an edge cannot authenticate its own clients; listen on tcp://127.0.0.1, or"
+            " on a unix:// socket"
+        )
     transports.transport_for(listen)
-    if pass_on and not listen.startswith("tcp://"):
+    if pass_on and not routes.is_secure and not listen.startswith("tcp://"):
         raise ConfigurationInvalid(f"pass_on needs an edge that listens on tcp://, not on {listen}")
     if rate < 1:
         raise ConfigurationInvalid(f"rate={rate}: an edge needs at least 1 byte per second")
@@ -194,6 +202,11 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
 
 @asynccontextmanager
 async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
+    # Both ports open only after the first download, which is too late to refuse them.
+    await transports.check_listen_url(settings.listen, transports.transport_for, OpenPort.EDGE)
+    relay_port = None if settings.routes.is_authenticated else OpenPort.RELAY
+    if url := settings.relay_listen:
+        await address.resolve_listen_address(url, address.parse(url, "tcp"), relay_port)
     stored = await trio.to_thread.run_sync(data_directory.read_site_name, settings.data)
     site, warning = choose_site(settings.scope, settings.site, stored)
     if warning:
@@ -210,11 +223,8 @@ async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
             follower = await edge.follow(node, nursery)
             await node.listen(settings.listen, nursery)
             if settings.relay_listen:
-                local_address = address.parse(node.url, urlsplit(node.url).scheme)
-                proxy = RelayProxy(
-                    local_address, lambda: edge.view.urls, settings.routes.dialer_factory
-                )
-                await nursery.start(proxy.run, settings.relay_listen)
+                relay = edge.make_relay(node)
+                await nursery.start(relay.run, settings.relay_listen, relay_port)
             try:
                 yield node
             finally:
@@ -262,8 +272,6 @@ class _Edge:
     def __init__(self, settings: _Settings, cluster: ClusterFile, site: str) -> None:
         cluster = read_tuning(None, _VARIABLE_KEYS).apply(cluster)
         server_settings = replace(cluster.serving, http=settings.http or cluster.serving.http)
-        if settings.routes.is_secure and server_settings.http_values == "auto":
-            server_settings = replace(server_settings, http_values="hide")
         limits = _reduce_log(cluster.limits)
         self._cluster = replace(
             cluster, timing=_EDGE_TIMING, limits=limits, serving=server_settings
@@ -353,6 +361,12 @@ class _Edge:
             await self._wait_for_copy(follower)
         self._is_serving = True
         return follower
+
+    def make_relay(self, node: Node) -> RelayProxy:
+        """Return the relay. It serves no copy that the cluster would protect with TLS."""
+        routes, view = self._settings.routes, self.view
+        copy = None if routes.is_secure else address.parse(node.url, "tcp")
+        return RelayProxy(copy, lambda: view.urls, routes.dialer_factory, lambda: view.members)
 
     async def _wait_for_copy(self, follower: Follower) -> None:
         """Wait until the copy has its scope, and say why if that fails.

@@ -14,7 +14,8 @@ from paxos import service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.cluster.model import NodeEntry
-from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
+from paxos.edge.relay_proxy import ANY_MEMBER_ADDRESS, LOCAL_COPY_ADDRESS
+from paxos.security.settings import CredentialsInvalid
 from paxos.transport import TransportError
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
@@ -37,10 +38,14 @@ class UpstreamRoutes:
     Attributes:
         target: The configured cluster file or URLs.
         transport_for: Returns the transport for a replica's URL.
-        relay: Opens a client of the relay's copy. None if there is no relay.
+        relay: Opens a client of the relay's copy. None without a relay, and with TLS, because
+            nothing authenticates that copy.
         dialer_factory: Returns the function that connects to replicas, for a URL scheme.
         source: A description of the upstream, for error messages.
-        is_secure: Whether the cluster uses TLS.
+        is_relayed: Whether all connections go through a relay.
+        is_secure: Whether they use TLS.
+        is_authenticated: Whether they also present a secret, certificate or token. An edge can
+            reach a reverse proxy over ``wss://`` without any.
     """
 
     target: ClusterFile | Sequence[str]
@@ -48,7 +53,9 @@ class UpstreamRoutes:
     relay: ClientFactory | None
     dialer_factory: Callable[[str], address.Dial]
     source: str
+    is_relayed: bool = False
     is_secure: bool = False
+    is_authenticated: bool = False
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -109,28 +116,50 @@ def find_routes(
     target = service.read_target(upstream)
     transport_for = service.transports_for(target, transport_for)
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
-    is_secure = any(map(is_encrypted, urls))
-    if not via:
-        return UpstreamRoutes(
-            target,
-            transport_for,
-            None,
-            transports.dialler_for,
-            ", ".join(urls),
-            is_secure,
-        )
-    dial: address.Dial = partial(dial_via_proxy, Proxy(address.parse(via, "tcp")))
-    relayed_transport = partial(cast(Any, transport_for), dial=dial)
-    return UpstreamRoutes(
+    is_secure = any(_uses_tls(url, transport_for) for url in urls)
+    is_authenticated = is_secure and _has_credentials(transport_for)
+    routes = UpstreamRoutes(
         target,
-        relayed_transport,
-        partial(
-            service.open_client,
-            [f"tcp://{LOCAL_COPY_ADDRESS}"],
-            watch_silence=IDLE_TIMEOUT_S,
-            transport_for=partial(transports.transport_for, dial=dial),
-        ),
-        lambda _: dial,
-        via,
-        is_secure,
+        transport_for,
+        None,
+        transports.dialler_for,
+        ", ".join(urls),
+        is_secure=is_secure,
+        is_authenticated=is_authenticated,
     )
+    if not via:
+        return routes
+    dial: address.Dial = partial(dial_via_proxy, Proxy(address.parse(via, "tcp")))
+    open_copy = partial(
+        service.open_client,
+        [f"tcp://{LOCAL_COPY_ADDRESS}"],
+        watch_silence=IDLE_TIMEOUT_S,
+        transport_for=partial(transports.transport_for, dial=dial),
+    )
+    return replace(
+        routes,
+        transport_for=partial(cast(Any, transport_for), dial=dial),
+        relay=None if is_secure else open_copy,
+        dialer_factory=lambda _: dial,
+        source=via,
+        is_relayed=True,
+    )
+
+
+def _uses_tls(url: str, transport_for: service.TransportFor) -> bool:
+    """Ask the transport too, because a process with credentials uses TLS for ``tcp://``."""
+    try:
+        return is_encrypted(url) or transport_for(url).schemes[0] in transports.ENCRYPTED
+    except CredentialsInvalid:
+        return True  # an edge also starts with an expired certificate
+
+
+def _has_credentials(transport_for: service.TransportFor) -> bool:
+    """Return whether there is a transport for ``tls://``, which always needs credentials."""
+    try:
+        transport_for(f"tls://{ANY_MEMBER_ADDRESS}")
+    except CredentialsInvalid:
+        return True
+    except TransportError:
+        return False
+    return True

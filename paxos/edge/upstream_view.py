@@ -25,6 +25,7 @@ from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_
 from paxos.client.client import Client
 from paxos.core.config import NODES_MAX
 from paxos.core.state_machine import CommandFailed
+from paxos.edge.relay_proxy import ANY_MEMBER_ADDRESS
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes
 from paxos.errors import NoReplicaReachable, RequestRefused
@@ -32,6 +33,7 @@ from paxos.logging.setup import NodeLog
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT
 from paxos.net.succession import Succession, read_succession
 from paxos.storage.disk import write_atomically
+from transports.tls_only import to_tls_url
 
 FILE_NAME: Final = "upstream.json"
 
@@ -147,9 +149,7 @@ class UpstreamView:
         """Ask every known URL for its cluster, and choose the one to follow."""
         answers = await self._survey(self.urls)
         if self.cluster_id and not any(map(self._is_ours, answers.values())):
-            # An edge without a certificate takes any publicly trusted host for a proxy, so the
-            # relay could name its own, and then confirm uploads and digests in the cluster's place.
-            answers |= await self._survey(await self._ask_relay_for_members(), allows_proxies=False)
+            answers |= await self._survey(await self._find_members_via_relay())
         # After a move, only the members' errors name the cause, such as an expired certificate.
         self._fallback = self._members if self.cluster_id and not answers else ()
         if ours := list(filter(self._is_ours, answers.values())):
@@ -173,23 +173,35 @@ class UpstreamView:
         if not previous:
             self._log.error("unrelated upstream", code="upstream_unrelated", why=self.objection)
 
-    async def _ask_relay_for_members(self) -> list[str]:
-        """Return the new URLs that a relay knows. All hosts can move between two digest checks."""
-        if self._routes.relay is None:
+    async def _find_members_via_relay(self) -> list[str]:
+        """Return the members that this edge has missed. All hosts can move while it is offline."""
+        if not self._routes.is_relayed:
             return []
+        urls = await (self._ask_any_member() if self._routes.is_secure else self._ask_relay())
+        return [url for url in urls[:NODES_MAX] if url not in self.urls]
+
+    async def _ask_any_member(self) -> list[str]:
+        """Ask a node that the relay chooses. TLS authenticates it, so the relay needs no trust."""
+        scheme = to_tls_url(self._routes.urls[0]).partition(":")[0]
+        url = f"{scheme}://{ANY_MEMBER_ADDRESS}"
+        # If no node responds, the follower's client reports why, and the next refresh asks again.
+        with trio.move_on_after(SURVEY_TIMEOUT_S), suppress(NodeConnectionFailed):
+            async with connect_to_node(url, self._routes.transport_for) as node:
+                return [to_tls_url(each) for each in node.members.values() if each]
+        return []
+
+    async def _ask_relay(self) -> list[str]:
+        assert self._routes.relay is not None
         async with self._routes.relay() as relay:
             try:
                 _, data = await relay.read(*MEMBERS_QUERY, level="local", timeout=RELAY_TIMEOUT_S)
             except RequestRefused, CommandFailed:
                 return []  # it is down, or its release lacks this query
-        # A relay is not trusted, so it must not lead the edge from TLS to plaintext.
+        # Another scheme, such as unix://, would lead the edge around the relay.
         schemes = tuple(f"{url.partition(':')[0]}://" for url in self._routes.urls)
-        urls = data.decode(errors="replace").split()[:NODES_MAX]
-        return [url for url in urls if url.startswith(schemes) and url not in self.urls]
+        return [url for url in data.decode(errors="replace").split() if url.startswith(schemes)]
 
-    async def _survey(
-        self, urls: Sequence[str], *, allows_proxies: bool = True
-    ) -> dict[str, Succession]:
+    async def _survey(self, urls: Sequence[str]) -> dict[str, Succession]:
         answers: dict[str, Succession] = {}
 
         async def ask(url: str) -> None:
@@ -198,8 +210,6 @@ class UpstreamView:
                 async with connect_to_node(
                     url, self._routes.transport_for, cluster=self._routes.pinned_cluster
                 ) as connection:
-                    if connection.is_via_tls_proxy and not allows_proxies:
-                        return
                     answers[url] = read_succession(connection.welcome)
                 if self._is_ours(answers[url]):
                     scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_TIMEOUT_S)

@@ -35,7 +35,7 @@ def inherited_settings(file: ClusterFile) -> dict[str, SettingValue]:
 
 def _inheritable(options: NodeOptions) -> dict[str, Any]:
     values = {key: value for key, value in asdict(options).items() if key not in _LOCAL_KEYS}
-    if options.http_values == "show":  # only the operator knows whether the new node's port is safe
+    if options.http_values in ("names", "show"):  # only the operator knows if the new port is safe
         del values["http_values"]
     return values
 

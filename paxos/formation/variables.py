@@ -33,7 +33,6 @@ SETTINGS: Mapping[str, str] = {
     "tls_revoked": "it does not read new revocations; the known ones stay in force",
     "dev": "the node is not in development mode",
     **dict.fromkeys(VARIABLE_KEYS, "the value in cluster.toml applies"),
-    "http_values": "its monitoring pages may show stored values",
 }
 """Each setting that has a variable, an argument and a flag, and what happens once it is lost.
 
@@ -43,7 +42,7 @@ A test restarts a cluster without each of them. A new setting whose loss weakens
 in the policy (``paxos.policy``) or, if no other node can supply it, in ``REPORTED_SETTINGS``.
 """
 
-REPORTED_SETTINGS = ("cluster", "peers", "tls_cert", "tls_revoked", "http_values")
+REPORTED_SETTINGS = ("cluster", "peers", "tls_cert", "tls_revoked")
 """A node remembers that it had these, and ``paxos status --check`` fails once one is lost.
 
 Only the loss of the ``[tls]`` table counts for ``tls_cert``, because a node records it there.

@@ -72,7 +72,7 @@ class Caller:
     """A client of the cluster that has the permissions of one identity.
 
     Attributes:
-        name: The caller's name in logs. Empty in a cluster without security.
+        name: The caller's name in logs. Empty if the gateway authenticates nobody.
         client: The client.
         kv: The key-value interface on that client.
         writer: Its puts and transactions, validated against the schemas.
@@ -163,8 +163,8 @@ class CallerRegistry:
     """The callers of one gateway. Use ``open_caller_registry`` to create it.
 
     Attributes:
-        gateway_caller: The gateway's own client. In a secure cluster, it must never serve a
-            caller's data.
+        gateway_caller: The gateway's own client. If the gateway has a certificate, it must never
+            serve a caller's data.
         tls: The server side of TLS, or None if the gateway serves plaintext.
     """
 

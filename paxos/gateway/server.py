@@ -32,6 +32,7 @@ from paxos.security.revocation import decode_revocations
 from paxos.support.exception_groups import unwrap_groups
 from statemachines.edge_config.kv.types import QuotaExceeded
 from transports import address
+from transports.exposure import OpenPort
 
 LISTEN_BACKLOG = 1024
 """The length of the listen queue. After a restart, all clients reconnect at once."""
@@ -98,9 +99,9 @@ async def _serve(
     stop: trio.Event,
     on_ready: Callable[[str], None],
 ) -> None:
-    scheme = "http" if callers.tls is None else "https"
+    scheme, open_port = ("http", OpenPort.GATEWAY) if callers.tls is None else ("https", None)
     with await address.bind(
-        f"{scheme}://{listen_address}", listen_address, LISTEN_BACKLOG
+        f"{scheme}://{listen_address}", listen_address, LISTEN_BACKLOG, open_port
     ) as listener:
         url = address.bound_url(scheme, listener)
         async with trio.open_nursery() as nursery:

@@ -16,6 +16,7 @@ import trio
 
 import transports
 from paxos.cluster import ClusterFile
+from paxos.cluster.secret_use import with_secret
 from paxos.connect import with_tls_options
 from paxos.net.peer_identity import Identity, Role
 from paxos.security.credentials import Credentials
@@ -43,18 +44,24 @@ _DRAIN_TIMEOUT_S = 1.0
 
 
 def load_gateway_tls(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
-    """Load the gateway's certificate, or return None if the target does not use TLS.
+    """Load the gateway's certificate, or return None if it serves plaintext.
+
+    That is so without TLS, and with only the secret. The gateway then serves every caller with its
+    own permissions, so like an edge, it listens only on loopback.
 
     A cluster that still accepts plaintext (``plain = true``) counts as secure. Otherwise, callers
     could get the permissions of the certificate in its cluster file.
 
     Raises:
-        CredentialsInvalid: The target uses TLS, and no gateway certificate is configured.
+        CredentialsInvalid: The target uses certificates, and none of a gateway is configured.
     """
-    if not isinstance(target, ClusterFile):
-        target = with_tls_options(target, {}) or target
-    if isinstance(target, ClusterFile) and target.tls is not None:
-        return GatewayTls(target.tls.files(target.path, target.cluster, None))
+    file = with_secret(target) if isinstance(target, ClusterFile) else with_tls_options(target, {})
+    if file is not None and file.tls is not None and file.tls.secret:
+        file = with_tls_options(file, {}) or file  # PAXOS_TLS_CERT takes precedence
+    if file is not None and file.tls is not None:
+        return (
+            None if file.tls.secret else GatewayTls(file.tls.files(file.path, file.cluster, None))
+        )
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
     if not any(map(is_encrypted, urls)):
         return None

@@ -3,8 +3,7 @@
 The data is cached, so many viewers cost no more than one. The page is ``cluster.html``.
 
 The node reads the data with its own permissions, and the HTTP listener does not authenticate
-viewers. If the cluster has TLS or ACLs, all stored values are therefore redacted, unless the
-operator chooses to show them.
+viewers. All stored values are therefore redacted, unless the operator chooses to show them.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
 from paxos.runtime.network.request_stats import HISTORY_INTERVALS, INTERVAL_S
-from paxos.runtime.options import HttpValues
 from paxos.runtime.reporting.redaction import REDACTED, redacted_status
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
@@ -73,7 +71,7 @@ class Dashboard:
         machines: The node's state machines.
         client: A client that reads from this node's local state.
         transport_for: Returns the transport for a URL.
-        values: Whether to show stored values; "auto" shows them until the cluster has ACLs.
+        shows_values: Whether to show stored values.
     """
 
     def __init__(
@@ -82,9 +80,9 @@ class Dashboard:
         machines: Mapping[str, StateMachine],
         client: Client,
         transport_for: connect.TransportFor,
-        values: HttpValues = "auto",
+        shows_values: bool = False,
     ) -> None:
-        self._value_visibility = values
+        self._shows_values = shows_values
         self._node = node
         # An edge has only a part of the store, so it cannot judge the fleet.
         self._machines = {} if node.status()["is_edge"] else machines
@@ -121,11 +119,7 @@ class Dashboard:
         machine_diagnostics: list[Diagnostic] = []
         responding = [each for each in statuses.values() if not isinstance(each, str)]
         machines = await self._machines_document(responding, machine_diagnostics)
-        # Check for ACLs after all reads, so that no value written after the first grant is shown.
-        redact = self._value_visibility == "hide" or (
-            self._value_visibility == "auto" and self._node.has_acls
-        )
-        if redact:
+        if not self._shows_values:
             statuses = {
                 url: each if isinstance(each, str) else redacted_status(each)
                 for url, each in statuses.items()
@@ -148,7 +142,7 @@ class Dashboard:
             **document,
             "asked": self._node.id,
             "time": time.time(),
-            "values_hidden": redact,
+            "values_hidden": not self._shows_values,
             "findings": [finding._asdict() for finding in diagnostics],
             "writes": _command_time_series(responses),
             **machines,
@@ -287,11 +281,11 @@ async def open_dashboard(
     node: Node,
     machines: Mapping[str, StateMachine],
     transport_for: connect.TransportFor,
-    values: HttpValues = "auto",
+    shows_values: bool = False,
 ) -> AsyncIterator[Dashboard]:
     """Provide a node's dashboard for the duration of the context."""
     cluster = node.status()["cluster_id"]
     async with connect.open_client(
         [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for
     ) as client:
-        yield Dashboard(node, machines, client, transport_for, values)
+        yield Dashboard(node, machines, client, transport_for, shows_values)

@@ -15,9 +15,12 @@ import trio
 from paxos.core.ids import NodeId
 from paxos.fleet.backlog import describe_send_queue
 from paxos.logging.setup import NodeLog, logger
+from paxos.monitoring.audience import Audience
 from paxos.monitoring.http import HttpServer, Page
 from paxos.monitoring.page import load_page
+from paxos.runtime.options import NodeOptions
 from paxos.support.exception_groups import unwrap_groups
+from paxos.support.url_secrets import hide_url_secrets
 from transports.address import parse
 
 if TYPE_CHECKING:
@@ -60,7 +63,9 @@ class NodeEndpoints:
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
-        reason = self._get_wait_reason() or not_ready_reason(self._get_metrics())
+        if reason := self._get_wait_reason():
+            return _waiting_page(reason)
+        reason = not_ready_reason(self._get_metrics())
         return Page(503, f"{reason}\n".encode()) if reason else Page(200, b"ready\n")
 
     async def metrics(self) -> Page:
@@ -75,6 +80,12 @@ class NodeEndpoints:
             limiter=self._limiter,
         )
         return Page(200, text, self._collector.kind)
+
+
+def _waiting_page(reason: str) -> Page:
+    """Return the reason. It can quote a peer or an error, so other machines get a fixed text."""
+    page = Page(503, f"{hide_url_secrets(reason)}\n".encode())
+    return page._replace(public_text=b"waiting; the node's log says why\n")
 
 
 def _format_edge_status(edge: Mapping[str, Any]) -> str:
@@ -111,7 +122,8 @@ async def serve_endpoints(
     directory: Path | None,
     node: NodeId,
     cluster: Dashboard,
-    wait_reason: Callable[[], str] = lambda: "",
+    wait_reason: Callable[[], str],
+    options: NodeOptions,
 ) -> AsyncIterator[str]:
     """Serve a node's HTTP endpoints for the duration of the context, and yield their URL.
 
@@ -122,6 +134,7 @@ async def serve_endpoints(
         node: The node's ID, for logging.
         cluster: The dashboard.
         wait_reason: See ``NodeEndpoints``.
+        options: The settings that say who sees the dashboard.
 
     Raises:
         TransportError: Listening on the address failed.
@@ -140,13 +153,14 @@ async def serve_endpoints(
             "/readyz": pages.readiness,
         },
         log,
+        _audience(options),
     )
     async with _listen(server, address, log) as url:
         yield url
 
 
 def serve_startup_endpoints(
-    address: str, reason: Callable[[], str]
+    address: str, reason: Callable[[], str], options: NodeOptions
 ) -> AbstractAsyncContextManager[str]:
     """Serve the endpoints of a node that has no log yet. It is alive, but not ready.
 
@@ -158,7 +172,7 @@ def serve_startup_endpoints(
         return Page(200, b"ok\n")
 
     async def not_ready() -> Page:
-        return Page(503, f"{reason()}\n".encode())
+        return _waiting_page(reason())
 
     html = load_page()
 
@@ -173,7 +187,12 @@ def serve_startup_endpoints(
         "/healthz": liveness,
         "/readyz": not_ready,
     }
-    return _listen(HttpServer(dict(pages), log), address, log)
+    return _listen(HttpServer(dict(pages), log, _audience(options)), address, log)
+
+
+def _audience(options: NodeOptions) -> Audience:
+    is_shared = options.http_values in ("names", "show")
+    return Audience(("/metrics", "/healthz", "/readyz"), is_shared, options.origins)
 
 
 @asynccontextmanager

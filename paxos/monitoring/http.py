@@ -7,12 +7,14 @@ clients cannot overload the node. No error in this server stops the node.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple, NoReturn
 
 import h11
 import trio
 
 from paxos.logging.setup import NodeLog
+from paxos.monitoring.audience import Audience, Visit
 from transports.address import Address, bind, bound_url
 from transports.isolation import serve_isolated
 
@@ -31,13 +33,15 @@ READ_CHUNK_BYTES = 4096
 class Page(NamedTuple):
     """An HTTP response: status code, UTF-8 body and content type.
 
-    ``policy`` is the value of the Content-Security-Policy header.
+    ``policy`` is the value of the Content-Security-Policy header. ``public_text``, if any,
+    replaces the body for a client that may see only the public paths.
     """
 
     status: int
     text: bytes
     kind: str = "text/plain; charset=utf-8"
     policy: str = "default-src 'none'"
+    public_text: bytes = b""
 
 
 class HttpServer:
@@ -46,9 +50,16 @@ class HttpServer:
     Args:
         pages: The handler for each path.
         log: Receives the exceptions of handlers.
+        audience: Who may see which path. By default, only this machine sees any.
     """
 
-    def __init__(self, pages: dict[str, Callable[[], Awaitable[Page]]], log: NodeLog) -> None:
+    def __init__(
+        self,
+        pages: dict[str, Callable[[], Awaitable[Page]]],
+        log: NodeLog,
+        audience: Audience | None = None,
+    ) -> None:
+        self._audience = audience or Audience()
         self._pages = pages
         self._log = log
         self._connection_count = 0
@@ -61,30 +72,32 @@ class HttpServer:
         Raises:
             TransportError: Listening on the address failed.
         """
-        sock = await bind(f"http://{address}", address, CONNECTIONS_MAX)
+        sock = await bind(f"http://{address}", address, CONNECTIONS_MAX, None)
         task_status.started(bound_url("http", sock))
-        await serve_isolated(sock, self._serve)
+        await serve_isolated(sock, partial(self._serve, address.host, sock.getsockname()[0]))
 
-    async def _serve(self, stream: trio.SocketStream) -> None:
+    async def _serve(self, name: str, bound_ip: str, stream: trio.SocketStream) -> None:
         if self._connection_count >= CONNECTIONS_MAX:
             return
         self._connection_count += 1
         try:
             with trio.move_on_after(TIMEOUT_S):
-                await self._respond(stream)
+                await self._respond(stream, partial(Visit.of, name, bound_ip, stream.socket))
         except h11.ProtocolError:
             pass  # the client disconnected, or cannot take a response
         finally:
             self._connection_count -= 1
 
-    async def _respond(self, stream: trio.SocketStream) -> None:
+    async def _respond(
+        self, stream: trio.SocketStream, visit_of: Callable[[h11.Request], Visit]
+    ) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
         request = None
         try:
             request = await _next_request(stream, http)
             if request is None:
                 return
-            page = await self._route_request(request)
+            page = await self._route_request(request, visit_of(request))
         except h11.RemoteProtocolError as error:
             page = Page(error.error_status_hint, f"invalid HTTP request: {error}\n".encode())
         headers = [
@@ -101,15 +114,17 @@ class HttpServer:
         await stream.send_all(response_head if is_head else response_head + page.text)
         await _drain_before_close(stream)
 
-    async def _route_request(self, request: h11.Request) -> Page:
+    async def _route_request(self, request: h11.Request, visit: Visit) -> Page:
         if request.method not in (b"GET", b"HEAD"):
             return Page(405, b"only GET and HEAD are allowed\n")
         path = request.target.partition(b"?")[0].decode("ascii", "replace")
         handler = self._pages.get(path)
         if handler is None:
             return Page(404, f"not found; available paths: {', '.join(self._pages)}\n".encode())
+        if refusal := self._audience.refusal(visit, path):
+            return Page(403, f"{refusal}\n".encode())
         try:
-            return await handler()
+            page = await handler()
         except Exception as error:  # noqa: BLE001 - a handler must not stop the node
             self._log.error(
                 "a page failed",
@@ -118,6 +133,9 @@ class HttpServer:
                 why=f"{type(error).__name__}: {error}",
             )
             return Page(500, b"internal error; see the node's log\n")
+        if page.public_text and not self._audience.sees_everything(visit):
+            return page._replace(text=page.public_text)
+        return page
 
 
 async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.Request | None:

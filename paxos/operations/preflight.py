@@ -26,7 +26,6 @@ from paxos.cluster import ClusterFile
 from paxos.net.peer_identity import Identity
 from paxos.operations.diagnostics import Diagnostic
 from paxos.security.credentials import expiry_warning, format_date
-from transports import ENCRYPTED
 
 MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
 NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
@@ -89,19 +88,12 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
         for node, host in hosts.items()
         if host == "localhost" or _has_ip_property(host, "is_loopback")
     ]
-    if len(local) == len(hosts):
-        return
-    if local:
+    if 0 < len(local) < len(hosts):
         yield Diagnostic(
             f"node {', '.join(map(str, local))} has a loopback address, which other hosts cannot"
             " reach",
             "use the host's name or address; for an existing cluster: `paxos member update N"
             " --url URL`",
-        )
-    if any(urlsplit(cluster.urls[entry.id]).scheme not in ENCRYPTED for entry in cluster.nodes):
-        yield Diagnostic(
-            "connections between hosts are not encrypted or authenticated",
-            "enable mutual TLS; see docs/operate/tls.md",
         )
 
 

@@ -44,23 +44,3 @@ def summarize_settings(nodes: Mapping[str, NodeValues]) -> Iterator[str]:
             groups.setdefault(text, []).append(node)
         parts = (f"{text} on node {', '.join(ids)}" for text, ids in groups.items())
         yield f"{key} = {'; '.join(parts if len(groups) > 1 else groups)}"
-
-
-def check_hidden_values(documents: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str, bool]]:
-    """Yield the fields of a ``Diagnostic`` for each node that shows values that another hides.
-
-    A node that has lost its disk and its variable cannot know that itself. An explicit ``"show"``
-    is a decision, and ``"auto"`` hides the values on a node with a certificate.
-    """
-    nodes = reported_settings(documents)
-    hiding = [node for node, values in nodes.items() if values["http_values"]["value"] == "hide"]
-    for each in documents if hiding else ():
-        values = nodes.get(str(each["node"]))
-        is_exposed = values and values["http"]["value"] and not each["certificate"]
-        if values and is_exposed and values["http_values"]["value"] == "auto":
-            yield (
-                f"node {each['node']} shows stored values on its monitoring pages, but node"
-                f' {hiding[0]} has http_values = "hide"',
-                "restart it with PAXOS_HTTP_VALUES=hide, or with show if that is intended",
-                True,
-            )

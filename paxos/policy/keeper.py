@@ -86,7 +86,6 @@ def local_settings(
         "peers": placement and len(placement.peers) > 1,
         "tls_cert": file.requires_tls,
         "tls_revoked": file.tls and file.tls.revoked,
-        "http_values": file.serving.http_values == "hide",
     }
     names = frozenset(name for name in REPORTED_SETTINGS if is_set[name])
     misspelled: Mapping[str, str] = {}

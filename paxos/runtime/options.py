@@ -13,7 +13,7 @@ from paxos.core.settings import setting
 SyncMode = Literal["inline", "thread"]
 """Where ``Storage.sync`` (fsync) runs: in the node's event loop, or in a dedicated thread."""
 
-HttpValues = Literal["auto", "show", "hide"]
+HttpValues = Literal["auto", "names", "show", "hide"]
 """Whether the monitoring pages show stored values."""
 
 
@@ -85,7 +85,8 @@ class NodeOptions:
         (),
         "origins",
         'browser origins that may connect over `ws://`, such as `["https://console.example"]`.'
-        " Other origins get a 403. Clients that send no `Origin` header are accepted",
+        " Other origins get a 403. Clients that send no `Origin` header are accepted. The"
+        " monitoring port also answers to these host names",
         omit_default=True,
     )
     http: str = setting(
@@ -113,8 +114,8 @@ class NodeOptions:
     http_values: HttpValues = setting(
         "auto",
         get_args(HttpValues),
-        'whether the monitoring endpoints `"show"` or `"hide"` [stored'
-        ' values](../operate/monitoring.md#stored-values). `"auto"` hides them if the cluster'
-        " uses TLS or ACLs",
+        '[who sees the dashboard](../operate/monitoring.md#who-sees-what). `"auto"` and'
+        ' `"hide"`: this machine, without stored values. `"names"`: any machine, without stored'
+        ' values. `"show"`: any machine, with them',
         omit_default=True,
     )

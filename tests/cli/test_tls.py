@@ -166,8 +166,9 @@ def test_node_that_joins_gets_a_certificate_of_its_own(secure: Replicas, tmp_pat
     [("tcp://0.0.0.0", True), ("ws://0.0.0.0", True), ("tcp://127.0.0.1", False)],
 )
 def test_node_on_a_non_loopback_plaintext_address_warns_once(
-    tmp_path: Path, url: str, warned: bool
+    tmp_path: Path, url: str, warned: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setenv("PAXOS_PLAINTEXT", "1")
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.spawn(1, "--url", f"{url}:{free_base_port(1)}")
         cluster.wait_ready(1)
@@ -197,9 +198,9 @@ def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     assert not (tmp_path / "node").exists()
 
 
-def test_edge_warns_about_each_non_loopback_plaintext_port() -> None:
+def test_edge_warns_about_a_non_loopback_plaintext_port() -> None:
     with capture_logs() as logs:
-        _warn_if_exposed("tcp://127.0.0.1:7101", "")
+        _warn_if_exposed("tcp://127.0.0.1:7101")
         assert not logs
-        _warn_if_exposed("ws://0.0.0.0:7101", "tcp://0.0.0.0:7102")
-    assert [line["url"] for line in logs] == ["ws://0.0.0.0:7101", "tcp://0.0.0.0:7102"]
+        _warn_if_exposed("ws://0.0.0.0:7101")
+    assert [line["url"] for line in logs] == ["ws://0.0.0.0:7101"]

@@ -402,6 +402,9 @@ def test_node_that_replaces_itself_does_not_tell_systemd_that_it_stops(hosts: De
         assert manager.recv(999) == b"STOPPING=1"
 
 
-def test_ipv6_wildcard_also_accepts_ipv4(hosts: Deployment) -> None:
+def test_ipv6_wildcard_also_accepts_ipv4(
+    hosts: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PAXOS_PLAINTEXT", "1")
     hosts.start("a", "--listen", f"tcp://[::]:{hosts.port}", peers="")
     hosts.healthy("a")

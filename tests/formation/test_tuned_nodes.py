@@ -10,7 +10,6 @@ from structlog.testing import capture_logs
 import paxos
 from paxos.archive.uploader import _header_settings
 from paxos.cluster.tuning import read_tuning
-from paxos.operations.settings import check_hidden_values
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_command
 
@@ -84,26 +83,3 @@ def test_archive_gets_neither_overrides_nor_the_proxy_that_they_hide(tmp_path):
     tuned = read_tuning({"election_timeout_s": 2, "connect_proxy": ""}).apply(file)
     assert _header_settings(tuned) == _header_settings(file)
     assert "hunter2" not in _header_settings(tuned)
-
-
-@pytest.mark.parametrize(
-    ("values", "http", "certificate", "is_reported"),
-    [
-        ("auto", "a:1", None, True),
-        ("show", "a:1", None, False),
-        ("auto", "", None, False),
-        ("auto", "a:1", {"name": "node 2"}, False),
-    ],
-)
-def test_check_fails_if_a_node_shows_what_another_hides(values, http, certificate, is_reported):
-    def status(node, certificate, **keys):
-        settings = {key: {"value": value, "source": "file"} for key, value in keys.items()}
-        return {"node": node, "certificate": certificate, "policy": {"settings": settings}}
-
-    earlier_release = {"node": 3, "certificate": None, "policy": {}}
-    other = status(2, certificate, http_values=values, http=http)
-    findings = check_hidden_values([status(1, None, http_values="hide"), other, earlier_release])
-    assert [(text[:6], is_urgent) for text, _, is_urgent in findings] == [
-        ("node 2", True)
-    ] * is_reported
-    assert not list(check_hidden_values([other, earlier_release]))

@@ -38,7 +38,7 @@ async def cluster(
 ) -> AsyncIterator[list[paxos.Node]]:
     """Run nodes of a three-node cluster; node 1 serves monitoring on ``port``."""
     plain = paxos.memory_cluster(3)
-    shown = replace(plain, serving=NodeOptions(http=f"127.0.0.1:{port}"))
+    shown = replace(plain, serving=NodeOptions(http=f"127.0.0.1:{port}", http_values="show"))
     async with AsyncExitStack() as stack:
         yield [
             await stack.enter_async_context(

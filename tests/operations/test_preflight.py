@@ -14,7 +14,6 @@ import paxos
 from paxos.cluster import ClusterFile
 from paxos.net.peer_identity import Identity, Role
 from paxos.operations import preflight
-from paxos.security.settings import TlsSettings
 
 DAY_S = 24 * 3600
 
@@ -41,19 +40,13 @@ def finding_texts(check: preflight.PreflightResult) -> list[str]:
             ["tls://0.0.0.0:1", "tls://[::]:1"],
             ["node 1 has the wildcard address 0.0.0.0", "node 2 has"],
         ),
-        (["tcp://10.0.0.1:1", "tcp://10.0.0.2:1"], ["connections between hosts are not encrypted"]),
+        (["tcp://10.0.0.1:1", "tcp://10.0.0.2:1"], []),
     ],
 )
-def test_unusable_or_unencrypted_addresses_are_reported(urls: list[str], wrong: list[str]) -> None:
+def test_unusable_addresses_are_reported(urls: list[str], wrong: list[str]) -> None:
     found = finding_texts(preflight.check_addresses(cluster_at(*urls)))
     assert len(found) == len(wrong)
     assert all(text.startswith(begin) for text, begin in zip(found, wrong, strict=True))
-
-
-@pytest.mark.parametrize("plain", [False, True])
-def test_tcp_addresses_count_as_encrypted_if_the_cluster_requires_tls(plain: bool) -> None:
-    cluster = replace(cluster_at("tcp://a.example:1"), tls=TlsSettings("node.pem", plain=plain))
-    assert len(preflight.check_addresses(cluster).diagnostics) == plain
 
 
 @pytest.mark.parametrize(("allowed", "count"), [(1024, 1), (1256, 0), (resource.RLIM_INFINITY, 0)])

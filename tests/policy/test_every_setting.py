@@ -72,7 +72,7 @@ def test_list_has_every_argument_flag_and_variable():
 def test_manual_says_what_each_loss_does():
     page = (ROOT / "docs/reference/settings.md").read_text()
     section = page.partition("\n## What a lost setting does\n")[2].partition("\n## ")[0]
-    names = SETTINGS.keys() - VARIABLE_KEYS | {"http_values"}  # the other keys share one row
+    names = SETTINGS.keys() - VARIABLE_KEYS  # the tuning keys share one row
     assert [name for name in names if f"`{name}`" not in section] == []
 
 
@@ -202,7 +202,6 @@ class Site:
             "cluster": settings.placement.cluster,
             "peers": len(settings.placement.peers) == len(NAMES),
             "tls_revoked": file.tls and file.tls.revoked,
-            "http_values": file.serving.http_values == "hide",
         }
         return [guard for guard, value in is_kept.items() if not value]
 

@@ -345,16 +345,16 @@ async def test_restore_to_before_a_revocation_keeps_it(tmp_path):
 
 
 async def test_lost_setting_fails_the_check_until_it_is_forgotten(tmp_path):
-    made = create(tmp_path)
-    hiding = replace(made, serving=replace(made.serving, http_values="hide"))
+    listing, _ = create_secure(tmp_path)
+    made = replace(listing, tls=replace(listing.tls, revoked=""))
     for _ in range(2):  # the command does not cover a later loss
-        async with running(hiding) as (node,):
+        async with running(listing) as (node,):
             await node.wait_leader()
         async with running(made) as (node,):
             await node.wait_leader()
-            assert "http_values" in await command(made, "status", "--check", status=1)
+            assert "tls_revoked" in await command(made, "status", "--check", status=1)
             assert gauge(node, "paxos_policy_problems") == 1
-            await command(made, "policy", "--forget", "http_values")
+            await command(made, "policy", "--forget", "tls_revoked")
         async with running(made) as (node,):
             assert not urgent(node) and gauge(node, "paxos_policy_problems") == 0
 

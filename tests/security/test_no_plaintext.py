@@ -6,7 +6,6 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,13 +17,10 @@ from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
-from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
 from tests.waiting import HANG_GUARD_S
 from transports import address
-from transports.http_proxy import Proxy, dial_via_proxy
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
@@ -95,23 +91,3 @@ async def test_client_that_was_given_tls_follows_member_urls_over_tls(tmp_path: 
             await client.config.put("key", 1)
         told = await LiveCluster([follower], "", 10).ask_members()
         assert {each["node"] for each in told.values()} == {1, 2}
-
-
-@pytest.mark.slow
-async def test_relay_port_of_an_edge_does_not_write_with_the_edges_certificate(
-    tmp_path: Path,
-) -> None:
-    file, url = bootstrap(tmp_path), f"tcp://127.0.0.1:{free_base_port(1)}"
-    dial = partial(dial_via_proxy, Proxy(address.parse(url, "tcp")))
-    through = partial(transports.transport_for, dial=dial)
-    async with paxos.open_node(file, 1) as node:
-        await node.client.config.put("s/key", 1)
-        async with (
-            open_edge(file, tmp_path / "e", scope=["s/"], listen="tcp://127.0.0.1:0", pass_on=url),
-            paxos.open_client([f"tcp://{LOCAL_COPY_ADDRESS}"], transport_for=through) as stranger,
-        ):
-            assert (await stranger.config.get("s/key")).value == 1
-            with pytest.raises(paxos.RequestRefused):
-                await stranger.submit("config", b"anything", timeout=0.3)
-            with pytest.raises(paxos.RequestRefused):
-                await stranger.read("tasks", b"anything", timeout=0.3)

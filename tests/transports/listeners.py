@@ -144,7 +144,7 @@ async def monitoring(directory: Path) -> AsyncIterator[Listener]:
             assert (await client.get(f"http://{where}/readyz")).text == "ready\n"
 
     def request(*sizes: int) -> bytes:
-        return b"GET /status.json HTTP/1.1\r\nHost: here\r\n\r\n" * len(sizes)
+        return b"GET /status.json HTTP/1.1\r\nHost: localhost\r\n\r\n" * len(sizes)
 
     async with _cluster(directory, ANY_PORT, http=where):
         yield Listener(f"http://{where}", serves, request, has_sized_answers=False)

@@ -188,7 +188,7 @@ class TlsTransport:
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str]:
-        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
+        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG, None)
         bound_url = address.bound_url("tls", listener)
 
         async def on_accept(

@@ -17,6 +17,7 @@ from paxos.transport import (
     TransportError,
 )
 from transports import address
+from transports.exposure import OpenPort
 from transports.forwarded_for import Forwarders
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
@@ -122,7 +123,9 @@ class WebSocketTransport:
         if isinstance(self._credentials, AnonymousCredentials):
             raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATE_MESSAGE}")
         path = address.request_path(url)
-        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
+        open_port = OpenPort.NODE if self._credentials is None else None
+        target = address.parse(url, *self.schemes)
+        listener = await address.bind(url, target, LISTEN_BACKLOG, open_port)
         bound_url = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
 
         async def on_accept(

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,7 @@ from paxos.cli.styled_cell import StyledCell
 from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.credentials import credentials_of
+from paxos.cluster.secret_use import node_tls, with_secret
 from paxos.cluster.tuning import NODE_KEYS, VARIABLE_KEYS, describe_settings, read_tuning
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
@@ -35,6 +37,12 @@ from paxos.formation.settings import NodeSettings, read_settings, resolve_data_p
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
+from paxos.operations.authentication import (
+    NodePort,
+    check_authentication,
+    configured_ports,
+    reported_ports,
+)
 from paxos.operations.confirmation import check_confirmation
 from paxos.operations.cut_off import wait_for_reconnection
 from paxos.operations.diagnostics import STUCK_NODE_HINT, Diagnostic, check_divergence, diagnose
@@ -66,6 +74,7 @@ def doctor(target: Target) -> None:
 
     Checks disks, clocks, open file limits, ports, addresses and certificates on this machine, and
     the health of the reachable replicas. Run it on each machine, with the node's variables.
+    It fails if other machines can use a node without authentication.
     Addresses and certificates are checked once the node has run. It reads back what a restore
     from the archive needs, and changes nothing. If the node is down or hangs, it reads the data
     directory, and names the command that may be the cause.
@@ -90,6 +99,7 @@ def doctor(target: Target) -> None:
     has_node = bool(directories or (is_local and os.environ.get("PAXOS_DATA", "").strip()))
     is_new = has_node and not any((each / EVENTS_FILE_NAME).exists() for each in directories)
     checks += run(_check_cluster, target, responses, is_new)
+    checks += _check_authentication(target.file, responses, is_local=is_local)
     if has_node:  # another machine need not have access to the archive
         checks += _read_archive(target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
@@ -110,6 +120,24 @@ def doctor(target: Target) -> None:
     if diagnostics:
         count = f"{len(diagnostics)} problem{'s' * (len(diagnostics) > 1)}"
         raise CommandError(Exit.REFUSED, f"{count} found")
+
+
+def _check_authentication(
+    file: ClusterFile | None, responses: Sequence[NodeResponse], *, is_local: bool
+) -> list[PreflightResult]:
+    """Judge the nodes that respond, or else the settings with which they would start."""
+    ports = reported_ports(each.document for each in responses if each.document)
+    if not ports and is_local and os.environ.get("PAXOS_DATA") and os.environ.get("PAXOS_URL"):
+        with suppress(ConfigurationInvalid):  # ``_check_environment`` reports it
+            settings = read_settings()
+            tls = node_tls(settings.tls, file.tls if file else None)
+            urls = (settings.listen, settings.placement.url)
+            ports = [NodePort("this node", urls, tls is not None, tls is None or tls.plain)]
+    if not ports and file is not None:
+        has_secret = file.tls is None and with_secret(file).tls is not None
+        tls = node_tls(with_secret(file).tls, None) if has_secret else file.tls
+        ports = configured_ports(replace(file, tls=tls))
+    return [check_authentication(ports)] if ports else []
 
 
 def _with_variables(file: ClusterFile | None) -> ClusterFile:

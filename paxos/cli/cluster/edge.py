@@ -38,9 +38,9 @@ EXAMPLES = [
         " --data ./edge",
     ),
     (
-        "connect to two replicas by URL, and serve every machine at the site",
+        "connect to two replicas by URL, and serve the programs that may open a socket",
         "paxos edge --upstream ws://a:7001,ws://b:7001 --scope site-7/ --data ./edge"
-        " --listen tcp://0.0.0.0:7101",
+        " --listen unix:///run/paxos/edge.sock",
     ),
     (
         "resolve write conflicts on camera settings in favor of the site",
@@ -112,8 +112,8 @@ class _EdgeCommand(CommandWithExamples):
     default=site.LISTEN,
     show_default=True,
     metavar="URL",
-    help="Client address: tcp://, ws://, or unix:///path/to/socket. This listener has no TLS "
-    "and no authentication, even if the cluster uses them.",
+    help="Client address: tcp://, ws://, or unix:///path/to/socket. It has no authentication, "
+    "even if the cluster does, so any address but loopback needs PAXOS_PLAINTEXT=1.",
 )
 @click.option(
     "--http",
@@ -126,8 +126,9 @@ class _EdgeCommand(CommandWithExamples):
     "--pass-on",
     default="",
     metavar="URL",
-    help="Relay port: other edges connect here (with --via) to replicate from this edge and to "
-    "reach the cluster.",
+    help="Relay port: other edges connect here (with --via) to reach the cluster. If that uses "
+    "TLS, the relay only forwards their connections. Otherwise it also serves its copy, and any "
+    "address but loopback needs PAXOS_PLAINTEXT=1.",
 )
 @click.option(
     "--via",
@@ -226,7 +227,7 @@ def edge(
             queue_size=queue_size,
             rules=_parse_rules(rules),
         )
-        trio.run(_run_until_stopped, edge_factory, scopes, relay_listen)
+        trio.run(_run_until_stopped, edge_factory, scopes)
 
 
 def _parse_rules(rules: tuple[str, ...]) -> dict[str, str]:
@@ -239,31 +240,26 @@ def _parse_rules(rules: tuple[str, ...]) -> dict[str, str]:
     return {prefix: rule for prefix, _, rule in (each.rpartition("=") for each in rules)}
 
 
-def _warn_if_exposed(listen: str, relay_listen: str) -> None:
-    """Warn about ports that other machines can reach, because an edge's listeners have no TLS."""
-    for url, exposed_access in (
-        (listen, "read and write with this edge's permissions"),
-        (relay_listen, "read this edge's copy"),
-    ):
-        if is_exposed_without_tls(url):
-            log_setup.logger().warning(
-                f"NOT ENCRYPTED: any client that reaches this port can {exposed_access}",
-                code="not_encrypted",
-                url=url,
-                advice="listen on loopback, or restrict the port with a firewall or a VPN",
-            )
+def _warn_if_exposed(listen: str) -> None:
+    if is_exposed_without_tls(listen):
+        log_setup.logger().warning(
+            "NOT ENCRYPTED: any client that reaches this port can read and write with this edge's"
+            " permissions",
+            code="not_encrypted",
+            url=listen,
+            advice="listen on loopback, or restrict the port with a firewall or a VPN",
+        )
 
 
 async def _run_until_stopped(
     edge_factory: Callable[[], AbstractAsyncContextManager[Node]],
     scopes: tuple[str, ...],
-    relay_listen: str,
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
             async with edge_factory() as node:
-                _warn_if_exposed(node.url, relay_listen)
+                _warn_if_exposed(node.url)
                 name = node.status()["edge"]["site"]
                 print_json(
                     {"event": "ready", "listen": node.url, "scope": list(scopes), "site": name}

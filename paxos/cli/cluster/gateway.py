@@ -80,7 +80,8 @@ def _parse_advertise_urls(
     show_default=True,
     callback=_parse_listen_address,
     metavar="HOST:PORT",
-    help="Client address, for gRPC and JSON. It uses TLS if the cluster does.",
+    help="Client address, for gRPC and JSON. It uses TLS if the gateway has a "
+    "certificate. Otherwise any address but loopback needs PAXOS_PLAINTEXT=1.",
 )
 @click.option(
     "--advertise",
@@ -174,5 +175,5 @@ def _warn_if_exposed(url: str) -> None:
             "NOT ENCRYPTED: any client that reaches this port can read and change every key",
             code="not_encrypted",
             url=url,
-            advice="listen on loopback, or enable TLS on the cluster; see docs/operate/etcd.md",
+            advice="listen on loopback, or give it a certificate; see docs/operate/etcd.md",
         )

@@ -8,7 +8,6 @@ cluster and is no longer needed.
 from __future__ import annotations
 
 import dataclasses
-import ipaddress
 import json
 import os
 import signal
@@ -52,6 +51,7 @@ from paxos.support.exception_groups import unwrap_groups
 from paxos.support.loop_clock import RealClock
 from paxos.transport import TransportError
 from transports import ENCRYPTED_AS
+from transports.exposure import is_loopback
 
 NodeRunner = Callable[[], Awaitable[tuple[int, Removal]]]
 """Runs a node until it is removed, and returns its ID and its removal."""
@@ -350,12 +350,7 @@ def _force_exit(*_: object) -> None:
 def is_exposed_without_tls(url: str) -> bool:
     """Whether ``url`` is a plaintext port that other machines can reach."""
     parts = urlsplit(url)
-    if parts.scheme not in ENCRYPTED_AS or not parts.hostname:
-        return False
-    try:
-        return not ipaddress.ip_address(parts.hostname).is_loopback
-    except ValueError:
-        return True
+    return parts.scheme in ENCRYPTED_AS and not is_loopback(parts.hostname or "")
 
 
 def warn_if_exposed(url: str) -> None:
@@ -366,8 +361,7 @@ def warn_if_exposed(url: str) -> None:
             " a node",
             code="not_encrypted",
             url=url,
-            advice="use `paxos cert init --shared` or `paxos init --secure` for a new cluster, or "
-            "`paxos cert init` to add certificates to this one; see docs/reference/startup.md",
+            advice="give the cluster a secret, and unset PAXOS_PLAINTEXT; see docs/operate/tls.md",
         )
 
 

@@ -19,11 +19,10 @@ from paxos.core.ids import NodeId
 from paxos.core.messages import STILL_WORKING, ClientAnswer, ClientMessage, StatusAnswer
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
-from paxos.net.peer_identity import Role
 from paxos.net.poller import Poller
 from paxos.net.status import MEMBERSHIP_UPDATE_ID
 from paxos.support.exception_groups import unwrap_groups
-from paxos.transport import Authenticated, Channel, ChannelClosed, Transport, TransportError
+from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 
 class NodeConnectionFailed(PaxosError):
@@ -73,11 +72,6 @@ class NodeConnection:
         self.welcome: Welcome
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the node."""
-
-    @property
-    def is_via_tls_proxy(self) -> bool:
-        """Whether TLS has authenticated a reverse proxy, and not the node itself."""
-        return isinstance(self._channel, Authenticated) and self._channel.who.role is Role.PROXY
 
     async def do_handshake(self, cluster: str) -> None:
         """Perform the handshake."""

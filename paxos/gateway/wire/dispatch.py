@@ -43,7 +43,12 @@ _GRPC_CONTENT_TYPES = frozenset({"application/grpc", "application/grpc+proto"})
 async def handle_request(handlers: Handlers, pages: PageHandlers, exchange: Exchange) -> None:
     """Read a request, run its handler and send the response."""
     path = exchange.path
-    if exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_CONTENT_TYPES:
+    if "origin" in exchange.headers:
+        # Only a browser sends it, and any web page can POST to a loopback port. Even an origin that
+        # equals the host is foreign: the gateway serves no page, and a site's name can resolve to
+        # 127.0.0.1 (DNS rebinding).
+        _reject(exchange, HTTPStatus.FORBIDDEN, ": cross-origin requests are not allowed")
+    elif exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_CONTENT_TYPES:
         if not exchange.has_trailers:
             _reject(exchange, HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, ": gRPC requires HTTP/2")
         elif _check_method(exchange, "POST"):
@@ -53,17 +58,9 @@ async def handle_request(handlers: Handlers, pages: PageHandlers, exchange: Exch
             await _serve_page(exchange, pages[path])
     elif path not in METHODS_BY_ROUTE and not path.startswith(PARTIAL_SERVICE_PREFIXES):
         _reject(exchange, HTTPStatus.NOT_FOUND)
-    elif _is_cross_origin(exchange):
-        _reject(exchange, HTTPStatus.FORBIDDEN, ": cross-origin requests are not allowed")
     elif _check_method(exchange, "POST"):
         await _JsonCall(exchange, METHODS_BY_ROUTE.get(path)).run(handlers)
     await exchange.flush()
-
-
-def _is_cross_origin(exchange: Exchange) -> bool:
-    """Whether a browser sent this for another site. Any web page can POST to a loopback port."""
-    origin = exchange.headers.get("origin")
-    return origin is not None and origin.partition("://")[2] != exchange.authority
 
 
 def _check_method(exchange: Exchange, verb: str) -> bool:

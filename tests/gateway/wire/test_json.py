@@ -89,7 +89,9 @@ async def test_cross_origin_write_is_rejected(post):
     async with port() as served:
         assert (await post(served, "/v3/kv/put", A, origin="https://example.org"))[0] == 403
         assert served.toys.calls == []
-        assert await post(served, "/v3/kv/put", A, origin="http://here:1") == (200, ECHO)
+        # After DNS rebinding, the origin equals the host.
+        assert (await post(served, "/v3/kv/put", A, origin="http://here:1"))[0] == 403
+        assert await post(served, "/v3/kv/put", A) == (200, ECHO)
 
 
 async def test_stream_sends_one_chunk_per_message_and_keeps_the_connection():
