@@ -8,7 +8,9 @@ losing the files does not affect the node.
 from __future__ import annotations
 
 import json
+import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +53,8 @@ class FlightRecorder:
         try:
             self._pin.check()
             # Open the file each time: events are rare, and this recreates a deleted file.
-            with self._path.open("ab") as file:
+            # It is private, because an exception may quote a command.
+            with open(self._path, "ab", opener=partial(os.open, mode=0o600)) as file:
                 if not file.tell():
                     file.writelines(f"{each}\n".encode() for each in self._context_lines.values())
                 file.write(line.encode() + b"\n")
@@ -65,7 +68,7 @@ class FlightRecorder:
             self._context_lines[event] = line
 
     def clear(self) -> None:
-        """Delete the events. An exception or a divergence in them may quote a command.
+        """Delete the events. An exception in them may quote a command.
 
         Raises:
             OSError: A file cannot be deleted.

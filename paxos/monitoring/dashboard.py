@@ -31,6 +31,7 @@ from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
 from paxos.runtime.network.request_stats import HISTORY_INTERVALS, INTERVAL_S
 from paxos.runtime.reporting.redaction import REDACTED, redacted_status
+from paxos.support.url_secrets import without_url_secrets
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
@@ -107,8 +108,9 @@ class Dashboard:
         """Return the cluster's state as JSON, a superset of ``paxos status --json``."""
         async with self._lock:
             if trio.current_time() >= self._expires_at:
+                status = without_url_secrets(await self._collect_status())
                 # ASCII, because a stored report may contain a lone surrogate, which UTF-8 cannot.
-                self._cached_document = json.dumps(await self._collect_status()).encode()
+                self._cached_document = json.dumps(status).encode()
                 self._expires_at = trio.current_time() + CACHE_TTL_S
             return Page(200, self._cached_document, "application/json")
 

@@ -60,6 +60,7 @@ from paxos.operations.status import NodeResponse, cluster_document, describe_arc
 from paxos.operations.stuck_commands import check_commands
 from paxos.security.settings import CredentialsInvalid
 from paxos.storage.lock import read_holder_pid
+from paxos.support.url_secrets import without_url_secrets
 
 EXAMPLES = [
     ("run on each machine before starting its node, and periodically afterwards", "paxos doctor"),
@@ -106,6 +107,7 @@ def doctor(target: Target) -> None:
     settings = reported_settings([each.document for each in responses if each.document])
     if has_node and not settings:
         settings = {"local": _local_settings(target.file)}
+    checks, settings = without_url_secrets((checks, settings))
     if target.json:
         print_json({"checks": [_json_fields(check) for check in checks], "settings": settings})
     else:

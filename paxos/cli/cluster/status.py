@@ -49,6 +49,7 @@ from paxos.operations.diagnostics import (
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
 from paxos.operations.status import cluster_document, describe_archive
 from paxos.security.credentials import expiry_warning
+from paxos.support.url_secrets import hide_url_secrets, without_url_secrets
 
 COLUMNS = (
     *("node", "url", "role", "ballot", "decided", "applied", "lag"),
@@ -99,12 +100,12 @@ def status(target: Target, check: bool) -> None:
     document["held_sites"] = None
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
-            print_json(document)
+            print_json(without_url_secrets(document))
         reasons = {response.url: response.reason for response in responses}
         waiting = {url: reason for url, reason in reasons.items() if WAITING_PREFIX in reason}
         for url, reason in waiting.items():
-            cause, remedy, *_ = split_remedy(reason.partition(WAITING_PREFIX)[2])
-            warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
+            cause, remedy, *_ = split_remedy(hide_url_secrets(reason).partition(WAITING_PREFIX)[2])
+            warn(f"{hide_url_secrets(url)} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
         hint = (
             "Are they running? Start each with `paxos serve`, or start the program that embeds it."
@@ -127,6 +128,7 @@ def status(target: Target, check: bool) -> None:
             document["held_sites"] = run(read_held_sites, target, node["url"])
             diagnostics += describe_held_sites(document["held_sites"])
             break
+    document, diagnostics = without_url_secrets((document, diagnostics))
     divergence = check_divergence(document)
     if target.json:
         print_json(document)

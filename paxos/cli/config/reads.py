@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import stat
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -376,7 +378,7 @@ def _event_fields(event: Event) -> dict[str, Any]:
     "--output",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Write to FILE instead of standard output.",
+    help="Write to FILE instead of standard output. Only you can read it.",
 )
 @store_options
 def export(
@@ -406,7 +408,20 @@ def export(
         print_value(text.encode())
         return
     try:
-        output.write_text(text, encoding="utf-8")
+        _write_privately(output, text)
     except OSError as error:
         raise CommandError(Exit.USAGE, f"{output}: cannot be written: {error}") from error
     warn(f"{len(document)} keys written to {output}")
+
+
+def _write_privately(path: Path, text: str) -> None:
+    """Write a file that only its owner can read, also if it exists with a wider mode.
+
+    It is written in place, because it may be a pipe, a device or a file that a container mounts.
+    """
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="utf-8") as file:
+        if stat.S_ISREG(mode := os.fstat(file.fileno()).st_mode):
+            if mode & 0o077:
+                os.fchmod(file.fileno(), 0o600)
+            file.truncate()
+        file.write(text)

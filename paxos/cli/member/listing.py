@@ -17,6 +17,7 @@ from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Member
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import quorums_text
+from paxos.support.url_secrets import hide_url_secrets, without_url_secrets
 
 STATUS_FIELDS = ("role", "decided_through", "applied_through", "version", "feature_known")
 """Status fields shown for a reachable member."""
@@ -42,9 +43,10 @@ def list_(target: Target) -> None:
 
     discovery = run_admin_operation(target, work)
     configuration = discovery.governing.configuration
-    rows = [member_fields(discovery, member) for member in configuration.members]
+    rows = without_url_secrets([member_fields(discovery, each) for each in configuration.members])
     if target.json:
-        print_json({"configuration": configuration_fields(discovery.governing), "members": rows})
+        fields = without_url_secrets(configuration_fields(discovery.governing))
+        print_json({"configuration": fields, "members": rows})
         return
     columns = ("node", "part", "url", "priority", "role", "decided", "lag", "release")
     optional_columns = ("priority", "release", "decided")
@@ -56,10 +58,8 @@ def list_(target: Target) -> None:
     )
     for member in configuration.members:
         if discovery.of(member) is None:
-            warn(
-                f"node {member.node} did not respond: {_unreachable_reason(discovery, member)}",
-                ERROR_STYLE,
-            )
+            reason = hide_url_secrets(_unreachable_reason(discovery, member))
+            warn(f"node {member.node} did not respond: {reason}", ERROR_STYLE)
 
 
 def _unreachable_reason(discovery: DiscoveryResult, member: Member) -> str:

@@ -9,7 +9,7 @@ from paxos.core.serving.versions import SKIPPED_MIGRATION_HINT, describe_skipped
 from paxos.logging.format_bytes import difference_text
 from paxos.logging.setup import NodeLog
 from paxos.runtime.network.request_stats import RequestTotals
-from paxos.runtime.user_code.command_errors import CommandErrorLogger, difference_fields
+from paxos.runtime.user_code.command_errors import CommandErrorLogger, difference_log_fields
 from paxos.runtime.user_code.proposal_tracker import ProposalTracker
 
 
@@ -122,6 +122,6 @@ class ReplicaLogger:
     def describe_first_divergence(self, node: NodeId) -> str:
         """Describe the first command whose result on ``node`` differed from a peer's, if known."""
         for voter, difference in self._replica.snapshots.differences.items():
-            text = difference_text(difference_fields(difference), node, voter.node)
-            return f". The first to differ: {text}"
+            text = difference_text(difference_log_fields(difference), node, voter.node)
+            return f". The first to differ: {text}. `paxos status` shows the values"
         return ""

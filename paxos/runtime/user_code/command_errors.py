@@ -7,6 +7,7 @@ diverged node must stop.
 
 from __future__ import annotations
 
+import hashlib
 import time
 import traceback
 from collections.abc import Mapping
@@ -108,7 +109,7 @@ class CommandErrorLogger:
                     "a command gave other results",
                     code="result_diverged",
                     other=voter.node,
-                    **difference_fields(difference),
+                    **difference_log_fields(difference),
                 )
         self._differences = differences
         if diverged_slots == self._diverged_slots:
@@ -125,8 +126,26 @@ class CommandErrorLogger:
         self._diverged_slots = diverged_slots
 
 
+def difference_log_fields(difference: Difference) -> dict[str, Any]:
+    """Return a command's class and the digests of its results, but none of their values.
+
+    Logs go to systems that the cluster's ACL does not cover. ``paxos status`` has the values.
+    """
+    local, remote = (
+        f"digest {hashlib.blake2b(each, digest_size=8).hexdigest()}"
+        for each in (difference.here, difference.there)
+    )
+    return {
+        "slot": difference.slot,
+        "request": None if difference.request is None else str(difference.request),
+        "command": command_name(difference.command) or None,
+        "here": local,
+        "there": remote,
+    }
+
+
 def difference_fields(difference: Difference) -> dict[str, Any]:
-    """Return a command and its results on this node and the other, as readable log fields."""
+    """Return a command and its results on this node and the other, for administrators."""
     local, remote = _format_pieces(difference.here, difference.there)
     if command_name(difference.command):
         local = _prefix_number(difference.here, local)

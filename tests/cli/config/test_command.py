@@ -297,6 +297,21 @@ def test_config_import_and_export_round_trip(cluster: Replicas, tmp_path: Path) 
     assert revision_of(cluster, next(iter(exported))) > revision
 
 
+@pytest.mark.parametrize("exists", [False, True])
+def test_config_export_is_private_and_replaces_a_readable_file(
+    tcp_cluster: Replicas, prefix: str, tmp_path: Path, exists: bool
+) -> None:
+    put(tcp_cluster, f"{prefix}password", "hunter2")
+    output = tmp_path / "out.json"
+    if exists:
+        output.write_text("x" * 1000)
+        output.chmod(0o666)
+    assert tcp_cluster("config", "export", prefix, "--output", str(output)).exit_code == 0
+    assert output.stat().st_mode & 0o777 == 0o600
+    assert [*json.loads(output.read_text())] == [f"{prefix}password"]
+    assert tcp_cluster("config", "export", prefix, "--output", "/dev/null").exit_code == 0
+
+
 def test_config_import_dry_run_shows_what_would_change_and_writes_nothing(
     tcp_cluster: Replicas, prefix: str, tmp_path: Path
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from contextlib import AsyncExitStack
+from hashlib import blake2b
 
 import pytest
 import structlog
@@ -103,8 +104,12 @@ async def test_diverged_nodes_report_the_first_differing_slot_in_status_and_log(
                 expected = {"slot": slots[2], "request": "1.3", "command": "'2'"}
                 gave = {"here": f"'{number}'", "there": f"'{other}'"}
                 assert found == expected | gave
-                # The log has the same.
-                told = {"node": number, "other": int(other), **found}
+                # The log has no values.
+                digests = {
+                    key: f"digest {blake2b(value[1:-1].encode(), digest_size=8).hexdigest()}"
+                    for key, value in gave.items()
+                }
+                told = {"node": number, "other": int(other), **found, "command": None, **digests}
                 await node.wait_status(
                     lambda _, told=told: any(told.items() <= line.items() for line in lines())
                 )
