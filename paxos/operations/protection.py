@@ -19,7 +19,15 @@ from paxos.core.acl import (
     is_admin_grant,
 )
 from paxos.core.ids import Slot
-from paxos.core.serving.policy import ARCHIVE, CONFIRM, INHERITED, RETENTION, REVOKED, Policy
+from paxos.core.serving.policy import (
+    ARCHIVE,
+    CONFIRM,
+    INHERITED,
+    ISSUED,
+    RETENTION,
+    REVOKED,
+    Policy,
+)
 from paxos.core.snapshot import SnapshotHead
 from paxos.core.state_machine import RequiredPermission
 from paxos.input.quantities import duration_text
@@ -70,7 +78,8 @@ class CarryOver:
         kinds = {RETENTION, CONFIRM}
         if not (policy.archive or policy.values(INHERITED)):
             kinds |= {ARCHIVE, INHERITED}
-        rules = {r for each in self.later for r in each.policy.rules if r.kind == REVOKED}
+        # A later certificate still works, and can be revoked only while the register has it.
+        rules = {r for each in self.later for r in each.policy.rules if r.kind in (REVOKED, ISSUED)}
         rules |= {r for each in self.later[-1:] for r in each.policy.rules if r.kind in kinds}
         if not (added := rules - policy.rules):
             return policy

@@ -8,6 +8,7 @@ shown in the status.
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -37,10 +38,13 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.formation.settings import NodeSettings
 from paxos.formation.variables import REPORTED_SETTINGS, SETTINGS, find_misspelled
 from paxos.logging.setup import logger
+from paxos.operations.rotation import renewal_command
 from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_memory
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
+from paxos.policy.register import RegisterEntry, find_outdated
 from paxos.security.credentials import Credentials, listener_credentials
 from paxos.security.revocation import Revocations, decode_revocations, encode_revocations
+from paxos.security.settings import secret_fingerprints
 from paxos.support.directory_pin import DirectoryPin
 from paxos.support.exception_groups import unwrap_groups
 
@@ -132,6 +136,9 @@ class PolicyKeeper:
         self._listed: Revocations = {}  # the revocation list, as last taken into account
         self._changed = trio.Event()  # set and replaced by each ``_update``
         self._next_write_at = 0.0  # after a failed write, when to try again
+        self._secrets = secret_fingerprints(cluster.tls)
+        self._outdated: list[RegisterEntry] = []  # the certificates that a rotation will cut off
+        self._outdated_slot = 0  # that of the policy from which they are derived
         self._update(Policy())
         self._described_settings = describe_settings(cluster, cluster.http(node))
         for variable, reason in cluster.ignored_variables.items():
@@ -184,6 +191,19 @@ class PolicyKeeper:
             credentials.cluster_revocations = self._revocations
         if self._stored is not self._memory and trio.current_time() >= self._next_write_at:
             self._write_memory()
+        if len(self._secrets) > 1 and policy.slot != self._outdated_slot:
+            self._log_outdated(policy)
+
+    def _log_outdated(self, policy: Policy) -> None:
+        logged, self._outdated_slot = set(map(str, self._outdated)), policy.slot
+        self._outdated = find_outdated(policy, self._secrets, time.time())
+        for identity in sorted(set(map(str, self._outdated)) - logged):
+            self._log.warning(
+                "a certificate will not survive the rotation of the secret",
+                code="certificate_outdated",
+                certificate=identity,
+                hint=f"before nodes sign with the new secret, run `{renewal_command(identity)}`",
+            )
 
     def status(self) -> dict[str, Any]:
         """Return the ``policy`` field of the node's status."""
@@ -194,6 +214,9 @@ class PolicyKeeper:
             "archive": in_force.archive or None,
             "retention_s": in_force.retention_us // 1_000_000 if in_force.archive else None,
             "revoked": len(self._revocations),
+            "outdated_certificates": sorted(
+                {str(each) for each in self._outdated if each.expires_at > time.time()}
+            ),
             "unreplicated": len(self._memory.pending),
             "own_archive": own
             and {

@@ -10,7 +10,7 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.errors import PaxosError
-from paxos.core.serving.policy import POLICY_MACHINE, Policy, decode_policy
+from paxos.core.serving.policy import POLICY_MACHINE, REGISTER_QUERY, Policy, decode_policy
 from paxos.core.state_machine import CommandFailed
 
 POLL_INTERVAL_S = 1.0
@@ -26,6 +26,12 @@ async def read_policy(client: Client, known: Policy) -> Policy:
     """
     _, data = await client.read(POLICY_MACHINE, b"%d" % known.slot)
     return decode_policy(data) if data else known
+
+
+async def read_policy_with_register(client: Client) -> Policy:
+    """Like ``read_policy``, but include the certificates that the secret has signed."""
+    _, data = await client.read(POLICY_MACHINE, REGISTER_QUERY)
+    return decode_policy(data)
 
 
 async def try_read_policy(client: Client, known: Policy, timeout_s: float) -> Policy:

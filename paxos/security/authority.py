@@ -250,7 +250,7 @@ class Authority:
             Role.NODE,
             WILDCARD_ID,
         )
-        _write(path, pair.certificate + pair.key + (authority if include_ca_certificate else b""))
+        write_bundle(path, pair, authority if include_ca_certificate else b"")
         return IssuedCertificate(role, name, pair.serial, pair.expires_at, revoked=False)
 
     def list_issued(self) -> list[IssuedCertificate]:
@@ -312,6 +312,11 @@ class Authority:
             target = directory / each
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(self.directory.parent / each, target)
+
+
+def write_bundle(path: Path, pair: certificates.CertificateAndKey, trusted: bytes) -> None:
+    """Replace a private file with a certificate, its key, and the certificates of trusted CAs."""
+    _write(path, pair.certificate + pair.key + trusted)
 
 
 def remove_trust_files(settings: TlsSettings, directory: Path) -> None:

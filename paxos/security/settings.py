@@ -12,7 +12,13 @@ from typing import Any
 
 from paxos.net.peer_identity import parse_identity
 from paxos.security.errors import CredentialsInvalid as CredentialsInvalid
-from paxos.security.secret import SECRET_FILE_VARIABLE, SECRET_VARIABLE, Secret, read_secrets
+from paxos.security.secret import (
+    SECRET_FILE_VARIABLE,
+    SECRET_VARIABLE,
+    Secret,
+    fingerprint,
+    read_secrets,
+)
 
 KEY_DESCRIPTIONS: Mapping[str, str] = {
     "secret": "true if every process needs the cluster's secret (PAXOS_SECRET), instead of files",
@@ -119,6 +125,13 @@ class TlsSettings:
             self.plain,
             listens=node is not None,
         )
+
+
+def secret_fingerprints(settings: TlsSettings | None) -> tuple[str, ...]:
+    """Return the fingerprints of the secrets that a process uses. The first one signs."""
+    if settings is None or not settings.secret:
+        return ()
+    return tuple(map(fingerprint, settings.secrets or read_secrets()))
 
 
 def read_settings(values: Mapping[str, Any]) -> TlsSettings:

@@ -37,6 +37,12 @@ def cluster(replicas: int = 1, options: str = "") -> Step:
     return lambda sandbox: sandbox.start_cluster(replicas, options)
 
 
+def cluster_with_a_secret(sandbox: Sandbox) -> None:
+    url, secret = sandbox.localize("tcp://127.0.0.1:7001"), "s" * 32
+    sandbox.variables |= {"PAXOS_PEERS": url, "PAXOS_SECRET": secret}
+    sandbox.cleanup.enter_context(paxos.blocking.open_node(data="a", url=url, secret=secret))
+
+
 def append(arguments: str) -> Step:
     return lambda sandbox: setattr(sandbox, "extra_arguments", f" {arguments}")
 
@@ -227,6 +233,10 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"cert issue .*--shared": SHARED_CA[:1],
     r"cert .*--shared": SHARED_CA,
     r"cert init": (Sandbox.init_cluster,),
+    r"cert (issue|renew|revoke) client|cert list": (
+        cluster_with_a_secret,
+        "paxos cert issue client alice alice",
+    ),
     r"cert issue node 4": (
         SECURE,
         "paxos member add --as learner --url tcp://127.0.0.1:7004 node-4",

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from paxos import cluster
+from paxos import blocking, cluster
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster.credentials import credentials_of
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.certificates import read_san_hosts
 from paxos.security.revocation import read_revocation_list
+from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines, paxos
 
 
@@ -22,6 +24,15 @@ def founded(tmp_path: Path) -> Path:
     made = paxos("init", str(tmp_path / "c"), "--replicas", "3", "--secure")
     assert made.exit_code == 0, made.output
     return tmp_path / "c" / "cluster.toml"
+
+
+@pytest.fixture
+def running(tmp_path: Path) -> Iterator[Path]:
+    port = str(free_base_port(1))
+    made = paxos("init", str(tmp_path / "c"), "--replicas", "1", "--secure", "--base-port", port)
+    assert made.exit_code == 0, made.output
+    with blocking.open_node(tmp_path / "c" / "cluster.toml", 1):
+        yield tmp_path / "c" / "cluster.toml"
 
 
 def cert(config: Path, *arguments: str) -> list[dict[str, str]]:
@@ -95,34 +106,48 @@ def test_renew_replaces_existing_certificates(founded: Path, tmp_path: Path) -> 
     assert again["file"] == str(tmp_path / "w" / "tls" / "worker-w.pem")
 
 
+@pytest.mark.slow
 def test_revoke_affects_only_existing_certificates_of_that_name(
-    founded: Path, tmp_path: Path
+    running: Path, tmp_path: Path
 ) -> None:
-    cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
-    cert(founded, "renew", "--in", str(tmp_path / "alice"))
-    gone = cert(founded, "revoke", "client", "alice")
+    cert(running, "issue", "client", "alice", str(tmp_path / "alice"))
+    cert(running, "renew", "--in", str(tmp_path / "alice"))
+    gone = cert(running, "revoke", "client", "alice")
     assert [each["state"] for each in gone] == ["revoked"] * 2
-    states = {each["serial"]: each["state"] for each in cert(founded, "list")}
+    states = {each["serial"]: each["state"] for each in cert(running, "list")}
     assert [states[each["serial"]] for each in gone] == ["revoked"] * 2
-    assert list(states.values()).count("counts") == 4
-    again = paxos("cert", "revoke", "client", "alice", "--config", str(founded))
+    assert list(states.values()).count("counts") == 2
+    again = paxos("cert", "revoke", "client", "alice", "--config", str(running))
     assert again.exit_code == 1
     # A certificate issued afterwards is valid.
-    (new,) = cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
-    assert cert(founded, "list")[-1]["state"] == new["state"] == "counts"
+    (new,) = cert(running, "issue", "client", "alice", str(tmp_path / "alice"))
+    assert cert(running, "list")[-1]["state"] == new["state"] == "counts"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.slow
 def test_revoke_appends_to_a_list_without_a_trailing_newline(
-    founded: Path, tmp_path: Path, encoding: str
+    running: Path, tmp_path: Path, encoding: str
 ) -> None:
-    cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
-    revoked = founded.parent / "tls" / "revoked.txt"
+    cert(running, "issue", "client", "alice", str(tmp_path / "alice"))
+    revoked = running.parent / "tls" / "revoked.txt"
     revoked.write_text("# who left", encoding=encoding)
     revoked.chmod(0o644)
-    (gone,) = cert(founded, "revoke", "client", "alice")
+    (gone,) = cert(running, "revoke", "client", "alice")
     assert list(read_revocation_list(revoked)) == [gone["serial"]]
     assert revoked.stat().st_mode & 0o777 == 0o644
+
+
+def test_revoke_without_the_cluster_fails_and_changes_nothing(tmp_path: Path) -> None:
+    shared = ("--shared", str(tmp_path / "ca"))
+    assert paxos("cert", "init", *shared).exit_code == 0
+    (issued,) = json_lines(paxos("cert", "issue", "client", "al", str(tmp_path), *shared, "--json"))
+    down = ("--endpoints", f"tls://127.0.0.1:{free_base_port(1)}", "--timeout", "0.1")
+    for options, status in (((), 2), (down, 4)):
+        failed = paxos("cert", "revoke", "client", "al", *shared, *options)
+        assert (failed.exit_code, "revoked" in failed.output) == (status, False)
+    assert issued["serial"] in failed.stderr
+    assert "revoked" not in paxos("cert", "list", *shared).output
 
 
 def test_certificates_can_be_added_to_a_utf_16_cluster_file(tmp_path: Path) -> None:

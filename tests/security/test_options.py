@@ -12,7 +12,9 @@ from paxos.core.acl import Grant
 from paxos.formation import probes
 from paxos.formation.messages import Probe
 from paxos.gateway.tls import load_gateway_tls
+from paxos.net.peer_identity import Role
 from paxos.runtime.network.direct_reads import local_acl_name
+from paxos.security.authority import Authority
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
 from tests.security.external_ca import issue
@@ -119,15 +121,23 @@ def test_shared_ca_issues_renews_and_revokes_bundles(tmp_path, ca):
     before = (ca / "node-any.pem").read_bytes()
     assert "node any" in paxos_cert("renew", *shared)
     assert (ca / "node-any.pem").read_bytes() != before
-    paxos_cert("revoke", "client", "ann", *shared)
-    assert "revoked" in paxos_cert("list", *shared)
-    tls = {"tls_cert": ca / "node-any.pem", "tls_revoked": ca / "revoked.txt"}
-    with (
-        paxos.blocking.open_node(data=tmp_path / "d", url=url, **tls),
-        paxos.blocking.open_client(url, tls_cert=tmp_path / "ann/tls/client-ann.pem") as client,
-        pytest.raises(paxos.ConnectionDenied, match="revoked"),
-    ):
-        client.config.get("a")
+    paxos_cert("init", "--shared", tmp_path / "other")
+    paxos_cert("issue", "client", "ann", tmp_path / "other", "--shared", tmp_path / "other")
+    revoke = ("revoke", "client", "ann", "--endpoints", url)
+    with paxos.blocking.open_node(data=tmp_path / "d", url=url, tls_cert=ca / "node-any.pem"):
+        # The cluster of another CA would commit the revocation to no effect.
+        assert "revoked: client" not in paxos_cert(
+            *revoke, "--shared", tmp_path / "other", status=4
+        )
+        # As an earlier release left it: in the CA's list, which no node reads.
+        Authority(ca.parent, "any").revoke(Role.CLIENT, "ann")
+        assert "revoked: client ann" in paxos_cert(*revoke, *shared)
+        assert "revoked" in paxos_cert("list", *shared)
+        with (
+            paxos.blocking.open_client(url, tls_cert=tmp_path / "ann/tls/client-ann.pem") as client,
+            pytest.raises(paxos.ConnectionDenied, match="revoked"),
+        ):
+            client.config.get("a")
 
 
 def test_existing_ca_is_not_overwritten(ca):

@@ -29,7 +29,7 @@ def revoke_access(world: World) -> None:
     chain.wait("a grant has no effect", lambda: credentials.keys() - find_writers())
     world.checkpoints.append(audit(world))
     world.traffic.resume()
-    chain.run("cert", "revoke", "client", thief, "--shared", ca, identity=None)
+    chain.run("cert", "revoke", "client", thief, "--shared", ca)
     for name in clerk, job:
         chain.run("access", "revoke", name)
     chain.wait("a revocation has no effect", find_writers)

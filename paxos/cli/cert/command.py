@@ -1,7 +1,7 @@
 """``paxos cert``: commands to issue, renew, revoke and list mutual TLS (mTLS) certificates.
 
-The commands are thin wrappers around ``paxos.security.authority``. They only write files and never
-contact a replica; nodes reload those files automatically.
+The CA is the cluster's secret or a directory; see ``secret_authority`` and
+``paxos.security.authority``. With a directory, only ``revoke`` contacts the cluster.
 """
 
 from __future__ import annotations
@@ -17,9 +17,19 @@ from typing import Any, NamedTuple
 
 import click
 
+from paxos.cli.cert import secret_authority
+from paxos.cli.cert.directory_revocation import revoke_in_cluster
+from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
+from paxos.cli.options import (
+    CONFIG_ENV_VAR,
+    TIMEOUT_S,
+    RawClientOptions,
+    config_option,
+    raw_client_options,
+    read_cluster_file,
+)
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
@@ -36,16 +46,16 @@ from paxos.security.authority import (
 )
 from paxos.security.certificates import DEFAULT_VALIDITY_DAYS, check_host
 from paxos.security.credentials import EXPIRY_WARNING_S, format_date
+from paxos.security.secret import SECRET_VARIABLE, read_secrets
 
 EXAMPLES = [
-    ("create a CA, and one bundle for all nodes", "paxos cert init --shared ca"),
     (
         "issue a client certificate, then copy ./alice to the client's machine",
-        "paxos cert issue client alice ./alice --shared ca",
+        "paxos cert issue client alice ./alice",
     ),
-    ("renew all local certificates for another year", "paxos cert renew --shared ca"),
-    ("revoke a compromised certificate", "paxos cert revoke client alice --shared ca"),
-    ("list certificates and their expiry dates", "paxos cert list --shared ca"),
+    ("revoke a compromised certificate", "paxos cert revoke client alice"),
+    ("list certificates and their expiry dates", "paxos cert list"),
+    ("without a secret: create a CA, and one bundle for all nodes", "paxos cert init --shared ca"),
 ]
 
 
@@ -53,45 +63,58 @@ EXAMPLES = [
 def cert() -> None:
     """Issue, renew and revoke mutual TLS (mTLS) certificates.
 
-    These commands use the private certificate authority (CA) that `paxos cert init` created. Run
-    them on the machine that has the CA key: tls/authority.key, in the --shared directory or next to
-    a cluster file. A certificate identifies a node, a client, a worker, an administrator, a proxy
-    in front of nodes, or an etcd gateway.
+    A certificate identifies a node, a client, a worker, an administrator, a proxy in front of
+    nodes, or an etcd gateway. In a cluster with a secret, the secret is the certificate authority
+    (CA), and the cluster keeps the list of certificates. These commands then work on any machine
+    that has PAXOS_SECRET and reaches the cluster.
+
+    Otherwise they use the CA that `paxos cert init` created. Run them on the machine that has its
+    key: tls/authority.key, in the --shared directory or next to a cluster file.
     """
 
 
 class _CaContext(NamedTuple):
-    """The CA that a command uses, and its cluster file unless it is shared."""
+    """The directory of a command's CA, and its cluster file unless it is shared."""
 
     authority: Authority
     cluster: ClusterFile | None
 
 
-def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``--config`` and ``--shared``, which the command receives as one ``_CaContext``."""
+_shared_option = click.option(
+    "--shared",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="The directory of a CA for nodes that start from a peer list, instead of --config.",
+)
 
-    @click.option(
-        "--shared",
-        type=click.Path(file_okay=False, path_type=Path),
-        metavar="DIR",
-        help="The directory of a CA for nodes that start from a peer list, instead of --config.",
-    )
-    @config_option(required=False)
-    @wraps(command)
-    def with_ca(*, shared: Path | None, config_file: Path | None, **options: Any) -> Any:
-        if shared is not None and config_file is not None:
-            raise click.UsageError("give --config or --shared, not both")
-        if shared is not None:
-            return command(ca=_CaContext(Authority(shared, WILDCARD_ID), None), **options)
-        if not (config_path := config_file or os.environ.get(CONFIG_ENV_VAR)):
-            raise click.UsageError(
-                "give --shared DIR, the directory of the CA; for a cluster file, give --config FILE"
-                f" or set {CONFIG_ENV_VAR}"
-            )
-        cluster = read_cluster_file(Path(config_path))
-        return command(
-            ca=_CaContext(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
+
+def _find_ca_directory(shared: Path | None, config_file: Path | None) -> _CaContext | None:
+    """Return the CA that the options name, or None if the cluster's secret is the CA."""
+    if shared is not None and config_file is not None:
+        raise click.UsageError("give --config or --shared, not both")
+    if shared is not None:
+        return _CaContext(Authority(shared, WILDCARD_ID), None)
+    config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
+    cluster = read_cluster_file(Path(config_path)) if config_path else None
+    with _translate_errors():
+        if cluster.tls.secret if cluster and cluster.tls else read_secrets():
+            return None
+    if cluster is None:
+        raise click.UsageError(
+            f"set {SECRET_VARIABLE}, or give --shared DIR, the directory of the CA; for a cluster"
+            f" file, give --config FILE or set {CONFIG_ENV_VAR}"
         )
+    return _CaContext(Authority(cluster.path.parent, cluster.cluster), cluster)
+
+
+def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--shared`` and the client options. The command also gets ``_find_ca_directory``."""
+
+    @_shared_option
+    @raw_client_options(TIMEOUT_S)
+    @wraps(command)
+    def with_ca(options: RawClientOptions, *, shared: Path | None, **arguments: Any) -> Any:
+        return command(options, ca=_find_ca_directory(shared, options.config_file), **arguments)
 
     return with_ca
 
@@ -103,9 +126,10 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ("add certificates to an unencrypted cluster that has a cluster file", "paxos cert init"),
     ],
 )
-@authority_options
-def init(*, ca: _CaContext) -> None:
-    """Create a certificate authority (CA).
+@_shared_option
+@config_option(required=False)
+def init(*, shared: Path | None, config_file: Path | None) -> None:
+    """Create a certificate authority (CA), for a cluster without a secret.
 
     With --shared DIR, it creates a CA for nodes that start from a peer list, and two bundles:
     one for all nodes, and one for the administrator. A bundle is one file with a certificate, its
@@ -116,6 +140,12 @@ def init(*, ca: _CaContext) -> None:
     accept plaintext connections until you remove `plain = true` from cluster.toml. See
     docs/reference/startup.md for how to migrate a running cluster one node at a time.
     """
+    if (ca := _find_ca_directory(shared, config_file)) is None:
+        raise CommandError(
+            Exit.USAGE,
+            "the secret is this cluster's CA, so there is nothing to create",
+            "Use `paxos cert issue`. For a CA of another cluster, give --shared DIR.",
+        )
     authority, cluster = ca
     if cluster is None:
         _create_shared_ca(authority)
@@ -156,8 +186,11 @@ def _create_shared_ca(authority: Authority) -> None:
     )
 
 
+_ROLE_CHOICE = click.Choice([each.value for each in Role])
+
+
 def _subject_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
-    role = click.argument("role", type=click.Choice([each.value for each in Role]))
+    role = click.argument("role", type=_ROLE_CHOICE)
     return role(click.argument("name", metavar="NAME")(command))
 
 
@@ -176,7 +209,7 @@ days_option = click.option(
     examples=[
         (
             "issue a client certificate",
-            "paxos cert issue client alice ./alice --shared ca",
+            "paxos cert issue client alice ./alice",
         ),
         (
             "issue a worker certificate that is valid for ten days",
@@ -204,29 +237,34 @@ days_option = click.option(
 )
 @days_option
 @authority_options
-@json_option
 def issue(
+    options: RawClientOptions,
     *,
     role: str,
     name: str,
     directory: Path,
     hosts: tuple[str, ...],
     days: int,
-    ca: _CaContext,
-    as_json: bool,
+    ca: _CaContext | None,
 ) -> None:
     """Issue a certificate for NAME into DIR.
 
-    Copy DIR to the machine that needs it. With --shared, the result is one bundle in DIR/tls: name
-    it in PAXOS_TLS_CERT there. With a cluster file, use DIR/cluster.toml there; if that file
-    already exists, only the certificate is written.
+    Copy DIR to the machine that needs it. With the secret or --shared, the result is one bundle in
+    DIR/tls: name it in PAXOS_TLS_CERT there. With the CA of a cluster file, use DIR/cluster.toml
+    there; if that file already exists, only the certificate is written.
     """
     if hosts and Role(role) is not Role.GATEWAY:
         raise click.UsageError("--host is only for a gateway: other roles are identified by name")
-    authority = ca.authority
     with _translate_errors():
         for host in hosts:
             check_host(host)
+        if ca is None:
+            request = (Role(role), name, days, directory, hosts)
+            _print_bundles(
+                [run(secret_authority.issue, options.target(), *request)], directory, options.json
+            )
+            return
+        authority = ca.authority
         if ca.cluster is None:
             authority.require_valid()
             authority.path(Role(role), name, directory).parent.mkdir(parents=True, exist_ok=True)
@@ -238,7 +276,7 @@ def issue(
                 f"this certificate expires with its CA, on {format_date(certificate.expires_at)}",
                 hint="`paxos cert renew` also renews the CA.",
             )
-    _print_certificate(certificate, authority.path(certificate.role, name, directory), as_json)
+    _print_certificate(certificate, authority.path(certificate.role, name, directory), options.json)
 
 
 def _create_cert_directory(
@@ -260,6 +298,7 @@ def _create_cert_directory(
 @cert.command(
     cls=CommandWithExamples,
     examples=[
+        ("write a new bundle for a client", "paxos cert renew client alice --in ./alice"),
         ("renew all certificates in the directory of the CA", "paxos cert renew --shared ca"),
         (
             "renew the certificates in a client's directory",
@@ -267,18 +306,31 @@ def _create_cert_directory(
         ),
     ],
 )
+@click.argument("role", type=_ROLE_CHOICE, required=False, metavar="[ROLE NAME]")
+@click.argument("name", required=False, metavar="")
 @click.option(
     "--in",
     "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="A directory created by `paxos cert issue`. Default: the directory of the CA.",
+    help="A directory created by `paxos cert issue`. Default: the directory of the CA, or with the "
+    "secret, the current one.",
 )
 @days_option
 @authority_options
-@json_option
-def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -> None:
+def renew(
+    options: RawClientOptions,
+    *,
+    role: str | None,
+    name: str | None,
+    directory: Path | None,
+    days: int,
+    ca: _CaContext | None,
+) -> None:
     """Replace existing certificates and keys with new ones.
+
+    ROLE NAME selects one certificate. With the secret, its old bundle then need not be in DIR, and
+    a bundle that is renewed during a rotation of the secret works before and after it.
 
     Running processes need no restart: they present the new certificate on their next connection.
     Copy the new files to any other machine that uses them. The old certificates remain valid until
@@ -287,16 +339,37 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
     If the CA's certificate would expire before the new ones, it is renewed too, for ten years and
     with the same key. This also works after it has expired.
     """
-    authority = ca.authority
+    if role and not name:
+        raise click.UsageError(f"give the name too, as in `paxos cert renew {role} alice`")
+    subject = (Role(role), name) if role and name else None
+    if ca is not None:
+        _renew_in_directory(ca.authority, subject, days, directory, options.json)
+        return
+    directory = directory or Path()
+    with _translate_errors():
+        renewed = run(secret_authority.renew, options.target(), subject, days, directory)
+    _print_bundles(renewed, directory, options.json)
+
+
+def _renew_in_directory(
+    authority: Authority,
+    subject: tuple[Role, str] | None,
+    days: int,
+    directory: Path | None,
+    as_json: bool,
+) -> None:
     with _translate_errors():
         subjects = dict.fromkeys((each.role, each.name) for each in authority.list_issued())
         local_subjects = [
-            subject for subject in subjects if authority.path(*subject, directory).exists()
+            each
+            for each in subjects
+            if subject in (None, each) and authority.path(*each, directory).exists()
         ]
         if not local_subjects:
             raise CommandError(
                 Exit.USAGE,
-                f"{directory or authority.directory} contains no certificate of this cluster",
+                f"{directory or authority.directory} contains no certificate of"
+                f" {f'{subject[0].value} {subject[1]}' if subject else 'this cluster'}",
                 "Issue one with `paxos cert issue`.",
             )
         if authority.expiry() < time.time() + days * 86_400:
@@ -314,82 +387,91 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
 
 @cert.command(
     cls=CommandWithExamples,
-    examples=[("revoke a compromised certificate", "paxos cert revoke client alice --shared ca")],
+    examples=[("revoke a compromised certificate", "paxos cert revoke client alice")],
 )
 @_subject_arguments
 @authority_options
-@json_option
-def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
+def revoke(options: RawClientOptions, *, role: str, name: str, ca: _CaContext | None) -> None:
     """Revoke all certificates of NAME.
 
-    Adds the certificates to tls/revoked.txt. Copy that file to the nodes. The cluster remembers
-    what any node reads there, and all nodes and gateways close affected connections within seconds.
-    Certificates issued to NAME later are valid.
+    The command succeeds only once the cluster has committed the revocation to its policy. All nodes
+    and gateways then close affected connections within seconds. Certificates issued to NAME later
+    are valid.
+
+    With --shared, it connects with PAXOS_TLS_CERT, or else with the administrator's bundle in that
+    directory.
     """
-    authority = ca.authority
     with _translate_errors():
-        revoked = authority.revoke(Role(role), name)
+        if ca is None:
+            revoked = run(secret_authority.revoke, options.target(), Role(role), name)
+        else:
+            revoked = revoke_in_cluster(
+                ca.authority, options.target(), Role(role), name, is_shared=ca.cluster is None
+            )
     if not revoked:
         raise CommandError(
             Exit.REFUSED,
             f"{role} {name} has no valid certificate",
             "`paxos cert list` shows all certificates.",
+            "" if ca else "To lock out a process that has the secret, rotate the secret.",
         )
     for each in revoked:
-        if as_json:
+        if options.json:
             print_json(_certificate_fields(each) | {"state": "revoked"})
         else:
             print_line(f"revoked: {each} (was valid until {format_date(each.expires_at)})")
-    if not as_json:
-        print_line(f"copy {authority.revoked} to the machine of every node")
-        print_line("unless a cluster.toml names it, each must run with PAXOS_TLS_REVOKED=THE_COPY")
 
 
 @cert.command(
     "list",
     cls=CommandWithExamples,
     examples=[
-        ("list all certificates", "paxos cert list --shared ca"),
-        ("print JSON", "paxos cert list --json --shared ca"),
+        ("list all certificates", "paxos cert list"),
+        ("list those of a CA directory, and print JSON", "paxos cert list --json --shared ca"),
     ],
 )
 @authority_options
-@json_option
-def list_(*, ca: _CaContext, as_json: bool) -> None:
+def list_(options: RawClientOptions, *, ca: _CaContext | None) -> None:
     """List all issued certificates and their expiry dates.
 
     The state "counts" means valid, "ends soon" means close to expiry, and "ended" means expired.
+    An "outdated" certificate will not survive the current rotation of the secret, and one that is
+    "cut off" was signed by a secret that no node holds.
     """
     with _translate_errors():
-        certificates = ca.authority.list_issued()
-    if as_json:
-        for each in certificates:
-            print_json(_certificate_fields(each))
+        if ca is None:
+            listed = run(secret_authority.list_issued, options.target())
+        else:
+            listed = [(each, "") for each in ca.authority.list_issued()]
+    states = [(each, _certificate_state(each, fate)) for each, fate in listed]
+    if options.json:
+        for each, state in states:
+            print_json(_certificate_fields(each) | {"state": state})
         return
     rows = [
         [
             each.role.value,
             each.name,
             format_date(each.expires_at),
-            _styled_state(_certificate_state(each)),
+            _styled_state(state),
             each.serial,
         ]
-        for each in certificates
+        for each, state in states
     ]
     print_table(("role", "name", "ends", "state", "serial"), rows, optional_columns=("serial",))
 
 
-def _certificate_state(certificate: IssuedCertificate) -> str:
+def _certificate_state(certificate: IssuedCertificate, rotation_state: str = "") -> str:
     remaining_s = certificate.expires_at - time.time()
     if certificate.revoked:
         return "revoked"
     if remaining_s <= 0:
         return "ended"
-    return "ends soon" if remaining_s < EXPIRY_WARNING_S else "counts"
+    return rotation_state or ("ends soon" if remaining_s < EXPIRY_WARNING_S else "counts")
 
 
 def _styled_state(state: str) -> str:
-    return StyledCell(state, ERROR_STYLE) if state == "ends soon" else state
+    return StyledCell(state, ERROR_STYLE) if state in ("ends soon", "outdated") else state
 
 
 def _certificate_fields(certificate: IssuedCertificate) -> dict[str, Any]:
@@ -400,6 +482,12 @@ def _certificate_fields(certificate: IssuedCertificate) -> dict[str, Any]:
         "serial": certificate.serial,
     }
     return fields | {"ends": expiry, "state": _certificate_state(certificate)}
+
+
+def _print_bundles(issued: list[IssuedCertificate], directory: Path, as_json: bool) -> None:
+    for each in issued:
+        path = secret_authority.bundle_path(directory, each.role, each.name)
+        _print_certificate(each, path, as_json)
 
 
 def _print_certificate(certificate: IssuedCertificate, path: Path, as_json: bool) -> None:

@@ -47,6 +47,7 @@ from paxos.operations.diagnostics import (
     split_remedy,
 )
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
+from paxos.operations.rotation import describe_secrets
 from paxos.operations.status import cluster_document, describe_archive
 from paxos.security.credentials import expiry_warning
 from paxos.support.url_secrets import hide_url_secrets, without_url_secrets
@@ -166,6 +167,8 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)
     if code := describe_code(document["nodes"]):
         print_line(f"code: {code}")
+    if secrets := describe_secrets([node for node in document["nodes"] if node["reachable"]]):
+        print_line(f"secret fingerprints: {secrets}")
     for machine in machine_versions(document):
         print_line(str(machine))
     if document["archive"]:

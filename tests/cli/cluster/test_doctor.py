@@ -11,7 +11,9 @@ from paxos import connect
 from paxos.blocking import open_node
 from paxos.cli.cluster import doctor
 from paxos.errors import NoReplicaReachable
+from paxos.net.peer_identity import Role
 from paxos.operations import diagnostics, preflight
+from paxos.security.authority import Authority
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines, paxos, replicas
 
@@ -91,7 +93,7 @@ def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkey
     tls = Path(secure_file).with_name("tls")
     (tls / "node-1.pem").unlink()  # as on another node's machine
     (tls / "node-2.pem").write_text("truncated")
-    assert paxos("cert", "revoke", "node", "3", "--config", secure_file).exit_code == 0
+    assert Authority(tls.parent, "").revoke(Role.NODE, "3")
     seen = paxos("doctor", "--config", secure_file)
     assert "certificate of node 1" not in seen.output
     assert "node-2.pem: does not contain" in seen.stderr

@@ -8,7 +8,12 @@ import pytest
 
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import FEATURE_CONFIRM_CHOICE, FEATURE_POLICY, Configuration
+from paxos.core.config import (
+    FEATURE_CERTIFICATE_REGISTER,
+    FEATURE_CONFIRM_CHOICE,
+    FEATURE_POLICY,
+    Configuration,
+)
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
@@ -21,7 +26,9 @@ from paxos.core.serving.policy import (
     COMMAND_PREFIX,
     FORGOTTEN,
     INHERITED,
+    ISSUED,
     POLICY_MACHINE,
+    REGISTER_QUERY,
     RETENTION,
     REVOKED,
     Policy,
@@ -198,3 +205,34 @@ def test_only_an_unchanged_policy_with_majority_writes_lacks_the_default_confirm
     assert not lacks_default_confirmation(Policy(slot=9), Configuration(1, majority))
     assert not lacks_default_confirmation(Policy(), Configuration(1, small))
     assert not lacks_default_confirmation(Policy(), Configuration(1, majority, feature=12))
+
+
+SHOP = Rule(ISSUED, f"1 5f3a gateway shop 1800000000 {'a' * 16},{'b' * 16} localhost ::1")
+
+
+@pytest.mark.parametrize(
+    ("command", "feature"),
+    [
+        (policy_command(add=[SHOP]), FEATURE_CERTIFICATE_REGISTER - 1),
+        (policy_command(propose=[SHOP]), FEATURE_CERTIFICATE_REGISTER),
+        (policy_command(add=[Rule(ISSUED, "1 5f3a client shop")]), FEATURE_CERTIFICATE_REGISTER),
+    ],
+)
+def test_certificate_is_registered_only_whole_by_an_administrator_at_its_level(command, feature):
+    with pytest.raises(CommandFailed, match="malformed"):
+        PROTECTED.after(command, 6, feature)
+
+
+def test_register_is_hidden_from_earlier_releases_and_kept_by_a_restore():
+    policy = PROTECTED.after(policy_command(add=[SHOP]), 6)
+    assert decode_policy(policy.query(REGISTER_QUERY)) == policy
+    assert decode_policy(policy.query(b"0")) == Policy(PROTECTED.rules, slot=6)
+    assert SHOP in policy.inherited(is_successor=False).rules
+
+
+def test_full_register_refuses_certificates_but_not_revocations(monkeypatch):
+    policy = PROTECTED.after(policy_command(add=[SHOP]), 6)
+    monkeypatch.setattr(policy_module, "REGISTER_BYTES_MAX", len(SHOP.value) - 1)
+    with pytest.raises(CommandFailed, match="register of certificates is full"):
+        policy.after(policy_command(add=[Rule(ISSUED, f"2{SHOP.value}")]), 7)
+    assert "5f3a" in policy.after(policy_command(add=[Rule(REVOKED, "5f3a")]), 7).values(REVOKED)
