@@ -15,7 +15,7 @@ from paxos.archive.owner import Gap, OwnerRecord
 def take_over(archive: ClusterArchive, key: int) -> None:
     """Give the archive to the nodes that hold ``key``, and take it from all others."""
     record = _read_intact_owner(archive)
-    archive.replace_owner(record._replace(key=key) if record else OwnerRecord(key))
+    archive.replace_owner(record._replace(key=key, secrets=()) if record else OwnerRecord(key))
 
 
 def is_owner_running(archive: ClusterArchive, on_wait: Callable[[], None]) -> bool:

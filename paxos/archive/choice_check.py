@@ -16,10 +16,12 @@ from paxos.archive.catalog import (
     read_catalog,
 )
 from paxos.archive.files import ClusterArchive
+from paxos.archive.secret_match import belongs_to_others, drop_replaced, own_clusters
 from paxos.archive.sources import list_clusters
 from paxos.archive.store import open_store
 from paxos.archive.upkeep import PAGE_FILES
 from paxos.cluster import ClusterFile
+from paxos.security.settings import secret_fingerprints
 
 
 class ChoiceCheck:
@@ -55,11 +57,22 @@ class ChoiceCheck:
             self._next_choice_at = now + pages * intervals.AUDIT_INTERVAL_S
         return self._problem
 
+    def belongs_to_others(self) -> bool:
+        """Return whether the archive is that of clusters with other secrets. Blocking."""
+        names = set(list_clusters(self._location, is_patient=False)) - {self._file.cluster}
+        if not names.isdisjoint(self._file.lineage.line):
+            return False  # an operator has restored one of them under this secret
+        archives = map(self._open, sorted(names))
+        return belongs_to_others(archives, secret_fingerprints(self._file.tls))
+
     def _open(self, cluster: str) -> ClusterArchive:
         store = open_store(f"{self._location}/{cluster}", is_patient=False)
         return ClusterArchive(self._location, cluster, store)
 
     def _assess(self, own: ArchivedCluster, catalog: list[ArchivedCluster]) -> str:
+        ours = drop_replaced(own_clusters(catalog, secret_fingerprints(self._file.tls)), catalog)
+        if any(each is own for each in ours):
+            catalog = ours
         # A staging cluster is always asked whether it wants its own data or that of production.
         if self._pinned or own.lineage.is_copy:
             catalog = line_of(own, catalog)

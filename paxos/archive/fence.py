@@ -7,6 +7,7 @@ conditional puts. A copy has the cluster's ID and data, but no valid key:
   They are void elsewhere, so a copy is refused even while the original is stopped.
 - The leader rotates the key once a minute, and a cluster of one also at each start. That refuses a
   clone of a whole disk, which may have the same place.
+- A node must also hold one of the secrets that the record names, if it names any.
 
 Members tell each other their keys. So a failover needs no handover, and a node that joins or moves
 gets the key from its peers. A new key is stored and announced before the record names it, so no
@@ -20,7 +21,7 @@ uploads after every failover.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from paxos.archive import intervals
 from paxos.archive.errors import ArchiveUnreachable, HistoryCorrupt
@@ -43,6 +44,28 @@ _MISSING_TEXT = (
     "has disappeared. Mount its volume on every node, or correct the endpoint. If it is lost for"
     f" good, start it again with {TAKE_OVER}"
 )
+_OTHER_SECRET_TEXT = (
+    "is closed to this cluster, because the archive is that of a cluster with another secret. Give"
+    " this one its own archive with `paxos policy --archive`. If it is the same cluster, and you"
+    f" have replaced its secret without a rotation, run {TAKE_OVER}"
+)
+
+
+class NodeSecrets(NamedTuple):
+    """A node's secrets, as far as the archive is concerned.
+
+    Attributes:
+        held: Their fingerprints.
+        is_required: Whether the node refuses plaintext, so that all members have a secret.
+        belongs_to_others: Returns whether the archive is that of other secrets. It blocks.
+    """
+
+    held: tuple[str, ...] = ()
+    is_required: bool = False
+    belongs_to_others: Callable[[], bool] | None = None
+
+
+NO_SECRETS = NodeSecrets()
 
 
 class NotOwner(PaxosError):
@@ -62,12 +85,19 @@ class Fence:
     """
 
     def __init__(
-        self, archive: ClusterArchive, host: Host, keys: KeyRing, announce: Callable[[], None]
+        self,
+        archive: ClusterArchive,
+        host: Host,
+        keys: KeyRing,
+        announce: Callable[[], None],
+        secrets: NodeSecrets = NO_SECRETS,
     ) -> None:
         self._archive = archive
         self._host = host
         self._keys = keys
         self._announce = announce
+        self._secrets = secrets
+        self._fingerprints = tuple(sorted(secrets.held)) if secrets.is_required else ()
         now = host.view().now
         self.record = OwnerRecord(0)
         self.next_key = 0
@@ -117,6 +147,12 @@ class Fence:
             f"{self._archive.location} keeps rejecting conditional puts. If the store does not"
             " support them, set AWS_CONDITIONAL_PUT=disabled on every node"
         )
+
+    def record_secrets(self) -> Steps[None]:
+        """Make the record name the leader's secrets, so that it follows a rotation."""
+        secrets = self._fingerprints
+        if secrets and secrets != self.record.secrets and self._host.view().is_leader:
+            yield from self.update(lambda record: record._replace(secrets=secrets))
 
     def maintain(self) -> Steps[None]:
         """Rotate the key on the leader. On the others, check that they could take its place."""
@@ -181,6 +217,8 @@ class Fence:
         if found is None:
             raise ArchiveUnreachable(f"{self._archive.location} has lost a write")
         record = found[0]
+        if record.secrets and set(record.secrets).isdisjoint(self._secrets.held):
+            yield from self._refuse(_OTHER_SECRET_TEXT)
         if record.is_fenced and record.key not in self._keys:
             yield from self._refuse(_FOREIGN_TEXT)
         self.learn(record.key, 0)
@@ -195,8 +233,12 @@ class Fence:
                 yield from self._refuse(_MISSING_TEXT)
             if not self._keys.is_holder:
                 yield from self._refuse(_FOREIGN_TEXT)
+        elif (check := self._secrets.belongs_to_others) and (yield from call(check)):
+            yield from self._refuse(_OTHER_SECRET_TEXT)
         yield from self._propose()
-        record = self.record._replace(key=self.next_key, is_fenced=self._can_fence)
+        record = self.record._replace(
+            key=self.next_key, is_fenced=self._can_fence, secrets=self._fingerprints
+        )
         yield from call(self._archive.swap_owner, record, None)
 
     def _refuse(self, reason: str) -> Steps[NoReturn]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import tempfile
 import threading
 import weakref
+from collections.abc import Mapping
 from functools import partial
 from itertools import takewhile
+from typing import Any
 
 import transports
 from paxos import connect
@@ -59,8 +61,8 @@ async def download_source(
 ) -> Source:
     """Download a state that has every write acknowledged so far. ``file`` may name its classes."""
 
-    async def download(cluster_id: str, member: Member, name: SnapshotName) -> Source:
-        copy = _SnapshotCopy()
+    async def download(status: Mapping[str, Any], member: Member, name: SnapshotName) -> Source:
+        cluster_id, copy = status["cluster_id"], _SnapshotCopy()
 
         def write(data: bytes) -> None:
             size = copy.append(data)

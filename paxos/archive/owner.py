@@ -32,6 +32,7 @@ class OwnerRecord(NamedTuple):
         gaps: The gaps that the last audit found, except the accepted ones.
         accepted_gaps: The gaps that an operator has accepted.
         ignored_restores: The ``RestoreRequest.key`` of each setting that a node with data has had.
+        secrets: The public fingerprints of the secrets that the cluster holds now, if it has any.
     """
 
     key: int
@@ -42,6 +43,7 @@ class OwnerRecord(NamedTuple):
     gaps: tuple[Gap, ...] = ()
     accepted_gaps: tuple[Gap, ...] = ()
     ignored_restores: tuple[str, ...] = ()
+    secrets: tuple[str, ...] = ()
 
 
 def encode_owner(record: OwnerRecord) -> bytes:
@@ -68,6 +70,7 @@ def decode_owner(data: bytes) -> OwnerRecord:
             gaps=tuple((int(start), int(end)) for start, end in fields["gaps"]),
             accepted_gaps=tuple((int(start), int(end)) for start, end in fields["accepted_gaps"]),
             ignored_restores=tuple(map(str, fields.get("ignored_restores", ()))),
+            secrets=tuple(map(str, fields.get("secrets", ()))),
         )
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise HistoryCorrupt("its owner record is corrupt") from error

@@ -19,6 +19,7 @@ from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import Entry, FileInfo, Header, describe_entries, describe_snapshot
 from paxos.archive.points import Point, parse_point
+from paxos.archive.secret_match import drop_replaced, own_clusters
 from paxos.archive.settings import CLUSTER_ID_PATTERN, parse_archive
 from paxos.archive.store import open_store
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
@@ -124,10 +125,13 @@ def split_location(text: str) -> tuple[str, str]:
     return (parent, name) if CLUSTER_ID_PATTERN.fullmatch(name) else (location, "")
 
 
-def open_archive(text: str, until: Point | None = None, urls: Collection[str] = ()) -> Source:
+def open_archive(
+    text: str, until: Point | None = None, urls: Collection[str] = (), secrets: Collection[str] = ()
+) -> Source:
     """Open the cluster that ``text`` names in an archive, or else the one that the lineage gives.
 
-    ``until`` and ``urls`` are those of ``choose_cluster``.
+    ``until`` and ``urls`` are those of ``choose_cluster``. If any cluster has one of the
+    fingerprints in ``secrets``, those with other secrets are left out.
     """
     location, name = split_location(text)
     catalog = read_catalog([ClusterArchive(location, name)]) if name else open_catalog(location)
@@ -136,6 +140,9 @@ def open_archive(text: str, until: Point | None = None, urls: Collection[str] = 
             f"{parse_archive(text).location} is neither a backup file nor an archive with any"
             " files. Check it against the archive that `paxos status` shows"
         )
+    own = drop_replaced(own_clusters(catalog, secrets), catalog) if secrets else []
+    if any(each.settings.requires_tls for each in own):
+        catalog = own
     point = None if until is None else parse_point(until)
     return source_of(choose_cluster(catalog, urls, point), catalog)
 

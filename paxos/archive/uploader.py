@@ -19,6 +19,7 @@ import trio
 
 from paxos.archive import intervals
 from paxos.archive.choice_check import ChoiceCheck
+from paxos.archive.fence import NodeSecrets
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo, describe_snapshot
 from paxos.archive.host import NodeView, SnapshotReader
@@ -35,6 +36,7 @@ from paxos.core.messages import Archived, SnapshotName
 from paxos.logging.setup import logger
 from paxos.net.urls import address
 from paxos.replay.digest_limits import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
+from paxos.security.settings import secret_fingerprints
 from paxos.storage.directory import IDENTITY_FILE_NAME
 from paxos.storage.disk import unique_temp_name, write_atomically
 from paxos.support.exception_groups import unwrap_groups
@@ -132,6 +134,10 @@ class Uploader:
         archive = ClusterArchive(settings.location, cluster.cluster, store)
         keys = self._load_keys(settings.location)
         text = _header_settings(cluster)
+        choice, secrets_held = (
+            ChoiceCheck(settings.location, cluster, pinned),
+            secret_fingerprints(cluster.tls),
+        )
         self.writer = ArchiveWriter(
             archive,
             settings.retention_us,
@@ -139,7 +145,8 @@ class Uploader:
             self,
             keys,
             restore=restore,
-            find_choice_problem=ChoiceCheck(settings.location, cluster, pinned).find_problem,
+            find_choice_problem=choice.find_problem,
+            secrets=NodeSecrets(secrets_held, cluster.requires_tls, choice.belongs_to_others),
         )
         self.capture(trio.current_time())
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from paxos.archive import intervals
 from paxos.archive.backlog import HistoryConflict
-from paxos.archive.fence import Fence
+from paxos.archive.fence import NO_SECRETS, Fence, NodeSecrets
 from paxos.archive.files import ClusterArchive
 from paxos.archive.host import Host
 from paxos.archive.log_uploads import LogUploads
@@ -50,6 +50,7 @@ class ArchiveWriter:
         keys: The keys that the node has stored.
         restore: The node's ``restore`` setting, if any. The node has data, and so ignores it.
         find_choice_problem: See ``ChoiceCheck.find_problem``.
+        secrets: The node's secrets.
 
     Attributes:
         backlog: The caller adds each applied slot to it.
@@ -68,6 +69,7 @@ class ArchiveWriter:
         *,
         restore: str = "",
         find_choice_problem: Callable[[float], str] = lambda _now: "",
+        secrets: NodeSecrets = NO_SECRETS,
     ) -> None:
         self._location = archive.root
         self._retention_us = retention_us
@@ -79,7 +81,7 @@ class ArchiveWriter:
         # its answer is kept, and reported again, until ``_next_choice_at``.
         self._choice_problem = ""
         self._next_choice_at = 0.0
-        self._fence = fence = Fence(archive, host, keys, self._announce)
+        self._fence = fence = Fence(archive, host, keys, self._announce, secrets)
         self._uploads = uploads = LogUploads(archive, host, fence, cluster_file, self._announce)
         self.checks = SnapshotUploads(archive, host, fence, uploads, cluster_file, retention_us)
         self._upkeep = upkeep = Upkeep(archive, host, fence, uploads, self.checks, retention_us)
@@ -123,6 +125,7 @@ class ArchiveWriter:
     def flush(self) -> Steps[None]:
         """Upload the remaining slots of a node that stops, and store its keys."""
         yield from self.attempt("log", self._uploads.upload(is_stopping=True))
+        yield from self.attempt("log", self._fence.record_secrets())
         yield from self.attempt("keys", self._fence.save())
 
     def require_snapshot(self, slot: Slot) -> None:
@@ -151,6 +154,7 @@ class ArchiveWriter:
         may_update = record.key or self._host.view().is_leader  # a follower may lack the key yet
         if key and may_update and key not in record.ignored_restores:
             yield from self._fence.update(partial(_with_ignored_restore, key=key))
+        yield from self._fence.record_secrets()
         yield from self._uploads.upload()
 
     def _check_choice(self) -> Steps[None]:

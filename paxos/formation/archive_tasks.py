@@ -24,6 +24,7 @@ from paxos.formation.rules import ArchiveCheck
 from paxos.logging.setup import logger
 from paxos.operations.bootstrap import BootstrapPlan, create_restored_log
 from paxos.runtime.disk.heap import trim_heap
+from paxos.security.settings import secret_fingerprints
 
 CHECK_INTERVAL_S = 2.0
 """The pause between an empty node's listings of its archive."""
@@ -81,10 +82,12 @@ async def restore_node(
 
     def replay() -> Callable[[], ClusterFile]:
         catalog = sources.open_catalog(location, is_patient=False)  # the node says why it waits
+        catalog = restoration.clusters_of_secret(catalog, secret_fingerprints(local.tls), request)
         chosen = restoration.choose_for_node(catalog, placement, request)
         timeline = Timeline(sources.source_of(chosen, catalog))
-        if local.tls is None and any(each.settings.requires_tls for each in timeline.source.line):
-            raise HistoryUnavailable("that cluster uses TLS: give every node its PAXOS_TLS_CERT")
+        if not local.requires_tls and any(e.settings.requires_tls for e in timeline.source.line):
+            fix = "unset PAXOS_PLAINTEXT" if local.tls else "give every node its PAXOS_TLS_CERT"
+            raise HistoryUnavailable(f"that cluster uses TLS: {fix}")
         state = replay_archive(timeline, request, classes={}, makers=makers, progress=report)
         plan = BootstrapPlan(
             local.path.parent,

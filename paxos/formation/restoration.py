@@ -12,6 +12,7 @@ from paxos.archive.catalog import ArchivedCluster, choose_cluster, line_of
 from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
 from paxos.archive.owner import OWNER_KEY
 from paxos.archive.points import LATEST, REVERT_ACL_SUFFIX, RestoreRequest, parse_point
+from paxos.archive.secret_match import drop_replaced, own_clusters
 from paxos.core.errors import PaxosError
 from paxos.formation.messages import printable
 from paxos.formation.placement import Placement
@@ -35,6 +36,31 @@ def check_archive(location: str, list_clusters: Callable[[], Sequence[str]]) -> 
         f" PAXOS_RESTORE={LATEST} on every node, or run `paxos restore`. To form a new, empty"
         " cluster instead, give it another archive"
     ), True
+
+
+def clusters_of_secret(
+    catalog: Sequence[ArchivedCluster], secrets: Sequence[str], request: RestoreRequest
+) -> list[ArchivedCluster]:
+    """Return the clusters that a node with these fingerprints may restore by itself. Blocking.
+
+    Raises:
+        HistoryUnavailable: The request means a cluster with another secret.
+    """
+    own = own_clusters(catalog, secrets)
+    if request.cluster:
+        meant = [each for each in catalog if each.lineage.cluster == request.cluster]
+    else:
+        meant, own = list(catalog), drop_replaced(own, catalog)
+    if not meant or any(each is other for each in meant for other in own):
+        return own
+    last = meant[-1]
+    if not secrets:
+        raise HistoryUnavailable("that cluster has a secret: give every node its PAXOS_SECRET")
+    raise HistoryUnavailable(
+        f"cluster {last.lineage.cluster} has another secret than this node, or certificates. Check"
+        " PAXOS_SECRET and PAXOS_ARCHIVE. To restore its data under this secret on purpose, stop"
+        f" this node, and run `paxos restore {last.archive.root} DATA_DIR --url URL`"
+    )
 
 
 def choose_for_node(

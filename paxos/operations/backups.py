@@ -4,8 +4,9 @@ The file (``BACKUP_FORMAT``) consists of a magic line, a line of JSON metadata, 
 and a 16-byte BLAKE2b digest of everything before it. A backup appears under its final name only
 when it is complete, verified and durable.
 
-The metadata has ``is_unconfirmed`` only if it is true. Releases up to 1.1.0 therefore read an
-ordinary backup, and refuse an unconfirmed one, which they would restore without asking.
+The metadata has ``is_unconfirmed`` and ``protection`` only if they are set. Releases up to 1.1.0
+therefore read an ordinary backup, and refuse one that they would restore without asking, or without
+its protection.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import MISSING, asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ import trio
 from paxos.client.admin.backup import required_backup_slot, wait_for_snapshot
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminRefused
+from paxos.cluster import parse
 from paxos.codec.newer_format import (
     MAGIC_BYTES_MAX,
     UPGRADE_ADVICE,
@@ -39,6 +41,7 @@ from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import DirectoryTaken
+from paxos.operations.rotation import secrets_of
 from paxos.storage.disk import (
     create_private_file,
     flush_and_fsync,
@@ -55,6 +58,9 @@ DOWNLOAD_ATTEMPTS_MAX = 3
 """Maximum number of attempts when the node replaces its snapshot during the download."""
 STALL_TIMEOUT_S = 30.0
 """How long to wait for a lagging node that makes no progress."""
+
+SECRET, CERTIFICATES = "secret", "certificates"
+"""The values of ``BackupHeader.protection``."""
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
 
@@ -106,6 +112,9 @@ class BackupHeader:
         cluster_file: The text of the cluster file, if one was available.
         is_unconfirmed: Whether the node supplied the state without a majority. It may then lack
             acknowledged writes, or have other results than the cluster has acknowledged.
+        protection: ``SECRET`` or ``CERTIFICATES``, by which the cluster authenticated its clients.
+            It is empty if it did not, if ``cluster_file`` names the certificates, and in a backup
+            of a release up to 1.1.0.
     """
 
     cluster_id: str
@@ -116,6 +125,7 @@ class BackupHeader:
     digest: str
     cluster_file: str | None
     is_unconfirmed: bool = False
+    protection: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,8 +284,9 @@ class _BackupWriter:
         self._temp_path = path.with_name(f".{unique_temp_name(path)}")
         self._file: BinaryIO = create_private_file(self._temp_path)
         metadata = asdict(head)
-        if not head.is_unconfirmed:
-            del metadata["is_unconfirmed"]
+        for optional in ("is_unconfirmed", "protection"):
+            if not metadata[optional]:
+                del metadata[optional]
         self._write_and_hash(_MAGIC + json.dumps(metadata, separators=(",", ":")).encode() + b"\n")
 
     def _write_and_hash(self, data: bytes) -> None:
@@ -347,12 +358,21 @@ async def take_backup(
     _require_unused_path(path)
 
     async def download(
-        cluster_id: str, member: Member, name: SnapshotName, is_unconfirmed: bool = False
+        status: Mapping[str, Any], member: Member, name: SnapshotName, is_unconfirmed: bool = False
     ) -> BackupHeader:
         through, size, digest = name
         head = BackupHeader(
-            *(cluster_id, member.node, version, through, size, digest.hex(), cluster_file),
+            *(
+                status["cluster_id"],
+                member.node,
+                version,
+                through,
+                size,
+                digest.hex(),
+                cluster_file,
+            ),
             is_unconfirmed=is_unconfirmed,
+            protection=_describe_protection(status, cluster_file, path),
         )
         writer = _BackupWriter(path, head, progress)
         try:
@@ -376,9 +396,18 @@ async def take_backup(
     return await download_state(cluster, unconfirmed, node, needs_quorum=False)
 
 
+def _describe_protection(status: Mapping[str, Any], cluster_file: str | None, path: Path) -> str:
+    """Return ``BackupHeader.protection``. The cluster file may be older than the cluster's TLS."""
+    if not status.get("certificate"):
+        return ""
+    if secrets_of(status):
+        return SECRET
+    return "" if cluster_file and parse(cluster_file, path).tls else CERTIFICATES
+
+
 async def download_state[T](
     cluster: BackupSource,
-    download: Callable[[str, Member, SnapshotName], Awaitable[T]],
+    download: Callable[[Mapping[str, Any], Member, SnapshotName], Awaitable[T]],
     node: int | None,
     *,
     needs_quorum: bool = True,
@@ -387,8 +416,8 @@ async def download_state[T](
 
     Args:
         cluster: The running cluster.
-        download: Called with the cluster ID, the member and its snapshot. It is called again if the
-            member fails, or deletes the snapshot.
+        download: Called with a node's status, the member and its snapshot. It is called again if
+            the member fails, or deletes the snapshot.
         node: See ``take_backup``, which also lists the errors.
         needs_quorum: If false, the snapshot may lack writes, and have unconfirmed results.
     """
@@ -396,7 +425,8 @@ async def download_state[T](
     required_slot = discovery.decided_through
     if needs_quorum:
         required_slot = await _required_slot(cluster, discovery)
-    cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
+    # While a cluster moves to TLS, only some of its nodes have a certificate.
+    status = max(discovery.documents.values(), key=lambda each: bool(each.get("certificate")))
     last_error: AdminRefused | NoReplicaReachable | None = None
     take_snapshot = cluster.take_snapshot if needs_quorum else cluster.take_snapshot_without_quorum
     for member in _source_members(discovery, node):
@@ -406,7 +436,7 @@ async def download_state[T](
                 partial(take_snapshot, source.url),
                 source,
                 required_slot,
-                partial(download, cluster_id, source),
+                partial(download, status, source),
             )
         except (AdminRefused, NoReplicaReachable) as error:
             last_error = error
@@ -466,5 +496,5 @@ async def _download_from_member[T](
 def backup_fields(head: BackupHeader) -> dict[str, Any]:
     """Return a backup's metadata as the JSON fields that scripts depend on."""
     fields = asdict(head)
-    del fields["cluster_file"]
+    del fields["cluster_file"], fields["protection"]
     return fields

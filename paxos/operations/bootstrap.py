@@ -38,7 +38,7 @@ from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
 from paxos.core.acl import ACCESS, AccessControlList
 from paxos.core.config import FEATURE, Governing
-from paxos.core.errors import ensure
+from paxos.core.errors import ConfigurationInvalid, ensure
 from paxos.core.messages import SnapshotName
 from paxos.core.serving import hooks, roster
 from paxos.core.serving.sessions import SessionTable
@@ -98,6 +98,7 @@ class BootstrapPlan:
         ancestry: The old cluster, if that is not ``template``.
         makers: Creates each state machine. None loads the classes in ``template``.
         carry_over: The protection of the times after the state. It receives the notes about it.
+        may_drop_acl: Whether a state with an ACL may become a cluster without TLS.
     """
 
     directory: Path
@@ -110,6 +111,7 @@ class BootstrapPlan:
     ancestry: Ancestry | None = None
     makers: Mapping[str, Callable[[], StateMachine]] | None = None
     carry_over: CarryOver = field(default_factory=CarryOver)
+    may_drop_acl: bool = True
 
 
 def bootstrap_from_snapshot(
@@ -224,12 +226,14 @@ def origin_of(head: SnapshotHead, ancestry: Ancestry, urls: Sequence[str], now_u
 
 
 def _tls_settings(old: TlsSettings | None) -> TlsSettings | None:
-    """Keep certificates that are outside the old directory and not one node's, such as a bundle.
+    """Keep a secret, and certificates that are outside the old directory and not one node's.
 
     The others are specific to the old cluster, so the new one gets a CA of its own.
     """
     if old is None:
         return None
+    if old.secret:
+        return TlsSettings(revoked=old.revoked if os.path.isabs(old.revoked) else "", secret=True)
     is_shared = os.path.isabs(old.authority) and NODE_PLACEHOLDER not in old.node_certificate
     return replace(old, plain=False) if is_shared else INITIAL_SETTINGS
 
@@ -460,6 +464,11 @@ def _inherited_parts(
             if cluster.tls == INITIAL_SETTINGS:
                 acl.name_administrator(INITIAL_ADMIN_NAME)
             yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
+    elif acl.grants and not plan.may_drop_acl:
+        raise ConfigurationInvalid(
+            "the old cluster has an ACL, which these settings would drop, because they have no TLS."
+            " Set PAXOS_SECRET or PAXOS_TLS_CERT to keep it, or add --drop-protection"
+        )
     elif any(each.acl.grants for each in plan.carry_over.later):
         plan.carry_over.notes.append("the later ACL is NOT kept, because this cluster has no TLS")
     yield from parts

@@ -30,7 +30,7 @@ def split_by_host(cluster: ClusterFile) -> dict[NodeId, Path]:
         directory = directories[entry.id] = cluster.path.parent / f"machine-{entry.id}"
         directory.mkdir()
         node_cluster_file = cluster
-        if cluster.tls is not None:
+        if cluster.tls is not None and not cluster.tls.secret:
             node_cluster_file = replace(cluster, tls=joining_node_settings(cluster.tls, entry.id))
             authority.copy_trust_files(cluster.tls, directory)
             certificate = authority.path(Role.NODE, str(entry.id))

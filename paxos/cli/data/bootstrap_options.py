@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from paxos.core.snapshot import Snapshot
     from paxos.operations.bootstrap import Ancestry, BootstrapPlan, ProgressCallback
     from paxos.operations.protection import CarryOver
+    from paxos.security.settings import TlsSettings
 
 REPLICAS_MAX = 9
 
@@ -38,6 +39,7 @@ class ClusterSpec:
         http: The monitoring address, empty for none, or None for the old cluster's.
         has_host_directories: Whether to create one subdirectory per host.
         machines: ``module:Class`` of state machines, which override the old cluster file's.
+        drops_protection: Whether the operator wants a cluster without TLS and without an ACL.
     """
 
     directory: Path
@@ -46,10 +48,39 @@ class ClusterSpec:
     http: str | None = None
     has_host_directories: bool = False
     machines: Mapping[str, str] = field(default_factory=dict)
+    drops_protection: bool = False
 
     def with_machines(self, template: ClusterFile) -> ClusterFile:
         """Return the old cluster file, with the classes that ``--machine`` names."""
         return replace(template, machines={**template.machines, **self.machines})
+
+    def with_protection(self, template: ClusterFile, *known: TlsSettings | None) -> ClusterFile:
+        """Return the old cluster file, with TLS if anything shows that the cluster had it.
+
+        No single source is enough: a cluster file may be older than the cluster's secret, and a
+        backup of an earlier release records nothing, so that only this command's settings are left.
+
+        Args:
+            template: The settings for the new cluster.
+            known: The old cluster's TLS settings from other sources, newest first.
+        """
+        from paxos.edge.data_directory import is_edge
+        from paxos.security.authority import INITIAL_SETTINGS
+        from paxos.security.options import read_options
+        from transports.tls_only import is_encrypted
+
+        has_tls_urls = any(map(is_encrypted, self.urls))
+        if self.drops_protection:
+            if has_tls_urls:
+                raise click.UsageError("--drop-protection needs tcp:// or ws:// URLs")
+            return replace(template, tls=None)
+        if found := [each for each in (template.tls, *known) if each]:
+            return replace(template, tls=max(found, key=lambda each: each.secret))
+        if is_edge(template):  # the variables are for its uplink
+            return template
+        if (own := read_options({})) and own.secret:
+            return replace(template, tls=own)
+        return replace(template, tls=INITIAL_SETTINGS) if own or has_tls_urls else template
 
     def bootstrap_plan(self, template: ClusterFile) -> BootstrapPlan:
         """Return a ``BootstrapPlan`` with the settings of the cluster file ``template``."""
@@ -84,6 +115,7 @@ class ClusterSpec:
             has_skipped_numbers=has_skipped_numbers,
             ancestry=ancestry,
             carry_over=carry_over,
+            may_drop_acl=self.drops_protection,
         )
         file = bootstrap_from_snapshot(state, plan, progress)
         return BootstrapResult(
@@ -142,6 +174,11 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     @machines_option(
         "The class or factory function of a state machine that your application embeds. Repeatable."
     )
+    @click.option(
+        "--drop-protection",
+        is_flag=True,
+        help="Create a cluster without TLS, a secret or an ACL, even if the old one had them.",
+    )
     @wraps(command)
     def with_spec(
         *args: Any,
@@ -154,6 +191,7 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         storage: StorageKind | None,
         http: str | None,
         machines: dict[str, str],
+        drop_protection: bool,
         **kwargs: Any,
     ) -> Any:
         from paxos.operations.bootstrap import loopback_urls
@@ -174,7 +212,9 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         scheme = transport or ""
         node_urls = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
         node_urls = node_urls or tuple(loopback_urls(scheme, base_port, replicas or 0))
-        spec = ClusterSpec(directory, node_urls, storage, http, bool(hosts), machines)
+        spec = ClusterSpec(
+            directory, node_urls, storage, http, bool(hosts), machines, drop_protection
+        )
         return command(spec, *args, **kwargs)
 
     return with_spec
@@ -185,6 +225,7 @@ def print_new_cluster(
 ) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
     from paxos.edge.data_directory import is_edge
+    from paxos.security.authority import INITIAL_SETTINGS
 
     file, acl, origin = cluster.file, cluster.acl, cluster.file.origin
     assert origin is not None
@@ -220,6 +261,10 @@ def print_new_cluster(
         if origin.is_successor
         else f"it is a copy of cluster {origin.cluster}, and can run beside it: they share no URL"
     )
+    if file.tls is not None and file.tls.secret:
+        print_line("protection: its nodes and clients need a secret (PAXOS_SECRET)")
+    elif file.tls == INITIAL_SETTINGS:
+        print_line(f"protection: it needs certificates, from a new CA in {file.path.parent}/tls")
     for note in cluster.protection_notes:
         print_line(f"protection: {note}")
     if len(file.nodes) == 1 and not cluster.host_directories:

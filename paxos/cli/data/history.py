@@ -46,6 +46,8 @@ from paxos.development.directory import STAMP_FILE, STATE_FILE
 from paxos.development.restore import create_directory, require_no_state
 from paxos.input.quantities import timestamp_text
 from paxos.operations.bootstrap import require_empty_directory
+from paxos.security.options import read_options
+from paxos.security.settings import secret_fingerprints
 from statemachines.typed.interface import call_with_stack
 
 DEVELOPMENT_BYTES_MAX = 16 * 1024 * 1024
@@ -100,7 +102,8 @@ def restore_archive(
     """Create a cluster from an archive. Return it, and the slot and time of its state."""
     with _translate_errors(source):
         require_empty_directory(spec.directory)  # before a replay that may take minutes
-        timeline = Timeline(open_archive(source, until, spec.urls))
+        secrets = secret_fingerprints(read_options({}))
+        timeline = Timeline(open_archive(source, until, spec.urls, secrets))
         _warn_of_other_clusters(timeline)
         replay, template, ancestry, carry_over = replay_archive(
             timeline,
@@ -115,7 +118,7 @@ def restore_archive(
             warn(f"the archive has no results to check after slot {replay.verified_through}")
         cluster = spec.create(
             replay.snapshot(),
-            template,
+            spec.with_protection(template, timeline.source.tls),
             None,
             has_skipped_numbers=True,
             ancestry=ancestry,

@@ -27,17 +27,20 @@ from paxos.cli.progress import show_progress
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
+from paxos.cluster.secret_use import SECRET_RECORD_FILE
 from paxos.codec.newer_format import NewerFormat
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.edge.data_directory import copy_site_files, is_edge
 from paxos.net.status import format_nodes
 from paxos.net.urls import address
+from paxos.operations.bootstrap import Ancestry
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     build_snapshot,
     merge_sources,
     read_sources,
 )
+from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.directory import IDENTITY_FILE_NAME, OLD_LOG_SUFFIX
 from paxos.storage.read_only import read_directory
@@ -134,6 +137,9 @@ def recover(
             f" `paxos restore {shlex.quote([*newer][-1])} DIR --url URL`. To lose them, add"
             " --discard-archived.",
         )
+    with translate_admin_errors():
+        recorded = (_recorded_tls(log, file) for log in logs)
+        template = spec.with_protection(file, *recorded, *sequel.tls)
     _confirm(file, confirmed)
     with (
         translate_admin_errors(),
@@ -141,13 +147,24 @@ def recover(
         show_progress("recovering", as_json) as progress,
     ):
         state = build_snapshot(file, recovered)
-        new_cluster = spec.create(state, file, progress, carry_over=sequel.carry_over())
+        new_cluster = spec.create(
+            state, template, progress, ancestry=Ancestry(file), carry_over=sequel.carry_over()
+        )
     if is_edge(file):
         try:
             copy_site_files(file.path.parent, spec.directory)
         except OSError as error:
             warn(f"{error}: start the edge with its --site, and with a current --upstream")
     print_new_cluster(new_cluster, recovered.through, as_json)
+
+
+def _recorded_tls(log: Path, file: ClusterFile) -> TlsSettings | None:
+    """Return the TLS settings with which a survivor last ran. ``--config`` may be older."""
+    if (log / SECRET_RECORD_FILE).exists():
+        return TlsSettings(secret=True)
+    beside = log.absolute().parent / FILE_NAME
+    own = read_cluster_file(beside) if beside.exists() else file
+    return own.tls if own.cluster == file.cluster else None
 
 
 def _quorum_survives(recovered: RecoveredState) -> CommandError:
