@@ -191,10 +191,14 @@ class PolicyKeeper:
             credentials.cluster_revocations = self._revocations
         if self._stored is not self._memory and trio.current_time() >= self._next_write_at:
             self._write_memory()
-        if len(self._secrets) > 1 and policy.slot != self._outdated_slot:
-            self._log_outdated(policy)
+        self._update_outdated()
 
-    def _log_outdated(self, policy: Policy) -> None:
+    def _update_outdated(self) -> None:
+        """During a rotation, find and log the certificates that it will cut off."""
+        if len(self._secrets) < 2:
+            return
+        if (policy := self._node.replica.executor.policy).slot == self._outdated_slot:
+            return
         logged, self._outdated_slot = set(map(str, self._outdated)), policy.slot
         self._outdated = find_outdated(policy, self._secrets, time.time())
         for identity in sorted(set(map(str, self._outdated)) - logged):
@@ -207,6 +211,7 @@ class PolicyKeeper:
 
     def status(self) -> dict[str, Any]:
         """Return the ``policy`` field of the node's status."""
+        self._update_outdated()
         settings, in_force = self._settings, self._in_force
         own, lost = settings.archive, self._memory.settings - settings.names
         return {
