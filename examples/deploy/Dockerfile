@@ -1,6 +1,9 @@
 # Image with one replica and the paxos command. Build it from the repository root:
 #
 #   docker build -t multipaxos:2.0.0 -f examples/deploy/Dockerfile .
+#
+# The image has no secret, and its replica refuses to listen without one. Mount the secret's file,
+# and name it in PAXOS_SECRET_FILE, as compose.yaml and kubernetes.yaml do.
 FROM python:3.15-slim AS build
 COPY pyproject.toml hatch_build.py README.md LICENSE /source/
 COPY paxos /source/paxos

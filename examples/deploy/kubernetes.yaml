@@ -1,4 +1,5 @@
-# Three replicas in Kubernetes. They form the cluster by themselves; see docs/operate/deploy.md.
+# Three replicas in Kubernetes. They need the Secret paxos-secret, and at the first start, one
+# `kubectl exec paxos-0 -- paxos bootstrap`; see docs/operate/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,11 +68,13 @@ spec:
             - {name: PAXOS_HTTP, value: "[::]:9101"}
             - name: PAXOS_PEERS
               value: tcp://paxos-0.paxos:7001,tcp://paxos-1.paxos:7001,tcp://paxos-2.paxos:7001
+            - {name: PAXOS_SECRET_FILE, value: /secret/paxos.secret}
             # After the first start, set the ID from `paxos status --json`:
             # - {name: PAXOS_CLUSTER, value: ""}
             # Continuous backup. After the first start, the second line restores it if all volumes are lost:
             # - {name: PAXOS_ARCHIVE, value: "s3://bucket/shop"}
             # - {name: PAXOS_RESTORE, value: latest}
+            # Certificates can replace the secret and its volume.
             # Mutual TLS with one bundle:
             # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
             # Mutual TLS with cert-manager:
@@ -103,8 +106,14 @@ spec:
             limits: {memory: 2Gi} # twice the replica's usual memory, plus 150 MiB
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: secret, mountPath: /secret, readOnly: true}
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
+        - name: secret
+          secret:
+            # kubectl create secret generic paxos-secret --from-file=private/paxos.secret
+            secretName: paxos-secret
+            defaultMode: 0440 # the replica reads it through fsGroup
         - name: tls
           secret:
             secretName: paxos-tls

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import secrets
 import shlex
 import shutil
 import subprocess
@@ -49,6 +50,7 @@ class Containers:
         (directory / "bin").mkdir()
         self._path = f"{directory_with_paxos(directory / 'bin')}:{os.environ['PATH']}"
         (directory / "nsswitch").write_text("hosts: files\n")
+        (directory / "secret").write_text(secrets.token_hex(32))
         self.publish()
 
     def publish(self, *hosts):
@@ -58,6 +60,8 @@ class Containers:
 
     def start(self, host, place, command, variables):
         self._places[host] = place
+        if "PAXOS_SECRET_FILE" in variables:
+            variables = variables | {"PAXOS_SECRET_FILE": str(self._directory / "secret")}
         self._variables[host] = {
             name: re.sub("^/tls/", f"{self._directory}/ca/tls/", value)
             for name, value in (variables | {"PAXOS_DATA": str(self._directory / host)}).items()
@@ -73,6 +77,9 @@ class Containers:
         if wipe:
             shutil.rmtree(self._directory / host)
 
+    def exit_status(self, host):
+        return self._running[host].wait(WAIT_S)
+
     def run(self, host, *command, **variables):
         options = self._in(host, command, **variables)
         return subprocess.run(
@@ -81,9 +88,10 @@ class Containers:
 
     def _in(self, host, command, **variables):
         enter = ["sh", "-ec", f'{ENTER}; exec "$@"', "sh", self._directory]
+        environment = os.environ | {"PATH": self._path} | self._variables[host] | variables
         return {
             "args": [*self._network.prefix(self._places[host]), *enter, *command],
-            "env": os.environ | {"PATH": self._path} | self._variables[host] | variables,
+            "env": {name: value for name, value in environment.items() if value is not None},
         }
 
     def passes(self, host, probe):
@@ -92,6 +100,10 @@ class Containers:
     def wait_ready(self, *hosts):
         for host in hosts:
             wait_until(lambda host=host: self.passes(host, "readyz"), f"{host} is ready")
+
+    def bootstrap(self, host):
+        done = self.run(host, "paxos", "bootstrap")
+        assert done.stdout.startswith("formed cluster"), done.stderr
 
     def log(self, host):
         return (self._directory / f"{host}.log").read_text()
@@ -137,6 +149,7 @@ def test_pods_bootstrap_despite_late_dns_scale_up_and_replace_a_lost_volume(cont
     assert containers.passes(hosts[0], "healthz")
     assert not containers.passes(hosts[0], "readyz")
     containers.publish(*hosts[:3])
+    containers.bootstrap(hosts[0])
     containers.wait_ready(*hosts[:3])
     assert containers.run(hosts[0], "paxos", "config", "put", "key", "1").returncode == 0
 
@@ -164,36 +177,57 @@ def image(**variables):
     return json.loads(re.findall(r"(?m)^CMD (.+)", text)[0]), defaults | variables
 
 
-def test_containers_of_the_compose_file_form_a_cluster(containers):
+def test_containers_of_the_compose_file_need_a_bootstrap_also_after_losing_volumes(containers):
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
-    for place, (host, service) in enumerate(services.items(), 1):
-        containers.start(host, place, *image(**service["environment"]))
-    containers.publish(*services)
+
+    def start_empty():
+        for place, (host, service) in enumerate(services.items(), 1):
+            containers.start(host, place, *image(**service["environment"]))
+        containers.publish(*services)
+        wait_until(lambda: reasons().count("every peer is empty") == 3, "all replicas wait")
+        assert containers.passes("node-1", "healthz")
+        assert not containers.passes("node-1", "readyz")
+
+    def reasons():
+        return containers.run("node-1", "paxos", "status").stderr
+
+    start_empty()
+    containers.bootstrap("node-2")
     containers.wait_ready(*services)
     put = containers.run("node-1", "paxos", "config", "put", "key", "1")
     assert put.stdout == "put key (revision 1)\n"
+    for host in services:
+        containers.stop(host, wipe=True)
+    start_empty()
 
 
-def unit():
+def test_image_does_not_serve_without_a_secret(containers):
+    containers.start("node-1", 1, *image(PAXOS_URL="tcp://node-1:7001"))
+    assert containers.exit_status("node-1") == Exit.USAGE
+    assert "PAXOS_SECRET" in containers.log("node-1")
+
+
+def unit(*, has_certificate):
     (line,) = re.findall(r"(?m)^ExecStart=(.+)", (DEPLOY / "paxos.service").read_text())
-    line = line.replace("/opt/paxos/bin/", "")
-    text = (
-        (DEPLOY / "paxos.env")
-        .read_text()
-        .replace("# PAXOS_TLS_CERT=/etc/paxos", "PAXOS_TLS_CERT=/tls")
-    )
+    # Without the flag, the replica uses the container's volume, and not this machine's /var/lib.
+    line = line.replace("/opt/paxos/bin/", "").replace(" --data /var/lib/paxos", "")
+    text = (DEPLOY / "paxos.env").read_text()
+    if has_certificate:
+        text = text.replace("# PAXOS_TLS_CERT=/etc/paxos", "PAXOS_TLS_CERT=/tls")
     return shlex.split(line), dict(re.findall(r"(?m)^(\w+)=(.*)", text))
 
 
 SECURE = {
     "cert-manager": lambda: pod(0, "cert-manager"),
     "docker": lambda: image(PAXOS_URL="tcp://node-1:7001", PAXOS_TLS_CERT="/tls/node-any.pem"),
-    "systemd": unit,
+    "systemd": lambda: unit(has_certificate=True),
+    "kubernetes with the secret": lambda: pod(0),
+    "systemd with the secret": lambda: unit(has_certificate=False),
 }
 
 
 @pytest.mark.parametrize("deployment", SECURE.values(), ids=SECURE)
-def test_replica_with_the_tls_variables_requires_a_certificate(containers, tmp_path, deployment):
+def test_replica_refuses_a_client_without_credentials(containers, tmp_path, deployment):
     assert paxos("cert", "init", "--shared", str(tmp_path / "ca")).exit_code == 0
     root = issue("cluster issuer", ca=True)
     (tmp_path / "ca/tls/ca.crt").write_bytes(root.pem)
@@ -205,10 +239,11 @@ def test_replica_with_the_tls_variables_requires_a_certificate(containers, tmp_p
     host = url.removeprefix("tcp://").removesuffix(":7001")
     containers.start(host, 1, command, variables | {"PAXOS_PEERS": url})
     containers.publish(host)
+    containers.bootstrap(host)
     containers.wait_ready(host)
     put = ("paxos", "config", "put", "key", "1")
     assert containers.run(host, *put).returncode == 0
-    without = {name: "" for name in variables if name.startswith("PAXOS_TLS")}
+    without = {name: None for name in variables if name.startswith(("PAXOS_TLS", "PAXOS_SECRET"))}
     plain = containers.run(host, *put, "--endpoints", url, "--timeout", "1", **without)
     assert plain.returncode == Exit.UNREACHABLE
     assert "requires TLS" in plain.stderr

@@ -16,6 +16,7 @@ import yaml
 from tests.docs.pages import ROOT
 
 DEPLOY = ROOT / "examples" / "deploy"
+DIRECTORIES = (DEPLOY, ROOT / "examples" / "shop" / "deploy")
 
 
 def run(tool: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
@@ -62,10 +63,43 @@ def test_compose_file_gives_each_replica_its_own_url_and_volume() -> None:
     urls = [f"tcp://{name}:7001" for name in replicas]
     assert len(urls) == 3
     assert [each["environment"] for each in replicas.values()] == [
-        {"PAXOS_URL": url, "PAXOS_PEERS": ",".join(urls)} for url in urls
+        {"PAXOS_URL": url, "PAXOS_PEERS": ",".join(urls), "PAXOS_SECRET_FILE": "/run/secrets/paxos"}
+        for url in urls
     ]
     volumes = [replica["volumes"][-1].split(":")[0] for replica in replicas.values()]
     assert volumes == list(file["volumes"])
+
+
+@pytest.mark.parametrize("directory", DIRECTORIES, ids=["standalone", "shop"])
+def test_compose_file_mounts_the_secret_from_a_file_that_git_ignores(directory: Path) -> None:
+    file = yaml.safe_load((directory / "compose.yaml").read_text())
+    ((name, secret),) = file["secrets"].items()
+    for replica in file["services"].values():
+        assert replica["secrets"] == [name]
+        assert replica["environment"]["PAXOS_SECRET_FILE"] == f"/run/secrets/{name}"
+    assert Path(secret["file"]).parent == Path("private")
+    assert "/private/" in (directory / ".gitignore").read_text().splitlines()
+
+
+def test_pod_needs_its_secret_and_can_read_it_and_be_reached_before_it_is_ready() -> None:
+    service, _, replicas = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    pod = replicas["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    (path,) = (Path(e["value"]) for e in container["env"] if e["name"] == "PAXOS_SECRET_FILE")
+    (mount,) = (m for m in container["volumeMounts"] if Path(m["mountPath"]) == path.parent)
+    (volume,) = (each for each in pod["volumes"] if each["name"] == mount["name"])
+    assert volume["secret"] == {"secretName": "paxos-secret", "defaultMode": 0o440}
+    assert pod["securityContext"]["fsGroup"]
+    assert f"--from-file=private/{path.name}\n" in (ROOT / "docs/operate/deploy.md").read_text()
+    assert replicas["spec"]["podManagementPolicy"] == "Parallel"
+    assert service["spec"]["publishNotReadyAddresses"]
+
+
+@pytest.mark.parametrize("directory", DIRECTORIES, ids=["standalone", "shop"])
+def test_no_file_has_a_secret_allows_plaintext_or_bootstraps(directory: Path) -> None:
+    for path in filter(Path.is_file, directory.iterdir()):
+        code = re.sub(r"(?m)(^|\s)#.*", "", path.read_text())
+        assert not re.findall(r"PAXOS_SECRET\b|PAXOS_PLAINTEXT|bootstrap|kind: Secret", code), path
 
 
 def test_compose_file_passes_docker_validation() -> None:

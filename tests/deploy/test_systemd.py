@@ -39,26 +39,31 @@ ExecStart=/bin/sh -c 'sh -eux /opt/paxos/story >/opt/paxos/said 2>/opt/paxos/tra
 
 SCRIPT = """
 trap 'journalctl --unit paxos >&2' EXIT
-export PATH=/opt/paxos/bin:$PATH PAXOS_PEERS=tcp://127.0.0.1:7001
+export PATH=/opt/paxos/bin:$PATH
 show() {{ systemctl show paxos --value --property "$1"; }}
 cd /tmp
 cp /opt/source/examples/deploy/paxos* .
-sed -i 's/a.example/127.0.0.1/; s/,.*//' paxos.env
+echo 127.0.0.1 a.example >/etc/hosts
+sed -i 's/,.*//' paxos.env
 {page}
+systemctl start paxos
 show StatusText
-paxos config put fps 25
+(set -a; . /etc/paxos/paxos.env; paxos config put fps 25)
 kill -9 "$(show MainPID)"
 paxos config get fps --timeout 60s
 systemctl start paxos
 show NRestarts
 systemctl stop paxos
 echo "$(show Result) $(show ExecMainStatus)"
+rm /etc/paxos/paxos.secret
+systemctl start paxos || show ExecMainStatus
 """
 
 
 def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_path):
     manual = (ROOT / "docs/operate/deploy.md").read_text()
-    section = "".join(re.findall(r"systemd-(?:install|start) -->\n```console([^`]+)", manual))
+    blocks = r"as (?:secret|systemd-(?:install|start|bootstrap)) -->\n```console([^`]+)"
+    section = "".join(re.findall(blocks, manual))
     page = "\n".join(re.findall(r"^\$ (.+)", section, re.M))
     home, root = tmp_path / "paxos", tmp_path / "root"
     for directory in (home / "bin", root / "usr", root / "etc/systemd/system"):
@@ -87,10 +92,13 @@ def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_
     )
     if not (home / "said").exists():
         pytest.skip(f"systemd does not boot here: {booted.stdout[-300:]} {booted.stderr[-300:]}")
-    assert (home / "said").read_text().splitlines() == [
-        "listens on tcp://[::]:7001",
+    said = re.sub("[0-9a-f]{32}", "ID", (home / "said").read_text())
+    assert said.splitlines() == [
+        "formed cluster ID",
+        "listens on tls://[::]:7001",
         "put fps (revision 1)",
         "25",
         "1",
         "success 0",
+        "243",  # systemd's status for a missing credential
     ], (home / "trace").read_text()

@@ -3,11 +3,13 @@ name: shop
 
 x-settings: &settings
   PAXOS_PEERS: tcp://node-1:7001,tcp://node-2:7001,tcp://node-3:7001
+  PAXOS_SECRET_FILE: /run/secrets/paxos
 
 x-replica: &replica
   build:
     context: ..
     dockerfile: deploy/Dockerfile
+  secrets: [paxos]
   restart: unless-stopped # on-failure would leave the replicas down after a reboot
   stop_grace_period: 30s
   healthcheck:
@@ -41,6 +43,12 @@ services:
       PAXOS_URL: tcp://node-3:7001
     ports: ["127.0.0.1:8003:8000"]
     volumes: ["data-3:/data"]
+
+secrets:
+  paxos:
+    # Docker mounts this file with its own mode, so it must be readable for the image's user.
+    # Its directory, with mode 700, keeps the other users of this machine out.
+    file: ./private/paxos.secret
 
 volumes:
   data-1:

@@ -1,4 +1,5 @@
-# Three pods of the shop, each with an embedded replica; see docs/operate/deploy.md.
+# Three pods of the shop, each with an embedded replica. They need the Secret shop-secret, and at the
+# first start, one `kubectl exec shop-0 -- paxos bootstrap`; see docs/operate/deploy.md.
 # Send web requests to this Service. The next one is for the replicas, and includes unready pods.
 apiVersion: v1
 kind: Service
@@ -79,11 +80,13 @@ spec:
             - {name: PAXOS_HTTP, value: "[::]:9101"}
             - name: PAXOS_PEERS
               value: tcp://shop-0.shop:7001,tcp://shop-1.shop:7001,tcp://shop-2.shop:7001
+            - {name: PAXOS_SECRET_FILE, value: /secret/paxos.secret}
             # After the first start, set the ID from `paxos status --json`:
             # - {name: PAXOS_CLUSTER, value: ""}
             # Continuous backup. After the first start, the second line restores it if all volumes are lost:
             # - {name: PAXOS_ARCHIVE, value: "s3://bucket/shop"}
             # - {name: PAXOS_RESTORE, value: latest}
+            # Certificates can replace the secret and its volume.
             # Mutual TLS with one bundle:
             # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
             # Mutual TLS with cert-manager:
@@ -117,8 +120,14 @@ spec:
             limits: {memory: 2Gi} # twice the replica's usual memory, plus 150 MiB
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: secret, mountPath: /secret, readOnly: true}
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
+        - name: secret
+          secret:
+            # kubectl create secret generic shop-secret --from-file=private/paxos.secret
+            secretName: shop-secret
+            defaultMode: 0440 # the replica reads it through fsGroup
         - name: tls
           secret:
             secretName: shop-tls

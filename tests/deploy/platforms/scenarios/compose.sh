@@ -5,7 +5,9 @@ cd "$SHOP/deploy"
 
 step "build and start"
 follow image /repository
+follow secret .
 follow compose-start .
+docker compose up --wait
 start_customer 127.0.0.1:800{1,2,3}
 
 step "a broken release stops at the first replica"
@@ -31,7 +33,14 @@ docker compose down
 
 step "standalone replicas"
 cd /repository/examples/deploy
+follow secret .
 follow compose-start .
+docker compose up --wait
 paxos config put fps 25
 ./rollout.sh compose
 prints '^25$' paxos config get fps
+
+step "lose all volumes"
+docker compose down --volumes
+docker compose up --detach
+retry prints 'every peer is empty.*paxos bootstrap' fails paxos status

@@ -30,16 +30,28 @@ before=$(identity)
 elsewhere python -c "$(<"$HERE/counter.py")" tcp://paxos.default:7001 /tmp/stop >&3 2>&3 &
 counter=$!
 
-step "apply today's manifest, and roll it out"
+step "apply today's manifest in plaintext, and roll it out"
 cd /repository/examples/deploy
 fit_to_sandbox kubernetes.yaml
+follow secret .
+kubectl create secret generic paxos-secret --from-file=private/paxos.secret
 kubectl apply -f kubernetes.yaml
+kubectl set env statefulset/paxos PAXOS_PLAINTEXT=1 PAXOS_SECRET_FILE-
 ./rollout.sh kubernetes paxos
 for pod in paxos-{0,1,2}; do prints "${image#*:}" kubectl exec $pod -- paxos --version; done
 [[ $(identity) == "$before" ]]
 prints '^25$' paxos config get fps
 elsewhere touch /tmp/stop
 wait $counter
+
+step "add the secret, and end plaintext"
+for change in PAXOS_SECRET_FILE=/secret/paxos.secret PAXOS_PLAINTEXT-; do
+    kubectl set env statefulset/paxos $change
+    ./rollout.sh kubernetes paxos
+done
+fails elsewhere paxos config get fps --endpoints tcp://paxos.default:7001
+kubectl --namespace other exec --stdin client -- sh -c 'cat >/tmp/secret' <private/paxos.secret
+elsewhere() { kubectl --namespace other exec client -- env PAXOS_SECRET_FILE=/tmp/secret "$@"; }
 
 step "commands from another namespace"
 for host in paxos.default{,.svc.cluster.local} paxos-{0,1,2}.paxos.default; do

@@ -27,6 +27,7 @@ start_kubernetes shop:1 shop:2
 step "start the shop"
 cd "$SHOP/deploy"
 fit_to_sandbox kubernetes.yaml
+follow secret .
 follow kubernetes-start .
 service=$(kubectl get service shop-web --output 'jsonpath={.spec.clusterIP}'):8000
 retry curl --fail --silent --max-time 5 "$service/orders"

@@ -4,7 +4,6 @@ on() { docker exec --workdir /opt/src/examples/deploy "$1.example" bash -ec "$2"
 paxos() { on a "set -a; . /etc/paxos/paxos.env; /opt/paxos/bin/paxos $*"; }
 save_logs() { for machine in "${MACHINES[@]}"; do on "$machine" 'journalctl --no-pager'; done; }
 
-# At once, because the first start waits for all replicas.
 on_all() {
     local machine job jobs=()
     for machine in "${MACHINES[@]}"; do
@@ -18,8 +17,8 @@ step "install the wheel, and boot the machines"
 export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 python -m venv /opt/paxos
 /opt/paxos/bin/pip wheel --no-deps --wheel-dir /dist /repository
-/opt/paxos/bin/pip install /dist/*.whl cryptography fastapi uvicorn
-/opt/paxos/bin/paxos cert init --shared /opt/paxos/ca
+/opt/paxos/bin/pip install /dist/*.whl fastapi uvicorn
+follow secret /repository/examples/deploy
 mkdir -p /root/.ssh
 ssh-keygen -q -N '' -f /root/.ssh/id_ed25519
 cp /root/.ssh/{id_ed25519.pub,authorized_keys}
@@ -38,12 +37,13 @@ for machine in "${MACHINES[@]}"; do
     retry on "$machine" 'systemd-run -p RuntimeDirectory=sshd /usr/sbin/sshd -D -f /dev/null -h /root/.ssh/id_ed25519'
 done
 
-step "standalone replicas, with mutual TLS"
+step "standalone replicas"
 on_all "mkdir -p /etc/systemd/system; cp -r . /root/deploy; cd /root/deploy
-    sed -i \"/^PAXOS_URL/s/a.example/\$HOSTNAME/; s/^# PAXOS_TLS/PAXOS_TLS/\" paxos.env
+    sed -i \"/^PAXOS_URL/s/a.example/\$HOSTNAME/\" paxos.env
     $(manual systemd-install)
-    install -o paxos -m 600 /opt/paxos/ca/tls/node-any.pem /etc/paxos
     $(manual systemd-start)"
+on a "$(manual systemd-bootstrap)"
+on_all 'systemctl start paxos'
 paxos config put fps 25
 /repository/examples/deploy/rollout.sh systemd 'systemctl restart paxos' {a,b,c}.example
 prints '25$' paxos config get fps
@@ -56,6 +56,7 @@ on_all "echo PAXOS_ARCHIVE=/mnt/archive >>/etc/paxos/paxos.env
     sed -i 's/^# ReadWritePaths/ReadWritePaths/' /etc/systemd/system/paxos.service
     $(manual systemd-shop)
     $(manual systemd-start)
+    systemctl start paxos
     curl --fail --silent 127.0.0.1:8000/orders"
 start_customer {a,b,c}.example:8000
 
