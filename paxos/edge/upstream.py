@@ -148,10 +148,13 @@ def find_routes(
 
 def _uses_tls(url: str, transport_for: service.TransportFor) -> bool:
     """Ask the transport too, because a process with credentials uses TLS for ``tcp://``."""
+    if is_encrypted(url):
+        return True
     try:
-        return is_encrypted(url) or transport_for(url).schemes[0] in transports.ENCRYPTED
+        schemes = getattr(transport_for(url), "schemes", ())  # an application's own may have none
     except CredentialsInvalid:
         return True  # an edge also starts with an expired certificate
+    return any(each in transports.ENCRYPTED for each in schemes)
 
 
 def _has_credentials(transport_for: service.TransportFor) -> bool:
