@@ -30,7 +30,7 @@ from paxos.codec.packer import packer
 from paxos.core.acl import ACCESS
 from paxos.core.config import FEATURE, FEATURE_BATCH_ENTROPY, FEATURE_ISOLATED_SUBMISSIONS
 from paxos.core.consensus.work_window import Work
-from paxos.core.entropy import infer_decoding_level, read_entropy
+from paxos.core.entropy import ENTROPY_ITEM_BYTES, ENTROPY_PREFIX, infer_decoding_level
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
@@ -60,6 +60,7 @@ SUBMIT_NAMED = 0x0B
 SUBMIT_URGENT = 0x0D
 """The tag byte of an UrgentSubmit. It is never in the log."""
 
+_SUBMIT_TAGS = (bytes([SUBMIT]), bytes([SUBMIT_NAMED]))
 _SHORT_FRAME_BYTES = 512
 _ARRAY_OF_THREE = b"\x93"
 
@@ -69,6 +70,7 @@ type _ReadObjects = Callable[[Unpacker, memoryview], list[WireValue]]
 # --- from a client to a replica -----------------------------------------------------------------
 
 _HEADER_STRUCT = struct.Struct(">BQQ")
+_HEADER_BYTES = _HEADER_STRUCT.size
 
 
 def encode_open_session(m: OpenSession) -> bytes:
@@ -79,7 +81,7 @@ def encode_open_session(m: OpenSession) -> bytes:
 def decode_open_session(payload: bytes) -> OpenSession:
     """Decode a request to open a session."""
     nonce, padding = submission_header(payload)
-    if len(payload) != _HEADER_STRUCT.size or padding:
+    if len(payload) != _HEADER_BYTES or padding:
         raise ProtocolError("an OpenSession has unexpected data after its nonce")
     return OpenSession(check_integer(nonce))
 
@@ -114,22 +116,28 @@ def decode_urgent_submit(payload: bytes) -> UrgentSubmit:
 
 
 def _unpack_submit(payload: bytes, unpacker: Unpacker, read: _ReadObjects) -> Submit:
+    """Decode a Submit. The Unpacker must be empty, and is left empty unless this raises."""
     session, first = submission_header(payload)
-    objects = read(unpacker, memoryview(payload)[_HEADER_STRUCT.size :])
-    acked_through, machine, *rest = objects
-    commands = tuple(rest)
+    acked_through, machine, *commands = read(unpacker, memoryview(payload)[_HEADER_BYTES:])
+    # Every replica runs this for every write, so valid fields are checked without a call.
+    if (
+        type(acked_through) is int
+        and type(machine) is str
+        and first
+        and not (session | acked_through | first + len(commands)) >> 63
+        and set(map(type, commands)) == BYTES_TYPE_SET
+    ):
+        return Submit(session, first, acked_through, machine, tuple(commands))
     if not commands:
         raise ProtocolError("a Submit needs a command")
     if len(commands) > INTEGER_MAX - check_positive(first):
         raise ProtocolError(
             f"{len(commands)} requests starting at {first} exceed the maximum request number"
         )
-    if set(map(type, commands)) != BYTES_TYPE_SET:
-        other = next(each for each in commands if type(each) is not bytes)
-        raise field_error("a command as bytes", other)
-    return Submit(
-        check_integer(session), first, check_integer(acked_through), check_text(machine), commands
-    )
+    check_integer(session)
+    check_integer(acked_through)
+    check_text(machine)
+    raise field_error("a command as bytes", next(c for c in commands if type(c) is not bytes))
 
 
 # --- submissions, which stay encoded from the client to the executor ----------------------------
@@ -151,7 +159,7 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
     Raises:
         ProtocolError: The header is truncated.
     """
-    if len(payload) < _HEADER_STRUCT.size:
+    if len(payload) < _HEADER_BYTES:
         raise ProtocolError(f"a submission of {len(payload)} bytes is shorter than its header")
     _, session, first = _HEADER_STRUCT.unpack_from(payload)
     return session, first
@@ -184,7 +192,7 @@ def _find_work(frame: bytes) -> Work:
     # command is never split, and needs no validation.
     if len(frame) <= _SHORT_FRAME_BYTES:
         try:
-            _, machine, command = unpackb(_ARRAY_OF_THREE + frame[_HEADER_STRUCT.size :])
+            _, machine, command = unpackb(_ARRAY_OF_THREE + frame[_HEADER_BYTES:])
         except DECODE_ERRORS:
             machine = command = None  # several commands, or invalid
         if type(machine) is str and type(command) is bytes:
@@ -231,9 +239,11 @@ def unpack_batch(
             the next submission, and a replay must repeat that.
     """
     read = read_objects if feature >= FEATURE_ISOLATED_SUBMISSIONS else read_objects_below_level_13
-    start = len(read_entropy(commands)) if feature >= FEATURE_BATCH_ENTROPY else 0
     unpacker = new_unpacker(len(commands))  # reused, because each one clears 40 KB of memory
-    payloads, is_complete = _split_batch(memoryview(commands)[start:], unpacker)
+    if feature >= FEATURE_BATCH_ENTROPY and commands.startswith(ENTROPY_PREFIX):
+        payloads, is_complete = _split_batch(memoryview(commands)[ENTROPY_ITEM_BYTES:], unpacker)
+    else:
+        payloads, is_complete = _split_batch(commands, unpacker)
     if not is_complete:
         unpacker = new_unpacker(len(commands))
     items: list[Submit | OpenSession | Malformed | Proved | LeaderEntry] = []
@@ -251,7 +261,10 @@ def unpack_batch(
             items.append(entry)
             continue
         try:
-            items.append(_decode_submission(payload, unpacker, read))
+            if payload.startswith(_SUBMIT_TAGS):
+                items.append(_unpack_submit(payload, unpacker, read))
+            else:
+                items.append(_decode_opening(payload))
         except DECODE_ERRORS:
             items.append(_make_malformed(payload))
             unpacker = new_unpacker(len(commands))
@@ -292,7 +305,7 @@ def scan_request_numbers(session_bytes: bytes, commands: bytes) -> list[RequestN
     return numbers
 
 
-def _split_batch(commands: memoryview, unpacker: Unpacker) -> tuple[list[WireValue], bool]:
+def _split_batch(commands: bytes | memoryview, unpacker: Unpacker) -> tuple[list[WireValue], bool]:
     """Return a batch's objects up to the first invalid one, and whether all were valid.
 
     The Unpacker must be empty, and is left empty if they were.
@@ -309,16 +322,10 @@ def _split_batch(commands: memoryview, unpacker: Unpacker) -> tuple[list[WireVal
         return payloads, False
 
 
-def _decode_submission(
-    payload: bytes, unpacker: Unpacker, read: _ReadObjects
-) -> Submit | OpenSession:
-    """Decode one submission. The Unpacker must be empty, and is left empty unless this raises."""
-    tag = payload[0] if payload else None
-    if tag in (SUBMIT, SUBMIT_NAMED):
-        return _unpack_submit(payload, unpacker, read)
-    if tag == OPEN_SESSION:
-        return decode_open_session(payload)
-    raise ProtocolError("not a submission")
+def _decode_opening(payload: bytes) -> OpenSession:
+    if not payload or payload[0] != OPEN_SESSION:
+        raise ProtocolError("not a submission")
+    return decode_open_session(payload)
 
 
 def _decode_leader_entry(item: WireValue) -> LeaderEntry | None:
@@ -333,6 +340,6 @@ def _decode_leader_entry(item: WireValue) -> LeaderEntry | None:
 
 def _make_malformed(payload: bytes) -> Malformed:
     """Return a ``Malformed`` with the session and request from the header, if readable."""
-    if len(payload) < _HEADER_STRUCT.size or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
+    if len(payload) < _HEADER_BYTES or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
         return Malformed(0, 0)
     return Malformed(*submission_header(payload))

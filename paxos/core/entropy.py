@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from hashlib import shake_256
 from random import Random
+from struct import Struct
 from typing import Any
 
 from paxos.core.config import FEATURE_BATCH_ENTROPY
@@ -21,7 +22,7 @@ ENTROPY_PREFIX = b"\xd8\x00"
 
 ENTROPY_ITEM_BYTES = len(ENTROPY_PREFIX) + ENTROPY_BYTES
 
-_POOL_BYTES = 256 * ENTROPY_BYTES
+_POOL_STRUCT = Struct(f"{ENTROPY_BYTES}s" * 256)
 _FLOAT_BITS = 53
 
 
@@ -47,15 +48,13 @@ class EntropyPool:
 
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
-        self._pool = b""
-        self._unused = 0  # the length of the prefix of ``_pool`` that no batch has had
+        self._unused: list[bytes] = []
 
     def take(self) -> bytes:
         """Return the item for a new batch."""
         if not self._unused:
-            self._pool, self._unused = self._random_bytes(_POOL_BYTES), _POOL_BYTES
-        self._unused -= ENTROPY_BYTES
-        return ENTROPY_PREFIX + self._pool[self._unused : self._unused + ENTROPY_BYTES]
+            self._unused = list(_POOL_STRUCT.unpack(self._random_bytes(_POOL_STRUCT.size)))
+        return ENTROPY_PREFIX + self._unused.pop()
 
 
 class HashRandom(Random):
