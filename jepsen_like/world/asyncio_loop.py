@@ -10,7 +10,7 @@ import itertools
 import math
 import selectors
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import Executor, ProcessPoolExecutor
+from concurrent.futures import Executor
 from functools import partial
 from typing import Any, NoReturn
 
@@ -95,6 +95,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.creators: dict[asyncio.Task[Any], asyncio.Task[Any] | None] = {}
         self.is_stepping = False
         self._numbers = itertools.count()
+        self._executor: Executor | None = None
         self._failures: list[tuple[_Task | None, BaseException]] = []
         self._has_work = trio.Event()
         self._virtual_selector = _Selector()
@@ -150,11 +151,13 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, function: Callable[..., Any], *arguments: Any
     ) -> asyncio.Future[Any]:
-        """Call the function in a worker thread, which also stands in for a process pool."""
-        call = partial(function, *arguments)
-        if executor is None or isinstance(executor, ProcessPoolExecutor):
-            return asyncio.wrap_future(self.threads.submit(call), loop=self)
-        return asyncio.wrap_future(executor.submit(call), loop=self)
+        """Call the function in an executor, or else in one of the process's worker threads."""
+        pool = executor or self._executor or self.threads
+        return asyncio.wrap_future(pool.submit(partial(function, *arguments)), loop=self)
+
+    def set_default_executor(self, executor: Executor) -> None:
+        """Use an executor for the calls that name none, such as ``asyncio.to_thread``."""
+        self._executor = executor
 
     def add_signal_handler(self, *_: Any) -> None:  # type: ignore[override]
         """Do nothing, because a simulated process gets no signals."""

@@ -41,7 +41,8 @@ class RequestErrors:
     def find_bug(self, status: int) -> BaseException | None:
         """Return the exception behind a status, unless a fault or the application explains it."""
         suspects = [self.logged] * (status >= 500) + [self.raised] * (status == 500)
-        return next((each for each in suspects if each is not None and _is_bug(each)), None)
+        errors = (_unwrap(each) for each in suspects if each is not None)
+        return next((each for each in errors if _is_bug(each, status)), None)
 
 
 _request: ContextVar[RequestErrors | None] = ContextVar("request", default=None)
@@ -53,12 +54,25 @@ def begin_request() -> RequestErrors:
     return errors
 
 
-def _is_bug(error: BaseException) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return any(map(_is_bug, error.exceptions))
-    # Frameworks have exceptions that ask for a status, such as ``HTTPException(503)``.
+def _read_status(error: BaseException) -> int:
+    """Return the HTTP error status that an exception carries, or 0."""
     statuses = (getattr(error, name, None) for name in ("status_code", "code"))
-    if any(isinstance(each, int) and 400 <= each < 600 for each in statuses):
+    return next((each for each in statuses if isinstance(each, int) and 400 <= each < 600), 0)
+
+
+def _unwrap(error: BaseException) -> BaseException:
+    """Return what ``except Exception: raise HTTPException(500)`` has caught, or else ``error``."""
+    caught = error.__cause__ if error.__suppress_context__ else error.__context__
+    return caught if caught is not None and _read_status(error) == 500 else error
+
+
+def _is_bug(error: BaseException, status: int = 0) -> bool:
+    """Return whether an exception is a bug, given the status of its response, if there is one."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(_is_bug(each, status) for each in error.exceptions)
+    # Frameworks have exceptions that ask for a status, such as ``HTTPException(503)``. Those of API
+    # clients look the same, but another service's 402 does not explain a status from 500 on.
+    if _read_status(error) >= (500 if status >= 500 else 400):
         return False
     is_explained = any(isinstance(each, RESPONSE_ERRORS) for each in (error, error.__cause__))
     return isinstance(error, Exception) and not is_explained

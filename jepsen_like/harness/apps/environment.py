@@ -21,18 +21,20 @@ import time
 import traceback
 import uuid
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, redirect_stdout
 from contextvars import copy_context
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from io import TextIOBase
 from typing import Any, Protocol
 from unittest import mock
+from weakref import WeakKeyDictionary
 
 import time_machine
 import trio
 
 from jepsen_like.harness.apps import bound_clocks, frames
+from jepsen_like.harness.apps.pools import Pool
 from jepsen_like.harness.apps.timeline import Timeline
 from jepsen_like.world import threads
 from jepsen_like.world.asyncio_loop import SOCKET_ALTERNATIVE
@@ -84,6 +86,9 @@ class _Run(Protocol):
 _runs: list[_Run] = []
 """The run in progress, if any."""
 
+_pool_arguments: WeakKeyDictionary[Executor, dict[str, Any]] = WeakKeyDictionary()
+"""Executors have no public attributes for them. One of a shared module outlasts its run."""
+
 
 def _replace(stack: ExitStack, owner: Any, name: str, simulated: Callable[..., Any]) -> None:
     real = getattr(owner, name)
@@ -122,15 +127,30 @@ async def _call_in_thread(function: Callable[..., Any], *arguments: Any, **_: ob
     return future.result()
 
 
-def _replace_threads(stack: ExitStack) -> None:
-    """Run the functions of thread pools in worker threads, which may wait for the event loop."""
+def _replace_pools(stack: ExitStack) -> None:
+    """Run the jobs of thread pools and process pools in worker threads."""
 
-    def submit(pool: object, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
-        return _runs[-1].current.threads.submit(partial(function, *args, **options), pool)
+    @cache
+    def find_pool(process: Process, executor: Executor) -> Pool:
+        return Pool(process, _pool_arguments.get(executor, {}))
 
-    def shutdown(pool: object, *_: object, **__: object) -> None:
-        _runs[-1].current.threads.shut_down(pool)
+    def create(
+        real: Callable[..., None], executor: Executor, /, *args: Any, **options: Any
+    ) -> None:
+        real(executor, *args, **options)
+        _pool_arguments[executor] = inspect.signature(real).bind(None, *args, **options).arguments
 
+    def forward(name: str, executor: Executor, /, *args: Any, **options: Any) -> Any:
+        return getattr(find_pool(_runs[-1].current, executor), name)(*args, **options)
+
+    for kind in (ThreadPoolExecutor, ProcessPoolExecutor):
+        _replace(stack, kind, "__init__", partial(create, kind.__init__))
+        for name in ("submit", "shutdown"):
+            _replace(stack, kind, name, partial(forward, name))
+
+
+def _replace_waits(stack: ExitStack) -> None:
+    """Let worker threads wait for the event loop."""
     real_wait, real_notify = threading.Condition.wait, threading.Condition.notify
 
     def wait(condition: threading.Condition, timeout: float | None = None) -> Any:
@@ -144,8 +164,6 @@ def _replace_threads(stack: ExitStack) -> None:
         real_notify(condition, sys.maxsize if n is None else n)
         threads.notify(condition, n)
 
-    _replace(stack, ThreadPoolExecutor, "submit", submit)
-    _replace(stack, ThreadPoolExecutor, "shutdown", shutdown)
     _replace(stack, threading.Condition, "wait", wait)
     _replace(stack, threading.Condition, "notify", notify)
     _replace(stack, threading.Condition, "notify_all", lambda each: notify(each, None))
@@ -171,7 +189,8 @@ def simulated_environment(
         for (owner, name), reason in _REFUSED.items():
             _replace(stack, owner, name, partial(_refuse, reason, getattr(owner, name)))
         _replace_randomness(stack, run.seed)
-        _replace_threads(stack)
+        _replace_pools(stack)
+        _replace_waits(stack)
         _replace_libraries(stack)
         for name in bound_clocks.CLOCK_NAMES:
             _replace(stack, time, name, _read_ns if name.endswith("_ns") else lambda: _runs[-1].now)

@@ -5,7 +5,7 @@ import logging
 from unittest import mock
 
 import pytest
-from fastapi import HTTPException
+from fastapi import FastAPI, HTTPException
 
 import paxos
 from jepsen_like.harness import app_test
@@ -77,6 +77,64 @@ def test_error_that_a_fault_or_the_application_explains_passes(make_error, statu
     assert run(catch(make_error, status, is_logged=True)).runs == 1
 
 
+class CardDeclined(Exception):
+    """Like the errors of most API clients, it has the status of the other service."""
+
+    status_code = 402
+
+
+@pytest.mark.parametrize("is_logged", [True, False])
+def test_exception_with_another_status_than_the_response_fails_the_test(is_logged):
+    assert "CardDeclined" in report_of(catch(CardDeclined, 500, is_logged))
+
+
+def wrap_in_status(kind, status, cause):
+    """Return a scenario whose route turns any exception into an ``HTTPException``."""
+
+    def create_app():
+        app = FastAPI()
+
+        @app.get("/")
+        async def route():
+            try:
+                raise kind("tea")
+            except kind as error:
+                if cause == "implicit":
+                    raise HTTPException(status)  # noqa: B904
+                raise HTTPException(status) from (error if cause == "explicit" else None)
+
+        return app
+
+    async def scenario(world):
+        web = await world.serve(create_app, instances=1)
+        await web.get("/openapi.json")
+        assert (await web.get("/")).status_code == status
+
+    return scenario
+
+
+@pytest.mark.parametrize("cause", ["implicit", "explicit"])
+def test_bug_that_a_route_wraps_in_the_status_500_fails_the_test(cause):
+    assert "KeyError: 'tea'" in report_of(wrap_in_status(KeyError, 500, cause))
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "cause"),
+    [(TimeoutError, 500, "implicit"), (KeyError, 500, "none"), (KeyError, 404, "explicit")],
+)
+def test_status_that_a_route_chooses_on_purpose_passes(kind, status, cause):
+    assert run(wrap_in_status(kind, status, cause)).runs == 1
+
+
+def test_exception_of_an_executor_job_that_nobody_awaits_fails_the_test():
+    async def handle(send):
+        asyncio.get_running_loop().run_in_executor(None, lambda: {}["tea"])
+        await send(START)
+        await send(BODY)
+
+    assert "KeyError: 'tea'" in report_of(serve(handle))
+
+
 def test_exception_that_a_library_logs_after_the_response_fails_the_test():
     async def handle(send):
         await send(START)
@@ -100,6 +158,9 @@ def test_exception_that_a_library_logs_after_the_response_fails_the_test():
         ([START | {"headers": [(b"location", b"a\nb")]}, BODY], "does not allow the header"),
         ([START | {"headers": [(b"content-length", b"1")]}, BODY], "shorter"),
         ([START | {"headers": [(b"content-length", b"0")]}, BODY | {"body": b"a"}], "longer"),
+        ([START | {"status": 204}, BODY | {"body": b"null"}], "the status 204 allows no body"),
+        ([START | {"status": 304}, BODY | {"body": b"null"}], "the status 304 allows no body"),
+        ([START | {"status": 0}, BODY], "does not allow the status 0"),
     ],
 )
 def test_response_that_a_real_server_refuses_fails_the_test(messages, fact):

@@ -2,7 +2,8 @@
 
 import asyncio
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures.thread import BrokenThreadPool
 from contextvars import ContextVar
 
 import anyio
@@ -110,3 +111,84 @@ def test_thread_that_blocks_for_real_fails_the_test_with_its_line(monkeypatch):
     with lock:
         report = report_of(scenario)
     assert "threading.Lock" in report and ", in block\n" in report
+
+
+async def use_initializer():
+    local, names = threading.local(), []
+
+    def connect(name):
+        local.name = name
+        names.append(name)
+
+    with ThreadPoolExecutor(1, "", connect, ("own",)) as pool:
+        seen = [await asyncio.wrap_future(pool.submit(lambda: local.name)) for _ in range(2)]
+    default = ThreadPoolExecutor(initializer=connect, initargs=("default",))
+    asyncio.get_running_loop().set_default_executor(default)
+    return seen, await asyncio.to_thread(lambda: local.name), names
+
+
+async def use_failing_initializer():
+    with ThreadPoolExecutor(initializer=lambda: {}["tea"]) as pool:
+        with pytest.raises(BrokenThreadPool):
+            await asyncio.wrap_future(pool.submit(int))
+        with pytest.raises(BrokenThreadPool):
+            pool.submit(int)
+
+
+async def use_after_shutdown():
+    with ThreadPoolExecutor() as pool:
+        await asyncio.wrap_future(pool.submit(int))
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        pool.submit(int)
+
+
+async def use_busy_pool():
+    event, steps = threading.Event(), []
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        pool.submit(lambda: steps.append(event.wait()))
+        futures = [pool.submit(steps.append, number) for number in range(2000)]
+        futures[0].cancel()
+        event.set()
+        await asyncio.wrap_future(futures[-1])
+    return steps
+
+
+async def use_cancelling_shutdown():
+    event, pool = threading.Event(), ThreadPoolExecutor(max_workers=1)
+    pool.submit(event.wait)
+    queued = pool.submit(int)
+    pool.shutdown(wait=False, cancel_futures=True)
+    event.set()
+    return queued.cancelled()
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        use_initializer,
+        use_failing_initializer,
+        use_after_shutdown,
+        use_busy_pool,
+        use_cancelling_shutdown,
+    ],
+)
+def test_pool_behaves_as_a_real_one(use):
+    real = asyncio.run(use())
+
+    async def scenario(world):
+        async with paxos.open_client() as client:
+            await client.config.put("key", 1)
+        assert await use() == real
+
+    run(scenario, machines={})
+
+
+def test_process_pool_runs_its_initializer():
+    async def scenario(world):
+        async with paxos.open_client() as client:
+            await client.config.put("key", 1)
+        models = []
+        with ProcessPoolExecutor(initializer=models.append, initargs=("model",)) as pool:
+            assert await asyncio.get_running_loop().run_in_executor(pool, models.pop) == "model"
+
+    run(scenario, machines={})
