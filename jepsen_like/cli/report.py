@@ -18,7 +18,7 @@ from jepsen_like.checkers.linearizability import MODELS, Budget, Result, check_e
 from jepsen_like.checkers.tasks import check_task_history
 from jepsen_like.cli.check import TASKS_MODEL, describe_result
 from jepsen_like.cli.exits import ExitCode
-from jepsen_like.cli.outputs import refuse_to_overwrite
+from jepsen_like.cli.outputs import refuse_to_overwrite, refuse_to_replace_data
 from jepsen_like.formats import FORMATS, read_file
 from jepsen_like.history import HistoryError, HistoryFile
 from jepsen_like.report.facts import ReportData
@@ -95,17 +95,18 @@ def report_command(
     page = out or (
         source / REPORT_FILE if source.is_dir() else source.with_name(f"{source.name}.html")
     )
-    refuse_to_overwrite("--out", page, [path, source / RESULT_FILE, *source.glob("*.jsonl")])
+    refuse_to_overwrite("--out", page, path)
+    refuse_to_replace_data("--out", page)
     file = read_file(path, format_name)
     try:
         data = _check_history(path, file, model)
     except HistoryError as error:
         raise click.ClickException(f"{path}:{file.lines[error.position]}: {error}") from error
     replay = ["check", "--model", model, *(["--format", format_name] if format_name else []), path]
-    if model not in (*MODELS, TASKS_MODEL):
+    history_verdict, data = data.verdict, _add_saved_result(data, saved_result)
+    if model not in (*MODELS, TASKS_MODEL) or data.verdict != history_verdict:
         replay = ["report", source]
     data = replace(data, replay=f"python -m jepsen_like {shlex.join(map(str, replay))}")
-    data = _add_saved_result(data, saved_result)
     report.write(data, page)
     click.echo(f"{data.verdict}: {data.sentence}")
     click.echo(f"wrote {page}")

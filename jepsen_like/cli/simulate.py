@@ -21,7 +21,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemaining
 
 from jepsen_like import report
 from jepsen_like.cli.exits import ExitCode, format_verdict
-from jepsen_like.cli.outputs import refuse_to_overwrite
+from jepsen_like.cli.outputs import refuse_to_overwrite, refuse_to_replace_data
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.sim.invariants import INVARIANT_NAMES
 from jepsen_like.sim.nodes.setup import ReplicaFactory
@@ -211,8 +211,10 @@ def simulate_command(
     if page is not None and (problem := report.available()):
         raise click.UsageError(problem)
     if case_file is not None:
-        refuse_to_overwrite("--report", page, [case_file])
-        refuse_to_overwrite("--trace", trace, [case_file])
+        refuse_to_overwrite("--report", page, case_file)
+        refuse_to_overwrite("--trace", trace, case_file)
+    refuse_to_replace_data("--report", page)
+    if case_file is not None:
         return _replay(replay.load(case_file), case_file, settings, trace)
     if trace is not None and len(seeds) != 1:
         raise click.UsageError("--trace takes one seed: --seeds N:N+1")

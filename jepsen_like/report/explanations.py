@@ -41,9 +41,13 @@ def _describe_additions(target: Operation, operations: Sequence[Operation]) -> s
         if each.f in _ADD_FUNCTIONS and each.outcome != "fail" and not _precedes(target, each)
     ]
     done = [each for each in added if _precedes(each, target)]
-    missing, surplus = [], []
+    missing, surplus, duplicates = [], [], []
     if isinstance(result, list):
-        missing = _subtract([each.value for each in done], result)
+        expected = [each.value for each in done]
+        if any(each.f == "add" for each in added):  # a set has an element once, however often added
+            expected, elements = _deduplicate(expected), _deduplicate(result)
+            duplicates, result = _subtract(result, elements), elements
+        missing = _subtract(expected, result)
         surplus = _subtract(result, [each.value for each in added])
     elif isinstance(result, str):
         puts = [
@@ -59,6 +63,7 @@ def _describe_additions(target: Operation, operations: Sequence[Operation]) -> s
     sentences = [
         missing and f"It lacks {_format_elements(missing)}, added before this read began.",
         surplus and f"It has {_format_elements(surplus)} more often than operations added it.",
+        duplicates and f"It has {_format_elements(duplicates)} more than once.",
     ]
     return " ".join(each for each in sentences if each)
 
@@ -97,6 +102,10 @@ def _compare(old: Any, new: Any) -> str:
             was, now = (escaping.format_value(each[index : index + length]) for each in (old, new))
             return f"has {now} instead of {was} from {unit} {index + 1:,} on"
     return ""
+
+
+def _deduplicate(values: list[Any]) -> list[Any]:
+    return list({escaping.comparison_key(each): each for each in values}.values())
 
 
 def _subtract(values: list[Any], others: list[Any]) -> list[Any]:

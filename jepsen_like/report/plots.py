@@ -42,6 +42,8 @@ HEAT_MAP_COLUMNS, HEAT_MAP_ROWS = 240, 64
 """The resolution of the heat map."""
 TIME_BUCKETS = 120
 """The number of time buckets for throughput and percentiles."""
+BUCKET_OPERATIONS_MIN = 10
+"""The least mean size of a throughput bucket. With less, each operation would look like a burst."""
 
 FOREGROUND_COLOR = "#010101"
 GRID_COLOR = "#020202"
@@ -295,14 +297,13 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
 
 def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -> None:
     """Plot completions per second by outcome. Operations that never ended count at their start."""
-    width = span / TIME_BUCKETS
-    buckets: dict[Outcome, list[int]] = {
-        outcome: [0] * TIME_BUCKETS for outcome in MARKER_BY_OUTCOME
-    }
+    columns = min(TIME_BUCKETS, max(1, len(operations) // BUCKET_OPERATIONS_MIN))
+    width = span / columns
+    buckets: dict[Outcome, list[int]] = {outcome: [0] * columns for outcome in MARKER_BY_OUTCOME}
     for each in operations:
         when = each.start if each.stop is None else each.stop
-        buckets[each.outcome][min(TIME_BUCKETS - 1, max(0, int(when / NS_PER_SECOND / width)))] += 1
-    bucket_edges = [index * width for index in range(TIME_BUCKETS + 1)]
+        buckets[each.outcome][min(columns - 1, max(0, int(when / NS_PER_SECOND / width)))] += 1
+    bucket_edges = [index * width for index in range(columns + 1)]
     lines: dict[Outcome, str] = {"ok": "-", "fail": "--", "info": "-."}
     for outcome, (_, color) in MARKER_BY_OUTCOME.items():
         if any(buckets[outcome]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -99,8 +100,42 @@ def test_report_refuses_to_overwrite_the_evidence_of_a_run(tmp_path: Path, name:
     (tmp_path / "result.json").write_text('{"model": "kv"}')
     before = (tmp_path / name).read_bytes()
     _, result = run(str(tmp_path), "--out", str(tmp_path / name))
-    assert "overwrite the input" in str(result.exception)
+    assert "would overwrite" in str(result.exception)
     assert (tmp_path / name).read_bytes() == before
+
+
+@pytest.mark.parametrize(
+    "command", [["report", "--model", "kv", "b.jsonl", "--out"], ["simulate", "--report"]]
+)
+def test_page_does_not_replace_another_history(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: list[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("a.jsonl", "b.jsonl"):  # as after `report --out *.jsonl`
+        write_history(tmp_path / name, STALE)
+    result = CliRunner().invoke(cli, [*command, "a.jsonl"])
+    assert (tmp_path / "a.jsonl").read_bytes() == (tmp_path / "b.jsonl").read_bytes()
+    assert "a.jsonl, which is not an HTML page" in result.output
+
+
+@pytest.mark.slow
+def test_report_replaces_an_empty_file_and_an_earlier_report(tmp_path: Path) -> None:
+    history, page = tmp_path / "history.jsonl", tmp_path / "page"
+    write_history(history, STALE)
+    page.touch()
+    for model in ("kv", "cas-register"):
+        run("--model", model, str(history), "--out", str(page))
+        assert f", as {model}" in page.read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+def test_replay_command_fails_like_a_run_whose_history_alone_passes(tmp_path: Path) -> None:
+    write_history(tmp_path / "history.jsonl", STALE[:2])
+    saved = {"model": "kv", "verdict": "no", "reason": "the replicas differ"}
+    (tmp_path / "result.json").write_text(json.dumps(saved))
+    assert run(str(tmp_path))[0] == ExitCode.VIOLATION
+    page = (tmp_path / "report.html").read_text(encoding="utf-8")
+    assert f"python -m jepsen_like report {tmp_path}<" in re.sub("</?span>", "", page)
 
 
 @pytest.mark.parametrize("option", ["--report", "--trace"])

@@ -80,6 +80,11 @@ def test_plot_starts_at_the_first_entry_of_a_late_clock(history: Path, start_s: 
     assert f"clock at 0 s{start_s:,} s" in seen["figures"]
 
 
+def test_plot_of_a_short_history_shows_its_rate(history: Path) -> None:
+    write_history(history, sequential(*[("write", "a", 1)] * 20))
+    assert 400 <= max(look(history, "--model", "kv")["numbers"]) <= 600
+
+
 @pytest.mark.parametrize(("model", "write"), [("kv", "write"), ("counter", "add")])
 def test_earliest_violation_of_all_keys_is_first(history: Path, model: str, write: str) -> None:
     writes = [(write, key, 1) for key in "abc"]
@@ -109,6 +114,8 @@ SWAPPED = [*MANY[:100], 1101, 1100, *MANY[102:]]
     ("model", "earlier", "result", "expected"),
     [
         ("set", [("add", n) for n in MANY], LACKING, "It lacks 1100,"),
+        ("set", [("add", n) for n in (1000, *MANY, 1100)], LACKING, "It lacks 1100, added"),
+        ("set", [("add", n) for n in (*MANY, 1100)], [*MANY, 1100], "It has 1100 more than once"),
         ("append", [("append", n) for n in MANY], LACKING, "It lacks 1100,"),
         ("set", [("add", n) for n in LACKING], MANY, "It has 1100 more often"),
         (
@@ -122,7 +129,10 @@ SWAPPED = [*MANY[:100], 1101, 1100, *MANY[102:]]
         ("kv-append", [("append", str(n)) for n in MANY], "".join(map(str, MANY[1:])), '"1000"'),
         ("kv", [("write", 1)], True, "No operation wrote true."),
     ],
-    ids=["set", "list", "surplus", "order", "register", "text", "appended text", "true"],
+    ids=[
+        *("set", "added twice", "duplicate", "list", "surplus", "order", "register", "text"),
+        *("appended text", "true"),
+    ],
 )
 def test_explanation_names_the_wrong_part_of_a_read(
     history: Path, model: str, earlier: list[tuple[str, Any]], result: Any, expected: str
@@ -140,6 +150,13 @@ def test_header_gives_the_line_the_text_and_a_command_that_runs(history: Path) -
     arguments = shlex.split(seen["replay"])[3:]
     assert arguments == ["check", "--model", "kv", "--format", "jsonl", str(history)]
     assert json.loads(CliRunner().invoke(cli, arguments).output)["reason"] in seen["headline"]
+
+
+def test_history_still_gives_its_page_after_it_was_named_as_the_output(history: Path) -> None:
+    write_history(history, sequential(("write", "a", 1), ("read", "a", None)))
+    arguments = ["report", "--model", "kv", str(history), "--out", str(history)]
+    assert "would overwrite the input" in CliRunner().invoke(cli, arguments).output
+    assert look(history, "--model", "kv")["violations"] == ["Key a: ✖ read → null"]
 
 
 def test_caption_of_the_manuals_example_is_not_clipped(history: Path) -> None:
