@@ -209,7 +209,8 @@ class _FleetCache:
             counts = Counter(site.state for site in sites)
             states = {state: counts[state] for state in SITE_STATES if counts[state]}
             rows = [site_to_json(site) for site in sites[:SITES_MAX]]
-            self._cached_document = {"states": states, "sites": rows} if sites else {}
+            fleet = {"time": time.time(), "states": states, "sites": rows}
+            self._cached_document = fleet if sites else {}
             now = trio.current_time()
             self._expires_at = now + max(SITES_TTL_S, TTL_TO_SCAN_TIME_RATIO * (now - start))
         return self._cached_document

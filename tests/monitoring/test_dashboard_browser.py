@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import math
 import re
+import shlex
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -29,7 +32,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import node_spec, task_spec
 from tests.browser import needs_browser
 from tests.browser_tab import Tab, open_tab
-from tests.cli.replicas import replicas
+from tests.cli.replicas import Replicas, replicas
 from tests.edge.loopback import ANY_PORT, SCOPE, Cluster
 from tests.monitoring.clusters import cluster, document
 from tests.waiting import until
@@ -41,6 +44,25 @@ HEALTHY = "All replicas are healthy."
 HOUR_US = 3_600_000_000
 PHONE_WIDTH = 360
 
+HANGING_NODE = """
+import sys, threading
+import paxos
+from tests.runtime.conftest import Ledger
+
+class Hanging(Ledger):
+    def apply(self, command, at):
+        threading.Event().wait()
+
+data, url, http = sys.argv[1:]
+with paxos.blocking.open_node(
+    data=data, url=url, peers=[url], http=http, machines={"hanging": Hanging}
+) as node:
+    print("ready", flush=True)
+    sys.stdin.read()
+    node.client.submit("hanging", b"hang")
+"""
+"""A node that applies an endless command once its standard input is closed."""
+
 
 async def banner_kind(tab: Tab) -> str:
     return str(await tab.evaluate("document.getElementById('state').className"))
@@ -48,6 +70,14 @@ async def banner_kind(tab: Tab) -> str:
 
 async def color(tab: Tab, selector: str) -> str:
     return str(await tab.evaluate(f"getComputedStyle(document.querySelector({selector!r})).color"))
+
+
+def start_with_dashboard(nodes: Replicas, address: str) -> None:
+    """Start three processes, of which node 1 serves the dashboard."""
+    file = cluster_file.load(nodes.config)
+    entries = (replace(file.nodes[0], http=address), *file.nodes[1:])
+    nodes.config.write_text(cluster_file.dump(replace(file, nodes=entries)))
+    nodes.start(1, 2, 3)
 
 
 class StubNode:
@@ -123,10 +153,7 @@ async def test_frozen_peer_and_frozen_own_node_both_show(
 ) -> None:
     address = f"127.0.0.1:{free_ports[0]}"
     with replicas(tmp_path / "cluster") as nodes:
-        file = cluster_file.load(nodes.config)
-        entries = (replace(file.nodes[0], http=address), *file.nodes[1:])
-        nodes.config.write_text(cluster_file.dump(replace(file, nodes=entries)))
-        nodes.start(1, 2, 3)
+        start_with_dashboard(nodes, address)
         async with open_tab(tmp_path, f"http://{address}/") as tab:
             await tab.wait_for(HEALTHY, "#state")
             nodes.running[3].send_signal(signal.SIGSTOP)
@@ -137,6 +164,40 @@ async def test_frozen_peer_and_frozen_own_node_both_show(
             nodes.kill(2)
             await tab.wait_for("does not respond", "#state")
             assert await banner_kind(tab) == "bad"
+
+
+async def test_killed_own_node_leaves_no_green_leader(
+    free_ports: list[int], tmp_path: Path
+) -> None:
+    address = f"127.0.0.1:{free_ports[0]}"
+    with replicas(tmp_path / "cluster") as nodes:
+        start_with_dashboard(nodes, address)
+        async with open_tab(tmp_path, f"http://{address}/") as tab:
+            await tab.wait_for(HEALTHY, "#state")
+            green = await color(tab, "td.leader")
+            nodes.kill(1)
+            shown = await tab.wait_for("health is unknown", "#state")
+            assert "stale" in shown and "paxos status" in shown
+            assert await color(tab, "td.leader") == await color(tab, "#seen") != green
+
+
+async def test_command_that_never_ends_shows(free_ports: list[int], tmp_path: Path) -> None:
+    address, url = f"127.0.0.1:{free_ports[0]}", f"tcp://127.0.0.1:{free_ports[1]}"
+    command = [sys.executable, "-c", HANGING_NODE, str(tmp_path / "data"), url, address]
+    node = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert node.stdio is not None
+    async with node.stdio:
+        try:
+            assert (await node.stdio.receive_some()).startswith(b"ready")
+            async with open_tab(tmp_path, f"http://{address}/") as tab:
+                await tab.wait_for(HEALTHY, "#state")
+                await node.stdio.send_eof()
+                assert "stuck in a command" in await tab.wait_for("does not respond", "#state")
+                assert await banner_kind(tab) == "bad"
+        finally:
+            node.kill()
+            with trio.CancelScope(shield=True):
+                await node.wait()
 
 
 async def test_dead_task_names_its_commands_and_a_stopped_worker_is_no_alarm(
@@ -206,6 +267,27 @@ async def test_offline_site_shows_how_long_it_is_offline_and_not_the_age_of_its_
         site |= {"state": "offline", "since": now - 3e5, "state_since": now - 180}
         await tab.wait_for("offline", "#tables")
         assert await tab.text("[data-name=for]") == "3 min"
+
+
+async def test_sites_from_an_old_scan_show_its_age(free_ports: list[int], tmp_path: Path) -> None:
+    async with stub_dashboard(free_ports[0], tmp_path) as (node, tab):
+        fleet = node.status["fleets"]["config"]
+        fleet["time"] = math.floor(fleet["time"]) - 5 * 3600
+        assert "1 fine, as of 5 h ago." in await tab.wait_for("5 h ago", "#tables")
+
+
+async def test_suggested_commands_quote_their_arguments(
+    free_ports: list[int], tmp_path: Path
+) -> None:
+    main, address = Cluster(tmp_path / "cluster"), f"127.0.0.1:{free_ports[0]}"
+    scope = ["ann's $hop/"]
+    async with (
+        main.up(),
+        open_edge([main.url], tmp_path / "edge", scope=scope, listen=ANY_PORT, http=address),
+        open_tab(tmp_path, f"http://{address}/") as tab,
+    ):
+        command = await tab.wait_for("paxos config list", "#tables code")
+        assert shlex.split(command)[3:5] == [*scope, "--endpoints"]
 
 
 async def test_edge_dashboard_is_about_the_edge(free_ports: list[int], tmp_path: Path) -> None:
@@ -295,6 +377,9 @@ async def test_banner_keeps_health_and_leader_beside_a_note(
         node.status["findings"] = [note]
         assert f"{HEALTHY} Node {leader} is the leader." in await tab.wait_for("a note", "#state")
         assert await banner_kind(tab) == "good"
+        await tab.resize(PHONE_WIDTH, 640)
+        bottom = "document.getElementById('state').getBoundingClientRect().bottom"
+        assert await tab.evaluate(bottom) <= 640
         nodes.append({"node": 4, "url": "tcp://learner:1", "reachable": False})
         assert HEALTHY not in await tab.wait_for("3 of 4", "#state")
 
