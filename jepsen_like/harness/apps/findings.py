@@ -11,6 +11,7 @@ from jepsen_like.harness.apps.run import AppRun
 from jepsen_like.harness.run import Tally
 
 _CONTAINERS = (list, dict, set, deque, Counter, defaultdict)
+_ROUTES_MAX = 5  # a path may contain an ID, and so differ in each request
 
 
 class Coverage:
@@ -25,6 +26,8 @@ class Coverage:
         self.request_count = 0
         self._statuses: Counter[int] = Counter()
         self._statuses_under_faults: Counter[int] = Counter()
+        self._answered: set[str] = set()
+        self._failed_without_faults: dict[str, int] = {}
         self._has_servers = self._has_nodes = False
 
     def add(self, run: AppRun) -> None:
@@ -33,6 +36,9 @@ class Coverage:
         self.request_count = max(self.request_count, run.nemesis.request_count)
         self._statuses += run.balancer.statuses
         self._statuses_under_faults += run.balancer.statuses_under_faults
+        self._answered |= run.balancer.answered
+        if not run.nemesis.injected:
+            self._failed_without_faults |= run.balancer.failed
         self._has_servers |= bool(run.balancer.services)
         self._has_nodes |= bool(run.nodes.hosts)
 
@@ -49,6 +55,12 @@ class Coverage:
             place = " under faults" if self._statuses_under_faults else ""
             listed = ", ".join(map(str, sorted(statuses))) or "none"
             gaps.append(f"no HTTP request succeeded{place}; the statuses were: {listed}")
+        gaps += [
+            f"{route} never succeeded, and gave the status {status} even without a fault. If that"
+            " is intended, send the request outside `async with world.faults():`"
+            for route, status in self._failed_without_faults.items()
+            if route not in self._answered
+        ][:_ROUTES_MAX]
         if has_faults and not self.request_count:
             gaps.append(
                 "no request was sent inside `async with world.faults():`. Put the workload into"

@@ -20,7 +20,7 @@ import httpx
 
 from jepsen_like.harness.apps import caught_errors
 from jepsen_like.harness.apps.errors import HTTP_CLIENTS, RESPONSE_ERRORS
-from jepsen_like.harness.apps.nemesis import Nemesis
+from jepsen_like.harness.apps.nemesis import TEST_PROCESS, Nemesis
 from jepsen_like.harness.apps.responses import Response, ResponseInvalid
 from jepsen_like.harness.apps.timeline import Event, Timeline
 from jepsen_like.sim.rng import stream
@@ -38,6 +38,8 @@ App = Callable[
 ]
 
 GATEWAY_TIMEOUT_S = 60.0
+
+SHUTDOWN_TIMEOUT_S = 30.0
 
 _PREVIEW_BYTES = 60
 
@@ -76,29 +78,39 @@ class _Connection:
 
 
 class Server:
-    """Runs an ASGI application in one process."""
+    """Runs an ASGI application in one process.
+
+    Attributes:
+        process: That process.
+        request_count: The number of requests in flight, with their background tasks.
+    """
 
     def __init__(
         self, simulation: Simulation, timeline: Timeline, process: Process, app: App
     ) -> None:
         self._simulation, self._timeline = simulation, timeline
-        self._process, self._app = process, app
+        self.process, self._app = process, app
+        self.request_count = 0
         self._state: Message = {}
+        self._is_stopping, self._has_stopped = Signal(), Signal()
 
     async def run(self) -> None:
         """Run the lifespan, and serve until the process is killed."""
         events: list[Message] = [{"type": "lifespan.startup"}]
 
         async def receive() -> Message:
-            if not events:
-                await Signal().wait()
-            return events.pop()
+            if events:
+                return events.pop()
+            await (Signal() if self._is_stopping.is_set else self._is_stopping).wait()
+            return {"type": "lifespan.shutdown"}
 
         async def send(message: Message) -> None:
             if message["type"] == "lifespan.startup.complete":
                 self._listen()
-            elif message["type"] == "lifespan.startup.failed":
+            elif message["type"] in ("lifespan.startup.failed", "lifespan.shutdown.failed"):
                 failures.append(message.get("message", ""))
+            elif message["type"] == "lifespan.shutdown.complete":
+                self._has_stopped.set()
 
         failures: list[str] = []
         scope = {"type": "lifespan", "asgi": {"version": "3.0"}, "state": self._state}
@@ -108,16 +120,31 @@ class Server:
             if not events:
                 raise  # otherwise the application does not support lifespans
         if failures:
-            raise RuntimeError(f"the application failed to start: {failures[0]}")
+            step = "shut down" if self._is_stopping.is_set else "start"
+            raise RuntimeError(f"the application failed to {step}: {failures[0]}")
+        self._has_stopped.set()
         self._listen()
         await Signal().wait()
 
+    async def shut_down(self) -> None:
+        """Run the end of the lifespan. A supervisor waits for it only for a limited time."""
+        self._simulation.timers.call_later(SHUTDOWN_TIMEOUT_S, self._has_stopped.set)
+        self._is_stopping.set()
+        await self._has_stopped.wait()
+
     def _listen(self) -> None:
         def accept(channel: Channel) -> None:
-            self._process.spawn(partial(self._handle, _Connection(self._simulation, channel)))
+            self.request_count += 1
+            self.process.spawn(partial(handle, _Connection(self._simulation, channel)))
 
-        address = _address(self._process.name)
-        self._simulation.network.listeners[address] = Listener(self._process.endpoint, accept)
+        async def handle(connection: _Connection) -> None:
+            try:
+                await self._handle(connection)
+            finally:
+                self.request_count -= 1
+
+        address = _address(self.process.name)
+        self._simulation.network.listeners[address] = Listener(self.process.endpoint, accept)
 
     async def _handle(self, connection: _Connection) -> None:
         try:
@@ -147,7 +174,7 @@ class Server:
         try:
             await self._app(scope | {"state": dict(self._state)}, receive, send)
         except* RESPONSE_ERRORS as group:
-            self._timeline.add(self._process.name, f"raises {group.exceptions[0]!r}")
+            self._timeline.add(self.process.name, f"raises {group.exceptions[0]!r}")
         else:
             # A framework may give up a response whose client has gone, or after an error.
             if not response.is_complete and not connection.channel.closed:
@@ -179,12 +206,16 @@ class LoadBalancer(httpx.AsyncBaseTransport):
         services: The instances of each service. An instance's own name is a service too.
         statuses: How often each status was returned.
         statuses_under_faults: The same, inside ``World.faults``.
+        answered: The routes, such as ``GET web/orders``, that have given a status below 500.
+        failed: The routes that have given the test itself any other status in ``World.faults``.
     """
 
     def __init__(self, simulation: Simulation, timeline: Timeline, nemesis: Nemesis) -> None:
         self.services: dict[str, Sequence[str]] = {}
         self.statuses: Counter[int] = Counter()
         self.statuses_under_faults: Counter[int] = Counter()
+        self.answered: set[str] = set()
+        self.failed: dict[str, int] = {}
         self._simulation, self._timeline, self._nemesis = simulation, timeline, nemesis
         self._rng = stream(simulation.seed, "load balancer")
 
@@ -218,6 +249,16 @@ class LoadBalancer(httpx.AsyncBaseTransport):
         return response
 
     async def _send(self, library: Any, request: httpx.Request) -> Any:
+        is_workload = self._nemesis.is_active and self._simulation.current.name == TEST_PROCESS
+        response = await self._exchange(library, request)
+        route = f"{request.method} {request.url.host}{request.url.path}"
+        if response.status_code < 500:
+            self.answered.add(route)
+        elif is_workload:
+            self.failed[route] = response.status_code
+        return response
+
+    async def _exchange(self, library: Any, request: httpx.Request) -> Any:
         process, network = self._simulation.current, self._simulation.network
         host = request.extensions.get("instance", request.url.host)
         if (instances := self.services.get(host)) is None:

@@ -156,7 +156,7 @@ class Nemesis:
             case "lost lease":
                 return f"{names} is killed before its report, loses its lease, and stays down", None
             case "stale read":
-                return f"{names} gets the oldest answer that it may", None
+                return f"{names} gets stale answers", None
             case "power cut":  # the other side gets no reset, and must find out by a timeout
                 return f"a power cut stops {names}", Outage(_touches(hosts))
             case "disconnect":

@@ -98,6 +98,14 @@ def _advise(run: AppRun, error: BaseException, is_in_import: bool) -> str:
     return textwrap.fill(text, 100, initial_indent="  ", subsequent_indent="  ")
 
 
+def _locate_error(run: AppRun) -> str:
+    """Return the user's line that is closest to the error, in parentheses, if there is one."""
+    assert run.error is not None
+    stack = traceback.extract_tb(unwrap(run.error).__traceback__)
+    own = [each for each in stack if run.is_own_file(each.filename)]
+    return f" ({Path(own[-1].filename).name}, line {own[-1].lineno})" if own else ""
+
+
 def write_page(directory: Path, title: str, run: AppRun, replay: str) -> Path:
     """Write the HTML report, and return its path."""
     directory.mkdir(parents=True, exist_ok=True)
@@ -105,7 +113,7 @@ def write_page(directory: Path, title: str, run: AppRun, replay: str) -> Path:
     data = ReportData(
         title=f"{title} in a simulated world",
         verdict="no",
-        sentence=describe_error(run).partition("\n")[0],
+        sentence=describe_error(run).partition("\n")[0] + _locate_error(run),
         replay=replay,
         story=[Step(each.time_s, each.who, str(each)) for each in run.timeline.events],
         bands=[

@@ -15,7 +15,7 @@ import paxos
 from jepsen_like.harness.apps import bound_clocks, caught_errors, frames
 from jepsen_like.harness.apps.environment import simulated_environment
 from jepsen_like.harness.apps.errors import is_unavailable
-from jepsen_like.harness.apps.http import LoadBalancer
+from jepsen_like.harness.apps.http import LoadBalancer, Server
 from jepsen_like.harness.apps.modules import ModuleIsolation, Modules
 from jepsen_like.harness.apps.nemesis import TEST_PROCESS, Nemesis
 from jepsen_like.harness.apps.nodes import NODE_COUNT, Nodes
@@ -76,6 +76,7 @@ class AppRun(Simulation):
         tally: What the run has exercised.
         was_blocked: Whether a blocking call has ended the run, after a long real time.
         applications: The ASGI applications that processes have served.
+        servers: Every server that has run, in order.
         lives: Every process that has run, in order.
         instances: For each process, the names of those that were started with it.
     """
@@ -87,6 +88,7 @@ class AppRun(Simulation):
         self.timeline = Timeline(self)
         self.was_blocked = False
         self.applications: list[object] = []
+        self.servers: list[Server] = []
         self.lives: list[Process] = []
         self.instances: dict[str, Sequence[str]] = {}
         self.placement = self.nodes = Nodes(
@@ -111,6 +113,8 @@ class AppRun(Simulation):
             await test()
             for process in self.lives:
                 self._check_background_tasks(process)
+            if self.error is None and not self.nemesis.injected:
+                await self._shut_down_servers()
             self.finish()
 
         async def main() -> None:
@@ -158,6 +162,17 @@ class AppRun(Simulation):
     async def _run_node(self, _: Process) -> None:
         async with paxos.open_node(machines=self.setup.machines, builtins=True):
             await trio.sleep_forever()
+
+    async def _shut_down_servers(self) -> None:
+        """Shut down one idle instance of each service. The others keep the quorum."""
+        services = {self.instances[each.process.name][0]: None for each in self.servers}
+        for first in reversed(services):  # a service may need those that were started before it
+            for server in self.servers:
+                is_idle = not server.process.is_dead and not server.request_count
+                if is_idle and server.process.name in self.instances[first]:
+                    self.timeline.add(server.process.name, "shuts down")
+                    await server.shut_down()
+                    break
 
     def _check_background_tasks(self, process: Process) -> None:
         """Fail for an exception that asyncio would only log, as one in a trio task does."""

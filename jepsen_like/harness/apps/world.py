@@ -82,7 +82,8 @@ class World:
                 )
             if not inspect.isfunction(own):
                 run.applications.append(own)
-            await Server(run, run.timeline, run.current, own).run()
+            run.servers.append(server := Server(run, run.timeline, run.current, own))
+            await server.run()
 
         names = self._start(name, instances, lambda: serve(self._make_transfer(modules)))
         services |= {name: names} | {each: [each] for each in names}

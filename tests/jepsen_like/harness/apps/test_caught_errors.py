@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
+from contextlib import asynccontextmanager
 from unittest import mock
 
 import pytest
 from fastapi import FastAPI, HTTPException
 
 import paxos
-from jepsen_like.harness import app_test
+from jepsen_like.harness import InsufficientCoverage, app_test
 from tests.jepsen_like.harness.apps.support import report_of, run
 
 pytestmark = pytest.mark.slow
@@ -169,6 +170,86 @@ def test_response_that_a_real_server_refuses_fails_the_test(messages, fact):
             await send(message)
 
     assert fact in report_of(serve(handle))
+
+
+def fail_in_block(handle):
+    """Return a scenario that allows any status under faults, from a route beside a good one."""
+
+    def create_app():
+        app = FastAPI()
+        app.get("/receipt")(handle)
+        return app
+
+    async def scenario(world):
+        web = await world.serve(create_app, instances=1)
+        async with world.faults():
+            for path in ("/openapi.json", "/receipt", "/receipt"):
+                await web.get(path)
+
+    return scenario
+
+
+async def hang():
+    await asyncio.Event().wait()
+
+
+async def refuse():
+    raise HTTPException(503)
+
+
+async def time_out():
+    raise TimeoutError
+
+
+@pytest.mark.parametrize(("handle", "status"), [(hang, 504), (refuse, 503), (time_out, 500)])
+def test_route_that_fails_even_without_faults_is_no_pass(handle, status):
+    with pytest.raises(InsufficientCoverage, match=rf"GET web/receipt never[\s\S]*{status}"):
+        run(fail_in_block(handle))
+
+
+def test_route_that_succeeds_at_a_retry_passes():
+    errors = [HTTPException(503)]
+
+    async def handle():
+        if errors:
+            raise errors.pop()
+
+    assert run(fail_in_block(handle)).runs == 1
+
+
+def shut_down_with(step):
+    @asynccontextmanager
+    async def lifespan(_):
+        async with paxos.open_node(builtins=True) as node:
+            await node.client.config.put("state", "up")
+            yield
+            await step(node.client)
+
+    async def scenario(world):
+        web = await world.serve(lambda: FastAPI(lifespan=lifespan))
+        await web.get("/openapi.json")
+
+    return scenario
+
+
+def test_exception_in_the_shutdown_fails_the_test_and_the_page_gives_its_line(tmp_path):
+    async def step(_):
+        raise KeyError("tea")
+
+    assert "KeyError: 'tea'" in report_of(shut_down_with(step), report=tmp_path)
+    (page,) = tmp_path.glob("*.html")
+    assert f"(test_caught_errors.py, line {step.__code__.co_firstlineno + 1})" in page.read_text()
+
+
+def test_shutdown_still_reaches_the_cluster():
+    steps = []
+
+    async def step(client):
+        await client.config.put("state", "down")
+        steps.append("saved")
+
+    run(shut_down_with(step))
+    assert steps == ["saved"]
 
 
 def test_response_to_head_has_no_body():
