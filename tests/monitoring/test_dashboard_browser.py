@@ -166,6 +166,38 @@ async def test_frozen_peer_and_frozen_own_node_both_show(
             assert await banner_kind(tab) == "bad"
 
 
+SLOW_NODE = """
+  const told = %s;
+  let made = 0, expiresAt = 0;
+  window.fetch = async () => {
+    if (performance.now() >= expiresAt) {
+      await new Promise(done => setTimeout(done, 1000 * %f));
+      [told.time, told.cluster_id] = [told.time + 1, `document ${++made}`];
+      expiresAt = performance.now() + 1000 * %f;
+    }
+    return { ok: true, json: async () => structuredClone(told) };
+  };
+  window.alarms = [];
+  const box = document.getElementById("state");
+  const watch = () => made > 1 && box.className === "bad" && alarms.push(box.textContent);
+  new MutationObserver(watch).observe(box, { attributes: true });
+"""
+"""A node that waits for a frozen peer and then caches its status, on the page's own clock."""
+
+
+async def test_node_that_waits_for_a_frozen_peer_is_not_called_silent(
+    free_ports: list[int], tmp_path: Path
+) -> None:
+    async with stub_dashboard(free_ports[0], tmp_path) as (node, tab):
+        times = dashboard.TIMEOUT_S, dashboard.CACHE_TTL_S
+        await tab.evaluate(SLOW_NODE % (json.dumps(node.status), *times))
+        await tab.call(
+            "Emulation.setVirtualTimePolicy", policy="pauseIfNetworkFetchesPending", budget=60_000
+        )
+        await until(lambda: tab.evaluate("made >= 6"))
+        assert await tab.evaluate("alarms.slice(0, 1)") == []
+
+
 async def test_killed_own_node_leaves_no_green_leader(
     free_ports: list[int], tmp_path: Path
 ) -> None:
@@ -417,7 +449,7 @@ async def test_text_colors_have_enough_contrast_in_both_schemes(
     async with stub_dashboard(free_ports[0], tmp_path) as (node, tab):
         finding = {"text": "late", "remedy": "wait", "is_note": False}
         node.status["findings"] = [finding | {"is_urgent": each} for each in (True, False)]
-        await tab.wait_for("late", "#state")
+        assert "2 problems need attention" in await tab.wait_for("late", "#state")
         # The banner's background, which is closer to the text than the page's.
         for scheme, background in (("light", "247 247 247"), ("dark", "26 26 26")):
             feature = {"name": "prefers-color-scheme", "value": scheme}
