@@ -58,7 +58,7 @@ async def read_after_write(world):
 def test_stale_read_is_marked_in_the_report_and_replays():
     options = {"machines": {}, "faults": ["stale read"], "examples": 9}
     report = report_of(read_after_write, **options)
-    assert "oldest answer" in report and ", stale" in report and "differs" not in report
+    assert "stale answers" in report and ", stale" in report and "differs" not in report
     token = re.search("--paxos-replay (.+)", report)[1]
     assert ", stale" in report_of(read_after_write, replay=token, **options)
 
