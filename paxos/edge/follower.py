@@ -43,7 +43,6 @@ from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.backlog import Backlog
 from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix
 from paxos.logging.setup import NodeLog
-from paxos.net.edge_name import encode_edge_name
 from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE
 from statemachines.config_copy.requests import (
     CopyPosition,
@@ -172,7 +171,6 @@ class Follower:
     ) -> None:
         self._is_local_closed = is_local_closed
         self._view = view
-        self._name = name
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
@@ -268,7 +266,7 @@ class Follower:
             cluster = await clients.enter_async_context(self._cluster())
             if self._view is not None:
                 # Only this client keeps its connection, so only its end means an outage.
-                cluster._connector.hello_settings = encode_edge_name(self._name)
+                cluster._connector.hello_settings = self._reporter.hello_settings
             if await upstream_cluster_id(cluster) is not None:
                 raise RequestRefused(
                     "the upstream is an edge, not a replica: use via (--via) to follow it"

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import random
+import secrets
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -27,6 +28,7 @@ from paxos.fleet.reports import EdgeReport
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from paxos.logging.setup import NodeLog
+from paxos.net.edge_secret import connection_id, encode_edge_secret
 from statemachines.common import send_format
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import (
@@ -78,6 +80,9 @@ class Reporter:
         rng: The source of jitter.
         reports_schemas: Whether the schemas are in the scope. If they are only copied, the report
             omits them, because its readers must be able to read its whole scope.
+
+    Attributes:
+        hello_settings: The handshake item that ties a connection to this reporter's reports.
     """
 
     def __init__(
@@ -100,6 +105,9 @@ class Reporter:
         self._staleness_tracker = staleness
         self._log = log
         self._rng = rng
+        secret = secrets.token_hex(16)
+        self.hello_settings = encode_edge_secret(secret)
+        self._connection_id = connection_id(secret)
         self._cluster_id = ""  # of the last connection
         self._next_report_at = 0.0  # the earliest time of the next report
         self._was_report_refused = False  # the cluster refused the last report
@@ -220,7 +228,7 @@ class Reporter:
             since,
             covers_all_keys=self._covers_all_keys,
             backlog=self._backlog,
-            names_itself=True,
+            connection_id=self._connection_id,
         )
         self._next_report_at = now + INTERVAL_MIN_S
         try:

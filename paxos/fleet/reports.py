@@ -17,6 +17,13 @@ from statemachines.edge_config.client import json_value
 
 Health = Literal["ok", "bad"]
 
+DEADLINE_MIN_S: Final = 180.0
+"""The least time that a rollout gives a site to become ready, and to answer a probe.
+
+A program and its edge may each delay a report by about a minute. A longer soak time is also the
+deadline.
+"""
+
 STALENESS_MAX_S: Final = 10 * 365 * 86_400
 """A staleness above this many seconds is reported as unknown."""
 
@@ -40,8 +47,8 @@ class EdgeReport:
         covers_all_keys: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or
             earlier receives only the keys that are paths.
         backlog: The commands that the site has sent, and that wait or were rejected.
-        names_itself: Whether the edge names itself to the nodes; see ``paxos.fleet.presence``. An
-            edge of release 1.1.0 or earlier does not.
+        connection_id: The ID under which the nodes list the edge's connection; see
+            ``paxos.net.edge_secret``. Empty for an edge of release 1.1.0 or earlier.
     """
 
     sync_status: SyncStatus
@@ -54,7 +61,7 @@ class EdgeReport:
     stopped: bool = False
     covers_all_keys: bool = True
     backlog: Backlog = field(default_factory=Backlog)
-    names_itself: bool = False
+    connection_id: str = ""
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
@@ -79,7 +86,7 @@ class EdgeReport:
                 "since": self.since,
                 "stopped": self.stopped,
                 "any_key": self.covers_all_keys,
-                "names_itself": self.names_itself,
+                "connection": self.connection_id,
                 **({} if self.backlog == Backlog() else {"backlog": asdict(self.backlog)}),
             }
         )
@@ -105,7 +112,7 @@ class EdgeReport:
                 fields.get("stopped") is True,
                 fields.get("any_key") is True,
                 Backlog.from_json(fields["backlog"]) if "backlog" in fields else Backlog(),
-                fields.get("names_itself") is True,
+                str(fields.get("connection", "")),
             )
         except KeyError, TypeError, ValueError, OverflowError:
             return None

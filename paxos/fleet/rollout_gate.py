@@ -16,15 +16,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from paxos.fleet.reports import DEADLINE_MIN_S
 from paxos.fleet.rollout_health import SiteEvidence, build_health
 from paxos.fleet.rollout_plan import ObservedRollout
-
-DEADLINE_MIN_S: Final = 180.0
-"""The least time that a site gets to become ready, and to answer a probe.
-
-A program and its edge may each delay a report by about a minute. A longer soak time is also the
-deadline.
-"""
 
 POLL_INTERVAL_S: Final = 5.0
 """The seconds between two polls of a stage."""

@@ -17,9 +17,9 @@ from paxos.core.client.events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.backlog import Backlog
-from paxos.fleet.key_layout import ReportKey, parse_report_key, source_keys
-from paxos.fleet.presence import Presence
-from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
+from paxos.fleet.key_layout import ReportKey, parse_report_key, probe_key, source_keys
+from paxos.fleet.presence import Liveness, Presence
+from paxos.fleet.reports import DEADLINE_MIN_S, EdgeReport, ProgramReport, values_match
 from paxos.fleet.superseded import without_superseded
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
 from statemachines.common.client import Level
@@ -37,7 +37,9 @@ from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.protocols import RecipeClient
 
-State = Literal["bad", "held", "offline", "lags", "rejected", "drifts", "changing", "fine"]
+State = Literal[
+    "bad", "held", "offline", "lags", "rejected", "drifts", "unknown", "changing", "fine"
+]
 """The status of a site. If several apply, the first in this list is used.
 
 - "bad": a program reports bad health.
@@ -46,6 +48,7 @@ State = Literal["bad", "held", "offline", "lags", "rejected", "drifts", "changin
 - "lags": the site is out of sync, and not merely because of a recent change.
 - "rejected": the cluster has rejected commands of the site, and nobody has dismissed them.
 - "drifts": a program is running with a value other than the configured one.
+- "unknown": there is no recent evidence that the site or one of its programs is running.
 - "changing": the site has not received a recent change yet.
 - "fine": none of the above.
 """
@@ -57,6 +60,7 @@ STATES_BY_SEVERITY: Final[tuple[State, ...]] = (
     "lags",
     "rejected",
     "drifts",
+    "unknown",
     "changing",
     "fine",
 )
@@ -66,6 +70,14 @@ LAG_GRACE_PERIOD_S: Final = 150.0
 
 The grace period is needed because sites report only once a minute.
 """
+
+REPORT_AGE_MAX_S: Final = 600.0
+"""How long a program's report counts as a sign of life of a site that has no edge.
+
+An unchanged report is not written, so an older one may be that of a healthy or of a dead program.
+"""
+
+NO_RECENT_REPORT: Final = "it has no edge, and no recent report"
 
 READ_BATCH_MAX: Final = 500
 """Maximum number of queries in one batch."""
@@ -110,14 +122,16 @@ class Site:
         runs: All running values that programs reported, by setting name.
         told: The time of the latest report, in seconds since the Unix epoch.
         seen: The time of the last sign of life of the site's edge, in seconds since the Unix epoch.
-            With several edges, an offline one counts first, and then the earliest time. None if
-            the site has no edge.
+            With several edges, an offline one counts first, and then the earliest time. Without
+            an edge, it is ``told``.
         backlog: The sent commands that waited or were rejected at the site's edges, as of their
             last reports.
         offline_reason: Why an edge of the site counts as offline, or "". It is also set if a more
             severe state applies.
         state_since: A time since which the site has had ``state``, in seconds since the Unix epoch,
             or None if the reports do not tell. For "fine", it is ``since``.
+        unknown_reason: Why the site's reports may be out of date, or "". It is also set if a more
+            severe state applies.
     """
 
     name: str
@@ -135,6 +149,7 @@ class Site:
     backlog: Backlog = field(default_factory=Backlog)
     offline_reason: str = ""
     state_since: float | None = None
+    unknown_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +333,7 @@ class _SiteEvaluator:
             (key, item.mod_revision) for key, item in keys.items() if is_path(key)
         )
         self._revision_times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
+        self._keys = keys
         self._desired_values = desired
         self._presence = presence
         self._now = now
@@ -350,7 +366,9 @@ class _SiteEvaluator:
             since, age = report.received_at(written_at), report.age
             if desired > revision:  # a deletion leaves no time behind
                 changed_at = self._revision_times.get(desired)
-        seen, offline_reason = self._judge_edges(reports)
+        seen, offline_reason, unknown_reason = self._judge_liveness(reports)
+        if silent := self._find_silent_programs(name, reports):
+            unknown_reason = f"no answer to a rollout from the program {', '.join(silent)}"
         backlog = Backlog.total(report.backlog for report, _ in edge_reports)
         state_flags = {
             lag: True,
@@ -359,6 +377,7 @@ class _SiteEvaluator:
             "held": bool(backlog.held),
             "rejected": bool(backlog.rejected),
             "drifts": bool(drifts),
+            "unknown": bool(unknown_reason),
         }
         state = next(each for each in STATES_BY_SEVERITY if state_flags.get(each))
         state_times = {
@@ -389,18 +408,35 @@ class _SiteEvaluator:
             backlog=backlog,
             offline_reason=offline_reason,
             state_since=state_times.get(state),
+            unknown_reason=unknown_reason,
         )
 
-    def _judge_edges(self, reports: Iterable[_StoredReport]) -> tuple[float | None, str]:
-        """Return ``Site.seen`` and ``Site.offline_reason``."""
+    def _judge_liveness(self, reports: Sequence[_StoredReport]) -> Liveness:
+        """Judge a site by its worst edge, or by its latest report if it has no edge."""
         edges = [
-            self._presence.judge(each.reporter.name, each.report, each.written_at)
+            self._presence.judge(each.report, each.written_at)
             for each in reports
             if isinstance(each.report, EdgeReport)
         ]
-        if not edges:
-            return None, ""
-        return min(edges, key=lambda edge: (not edge.offline_reason, edge.seen))
+        if edges:
+            return min(
+                edges,
+                key=lambda edge: (not edge.offline_reason, not edge.unknown_reason, edge.seen),
+            )
+        told = max(each.written_at for each in reports)
+        is_recent = self._now - told <= REPORT_AGE_MAX_S
+        return Liveness(told, unknown_reason="" if is_recent else NO_RECENT_REPORT)
+
+    def _find_silent_programs(self, site: str, reports: Iterable[_StoredReport]) -> list[str]:
+        """Return the programs that have not reported since a probe, although they had time."""
+        probe = self._keys.get(probe_key(site))
+        if probe is None or self._now - probe.time / 1e6 <= DEADLINE_MIN_S:
+            return []
+        return [
+            each.reporter.name
+            for each in reports
+            if not each.reporter.is_edge and each.written_at < probe.time / 1e6
+        ]
 
     def _lag_state(self, actual: SyncStatus, desired: SyncStatus) -> State:
         if actual == desired:
@@ -441,6 +477,7 @@ def site_to_json(site: Site) -> dict[str, Any]:
         "backlog": asdict(site.backlog),
         "offline_reason": site.offline_reason,
         "state_since": site.state_since,
+        "unknown_reason": site.unknown_reason,
     }
 
 

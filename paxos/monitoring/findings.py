@@ -41,6 +41,10 @@ _SITE_PROBLEMS: Final = {
         "a program runs with other settings than configured at {sites}",
         "`paxos fleet` shows both values.",
     ),
+    "unknown": Diagnostic(
+        "the health of {sites} is unknown",
+        "`paxos fleet` shows why, and when each was last seen.",
+    ),
 }
 
 

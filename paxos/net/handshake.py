@@ -119,7 +119,7 @@ class Hello:
     Attributes:
         cluster: The sender's cluster ID. A client may leave it empty to accept any cluster.
         kind: Whether the sender is a replica or a client. Of the fields below, clients use only
-            ``feature``, and an edge also ``settings``; see ``paxos.net.edge_name``.
+            ``feature``, and an edge also ``settings``; see ``paxos.net.edge_secret``.
         node: The sender's node ID.
         incarnation: The incarnation (random ID) of the sender's data directory.
         boot: A random number generated at process start, which distinguishes two processes with the

@@ -8,9 +8,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trio
 
 from benchmarks.support.processes import kill, spawn
-from paxos import blocking
+from paxos import blocking, open_client
+from paxos.net.edge_secret import encode_edge_secret
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines, replicas
 from tests.edge.loopback import ANY_PORT
@@ -54,3 +56,15 @@ def test_killed_and_revoked_edges_are_offline_and_their_relay_is_fine(tmp_path: 
         assert cluster("fleet").stdout.count("its edge is not connected") == 3
         assert {site.name: site.state for site in client.fleet.sites()} == expected
         assert client.config.list().revision == revision
+
+        async def claim_the_dead_edge() -> None:
+            (report,) = client.config.list("direct/.edge/reports/edges/")
+            public = report.value["connection"]
+            async with open_client(cluster.config) as other:
+                other._connector.hello_settings = encode_edge_secret(public)
+                await other.config.list()
+                statuses = (await other.members_status()).values()
+                assert sum(len(each["edge_connections"]["open"]) for each in statuses) == 2
+                assert {site.name: site.state for site in await other.fleet.sites()} == expected
+
+        trio.run(claim_the_dead_edge)

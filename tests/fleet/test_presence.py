@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from paxos.fleet.presence import DISCONNECTED, SILENT, STOPPED, Presence
+from paxos.fleet.presence import DISCONNECTED, NO_WITNESS, SILENT, STOPPED, Presence
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus
-from paxos.net.edge_name import encode_edge_name, parse_edge_name
+from paxos.net.edge_secret import connection_id, encode_edge_secret, parse_connection_id
 from paxos.runtime.network.edge_connections import CLOSED_MAX, EdgeConnections
 
 NOW = 1e9
-REPORT = EdgeReport(SyncStatus(), 1, ("a/",), 0.0, 0.0, heartbeat=600.0, names_itself=True)
+REPORT = EdgeReport(SyncStatus(), 1, ("a/",), 0.0, 0.0, heartbeat=600.0, connection_id="e")
 
 
 def node(number: int, **silent_s: float) -> dict[str, Any]:
@@ -35,12 +35,14 @@ CASES = {
     "killed just after a report": ([node(1, closed=40)], REPORT, 1, 1, DISCONNECTED),
     "killed, and its node restarted": ([node(1), node(2)], REPORT, 500, 500, DISCONNECTED),
     "moved": ([node(1, closed=90), node(2, open=1)], REPORT, 500, 1, ""),
-    "moved to an unreachable node": ([node(1, closed=900)], REPORT, 500, 500, ""),
-    "at a node of release 1.1.0": ([node(1), {"node": 2}], REPORT, 500, 500, ""),
+    "moved to an unreachable node": ([node(1, closed=900)], REPORT, 500, 500, NO_WITNESS),
+    "at a node of release 1.1.0": ([node(1), {"node": 2}], REPORT, 500, 500, NO_WITNESS),
+    "at a frozen node": ([node(1)], REPORT, 500, 500, NO_WITNESS),
+    "at a frozen node, without reports": ([node(1)], REPORT, 1600, 1600, SILENT),
     "frozen": ([node(1, open=130), node(2)], REPORT, 500, 130, SILENT),
     "connected without reports": ([node(1, open=1), node(2)], REPORT, 1600, 1600, SILENT),
     "stopped": ([node(1, open=1), node(2)], replace(REPORT, stopped=True), 2, 2, STOPPED),
-    "release 1.1.0": ([node(1), node(2)], replace(REPORT, names_itself=False), 500, 500, ""),
+    "release 1.1.0": ([node(1), node(2)], replace(REPORT, connection_id=""), 500, 500, ""),
     "asked through an edge": ([node(n) | {"is_edge": True} for n in (1, 2)], REPORT, 9, 9, ""),
 }
 
@@ -50,13 +52,20 @@ def test_edge_is_judged_by_its_connections_and_its_report(case: str) -> None:
     statuses, report, report_age_s, seen_ago_s, reason = CASES[case]
     stored = EdgeReport.decode(report.encode())
     assert stored is not None
-    verdict = Presence(statuses, NOW).judge("e", stored, NOW - report_age_s)
-    assert verdict == (NOW - seen_ago_s, reason)
+    verdict = Presence(statuses, NOW).judge(stored, NOW - report_age_s)
+    reasons = ("", reason) if reason == NO_WITNESS else (reason, "")
+    assert verdict == (NOW - seen_ago_s, *reasons)
 
 
-@pytest.mark.parametrize("name", ["", "x" * 33, "\N{SNOWMAN}", "a=b"])
-def test_invalid_edge_name_is_ignored(name: str) -> None:
-    assert parse_edge_name(encode_edge_name(name)) == ""
+@pytest.mark.parametrize("secret", ["", "x" * 65, "\N{SNOWMAN}", "a=b"])
+def test_invalid_edge_secret_is_ignored(secret: str) -> None:
+    assert parse_connection_id(encode_edge_secret(secret)) == ""
+
+
+def test_only_the_secret_proves_a_connection_id() -> None:
+    public = connection_id("secret")
+    assert parse_connection_id(encode_edge_secret("secret")) == public
+    assert parse_connection_id(encode_edge_secret(public)) != public
 
 
 @dataclass(eq=False)
@@ -84,7 +93,7 @@ def test_node_remembers_only_the_latest_closed_connections() -> None:
     assert list(edges.status(1.0)["closed"]) == [str(n) for n in range(1, CLOSED_MAX + 1)]
 
 
-def test_idle_client_with_the_name_of_an_edge_does_not_hide_it() -> None:
+def test_most_recently_active_connection_of_an_edge_counts() -> None:
     edges = EdgeConnections()
     edges.add(Connection(9.0), "e")
     edges.add(Connection(1.0), "e")

@@ -10,8 +10,7 @@ from trio.testing import MockClock, trio_test
 
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import probe_key, report_key
-from paxos.fleet.reports import EdgeReport, ProgramReport
-from paxos.fleet.rollout_gate import DEADLINE_MIN_S
+from paxos.fleet.reports import DEADLINE_MIN_S, EdgeReport, ProgramReport
 from paxos.fleet.rollouts import Rollout
 from paxos.fleet.sync_status import SyncStatus
 from statemachines.edge_config.format import JSON, TEXT

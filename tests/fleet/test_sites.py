@@ -15,7 +15,7 @@ from trio.testing import MockClock, trio_test
 
 from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.key_layout import is_setting_key, parse_report_key, report_key
+from paxos.fleet.key_layout import is_setting_key, parse_report_key, probe_key, report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex, compute_sync_status
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
@@ -172,6 +172,44 @@ async def test_state_is_dated_from_its_cause_and_offline_outranks_lag(
     found = await world.fleet.sites()
     assert [site.state for site in found] == ["bad", "offline", "lags"]
     assert {(site.since, site.state_since) for site in found} == {(EPOCH / 1e6, EPOCH / 1e6 + 660)}
+
+
+@trio_test
+async def test_site_without_an_edge_is_unknown_once_its_latest_report_is_old(
+    autojump_clock: MockClock,
+) -> None:
+    world = FakeFleet()
+    await world.fleet.report("a")
+    await world.fleet.report("b", health="bad")
+    await trio.sleep(sites.REPORT_AGE_MAX_S - 1)
+    assert await world.states() == {"a": "fine", "b": "bad"}
+    await trio.sleep(2)
+    assert await world.fleet.report("a")
+    assert world.link.commands == 2  # an idle program still writes nothing
+    assert [(each.state, each.seen, each.unknown_reason) for each in await world.fleet.sites()] == [
+        (state, EPOCH / 1e6, sites.NO_RECENT_REPORT) for state in ("bad", "unknown")
+    ]
+    await world.fleet.report("a", detail="12:00")
+    assert await world.states() == {"a": "fine", "b": "bad"}
+
+
+@trio_test
+async def test_program_that_ignores_a_probe_makes_its_site_unknown_although_the_edge_reports(
+    autojump_clock: MockClock,
+) -> None:
+    world = FakeFleet()
+    for program in ("live", "dead"):
+        await world.fleet.report("a", program=program)
+    await trio.sleep(1)
+    await world.store.put(probe_key("a"), b"x", TEXT)
+    await world.fleet.report("a", program="live")
+    await world.edge("a")
+    assert await world.states() == {"a": "fine"}
+    await trio.sleep(200)
+    (site,) = await world.fleet.sites()
+    assert (site.state, site.unknown_reason.split()[-2:]) == ("unknown", ["program", "dead"])
+    await world.fleet.report("a", program="dead")
+    assert await world.states() == {"a": "fine"}
 
 
 @trio_test

@@ -79,6 +79,7 @@ def fleet(
       lags      the site has not applied a change that is minutes old
       rejected  the site has rejected commands that nobody has dismissed
       drifts    a program's active settings differ from the configuration
+      unknown   nothing recent shows that the site or its program is running
       changing  the site has not yet applied a recent change
       fine      the site is healthy and up to date
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
@@ -106,7 +107,11 @@ def fleet(
             print_json(site_to_json(site))
         return
     if not all_sites:
-        print_line("no site has reported: run `paxos edge` there, or `paxos report`")
+        print_line(
+            f"no site's name starts with {prefix!r}: `paxos fleet` lists all sites"
+            if prefix
+            else "no site has reported: run `paxos edge` there, or `paxos report`"
+        )
         return
     rows, caption = _rows_and_caption(all_sites, show_all=everything or not sys.stdout.isatty())
     print_table(COLUMNS, rows, optional_columns=OPTIONAL_COLUMNS, wrap_column="what")
@@ -184,7 +189,8 @@ def _site_notes(site: Site, now: float) -> list[str]:
     backlog = site.backlog.describe(now)
     if site.backlog.held or site.backlog.rejected:
         backlog += " (see `paxos edge queue` at the site)"
-    notes = (site.offline_reason, site.detail, backlog and f"commands: {backlog}", *drift_notes)
+    liveness = site.offline_reason or site.unknown_reason
+    notes = (liveness, site.detail, backlog and f"commands: {backlog}", *drift_notes)
     return [note for note in notes if note]
 
 

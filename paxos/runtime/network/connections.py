@@ -30,7 +30,7 @@ from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net import handshake
 from paxos.net.connection_quota import parse_host
-from paxos.net.edge_name import parse_edge_name
+from paxos.net.edge_secret import parse_connection_id
 from paxos.net.fragments import BUFFERING_FRAGMENT_BYTES, FRAGMENT_BYTES, Fragmenter
 from paxos.net.handshake import Hello, Welcome
 from paxos.net.lingering import LingeringChannels
@@ -895,8 +895,8 @@ class ConnectionManager:
     # --- after a handshake ------------------------------------------------------------------------
 
     def _admit_client(self, connection: Connection, settings: str) -> None:
-        if edge_name := parse_edge_name(settings):
-            self.edges.add(connection, edge_name)
+        if edge_id := parse_connection_id(settings):
+            self.edges.add(connection, edge_id)
         self._limits.add_client(connection)
         connection.replied_at = connection.received_at  # the ``Welcome`` counts as a response
         self.last_client_id += 1

@@ -13,7 +13,7 @@ class _Connection(Protocol):
 
 
 class EdgeConnections:
-    """The open and the latest closed connections on which an edge has named itself."""
+    """The open and the latest closed connections of edges, named by their connection IDs."""
 
     def __init__(self) -> None:
         self._open: dict[_Connection, str] = {}
