@@ -28,6 +28,12 @@ DELETE_BATCH_MAX: Final = 100
 STATUS_TIMEOUT_S: Final = 2.0
 """How long ``Fleet.sites`` waits for a node's status. It is short, because a node may hang."""
 
+_first_report_times: dict[str, float] = {}
+"""When this process first reported, by report key, on the monotonic clock.
+
+It belongs to the process and not to a client, because a program may open one for each report.
+"""
+
 
 @runtime_checkable
 class _StatusClient(Protocol):
@@ -43,9 +49,13 @@ class Fleet:
     Args:
         client: The cluster client.
         machine: The name of the configuration store's state machine.
+        reports_uptime: False if this process only reports on behalf of a program, and then exits.
     """
 
-    def __init__(self, client: FleetClient, machine: str = "config") -> None:
+    def __init__(
+        self, client: FleetClient, machine: str = "config", *, reports_uptime: bool = True
+    ) -> None:
+        self._reports_uptime = reports_uptime
         self._client = client
         self._store = EdgeConfigClient(client, machine)
         self._site_reader = SiteStatusReader(client, machine)
@@ -75,9 +85,10 @@ class Fleet:
         """Report a program's health and the settings it is running with.
 
         Call this regularly, for example every few seconds, from the code that does the program's
-        work: a rollout passes a site only if its programs still call it after the soak time. It
-        writes only if the report has changed or a rollout asks, and is rate limited to one write a
-        minute. A change to bad health and an answer to a rollout are written immediately.
+        work: a rollout passes a site only if its programs still call it after the soak time, from a
+        process that has run that long. It writes only if the report has changed or a rollout asks,
+        and is rate limited to one write a minute. A change to bad health and an answer to a rollout
+        are written immediately.
 
         Args:
             site: The site's path, such as ``site-7``.
@@ -109,18 +120,22 @@ class Fleet:
                 f"a report of {len(value)} bytes is too long: the limit is {REPORT_BYTES_MAX};"
                 " store large values in separate keys"
             )
+        started_at = _first_report_times.setdefault(key, time.monotonic())
         probe = (await self._store.get(probe_key(site))).item
         report = replace(report, probe=probe.mod_revision if probe else 0)
-        value = report.encode()
         existing = (await self._store.get(key)).item
         if existing is not None:
-            if existing.value == value:
+            previous = ProgramReport.decode(existing.value)
+            # The uptime always changes, so it is no reason to write.
+            if previous and existing.value == replace(report, uptime=previous.uptime).encode():
                 return True
             # A stored report dated in the future means clock skew, so skip the rate limit.
             is_recent = 0 <= time.time() - existing.time / 1e6 < REPORT_INTERVAL_S
-            if is_recent and not _is_urgent(report, ProgramReport.decode(existing.value)):
+            if is_recent and not _is_urgent(report, previous):
                 return False
-        await self._store.put(key, value, JSON)
+        if self._reports_uptime:
+            report = replace(report, uptime=time.monotonic() - started_at)
+        await self._store.put(key, report.encode(), JSON)
         return True
 
     async def forget(self, site: str) -> int:

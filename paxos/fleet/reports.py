@@ -128,12 +128,15 @@ class ProgramReport:
         running_values: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. Names are
             relative to the site.
         probe: The revision of the latest probe of a rollout that the program has seen, or 0.
+        uptime: The seconds since the program's process first reported. It is stored only with a
+            probe, and is None if the report comes from a separate command.
     """
 
     health: Health = "ok"
     detail: str = ""
     running_values: Mapping[str, Any] = field(default_factory=dict)
     probe: int = 0
+    uptime: float | None = None
 
     def encode(self) -> bytes:
         """Encode the report as a JSON value.
@@ -142,7 +145,8 @@ class ProgramReport:
             RequestInvalid: A value in ``running_values`` is not JSON serializable.
         """
         fields = {"health": self.health, "detail": self.detail, "runs": dict(self.running_values)}
-        return json_value(fields | ({"probe": self.probe} if self.probe else {}))
+        answer = {"probe": self.probe, "uptime": self.uptime}
+        return json_value(fields | (answer if self.probe else {}))
 
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
@@ -155,8 +159,14 @@ class ProgramReport:
             or not isinstance(running_values, dict)
         ):
             return None
-        probe = fields.get("probe")
-        return cls(health, detail, running_values, probe if isinstance(probe, int) else 0)
+        probe, uptime = fields.get("probe"), fields.get("uptime")
+        return cls(
+            health,
+            detail,
+            running_values,
+            probe if isinstance(probe, int) else 0,
+            uptime if isinstance(uptime, int | float) and 0 <= uptime < STALENESS_MAX_S else None,
+        )
 
 
 def _optional_float(number: Any) -> float | None:

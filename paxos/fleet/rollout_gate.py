@@ -3,7 +3,8 @@
 A site is ready if it has the change, is not bad and does not drift. Its soak time runs only while
 it is ready. The driver then writes a probe: a key that the site's programs and edges answer in
 their next report. Only that answer lets the site pass. It names the probe's revision, so a report
-that an offline edge uploads late cannot be mistaken for one.
+that an offline edge uploads late cannot be mistaken for one. It also has the program's uptime,
+because a program in a crash loop answers too. Its soak time counts from its last start.
 
 Every wait has a deadline, so each site passes or fails in the end. The gate's clocks are those of
 one driver: another driver has not seen the sites meanwhile, and starts the soak time again. This
@@ -73,6 +74,7 @@ class Gate:
         # A site that has failed stays failed, or else one that keeps restarting could pass.
         self._failed: dict[str, SiteEvidence] = {}
         self._silent: list[str] = []  # the failed sites that did not answer
+        self._restarting: list[str] = []  # those whose program kept restarting
 
     def record_probe(self, sites: Iterable[str], revision: int, now: float) -> None:
         """Record that a probe was written to the sites at ``revision``."""
@@ -94,8 +96,13 @@ class Gate:
                 continue
             elif plan.soak and began < soak.since + plan.soak:
                 delay_s = min(delay_s, max(POLL_INTERVAL_MIN_S, soak.since + plan.soak - now))
-            elif not plan.needs_answer(site) or (soak.probe and evidence.has_answered(soak.probe)):
+            elif not plan.needs_answer(site):
                 passed_count += 1
+            elif soak.probe and evidence.has_answered(soak.probe):
+                if evidence.uptime >= plan.soak:
+                    passed_count += 1
+                else:
+                    self._restart_soak(site, evidence, now)
             elif not soak.probe or not evidence.probe:  # `Fleet.forget` deletes a probe
                 to_probe.append(site)
                 delay_s = min(delay_s, POLL_INTERVAL_MIN_S)
@@ -106,11 +113,22 @@ class Gate:
                 self._silent.append(site)
         tolerated_count = int(round(plan.tolerate * len(sites), 6))  # 0.29 * 100 is below 29
         if len(self._failed) > tolerated_count:
-            return Verdict(failure=build_health(self._failed, self._silent).told())
+            return Verdict(
+                failure=build_health(self._failed, self._silent, self._restarting).told()
+            )
         has_evidence = passed_count or len(self._failed) == len(sites)
         if has_evidence and len(sites) - passed_count <= tolerated_count:
             return Verdict(has_passed=True)
         return Verdict(to_probe=tuple(to_probe), delay_s=max(delay_s, len(sites) / SITES_PER_S_MAX))
+
+    def _restart_soak(self, site: str, evidence: SiteEvidence, now: float) -> None:
+        """Soak a site again from its program's restart, or fail it if that was too late."""
+        started_at = now - evidence.uptime
+        if started_at < self._ready_by:
+            self._soaks[site] = _Soak(evidence.changed, started_at)
+        else:
+            self._failed[site] = evidence
+            self._restarting.append(site)
 
     def _is_acknowledged(self, evidence: SiteEvidence) -> bool:
         """Return True if the site had the change, and was bad, at an operator's last resume."""
@@ -130,8 +148,11 @@ class Gate:
             # Another client has rewritten a key, which may have had another value meanwhile.
             if soak.since >= self._ready_by:
                 self._failed[site] = replace(evidence, is_lacking=True)
-        # A site that was bad before the change gets time to recover: the change may be its fix.
-        elif evidence.bad > max(evidence.changed, self._rollout.created) or began >= self._ready_by:
+        elif began >= self._ready_by:
             self._failed[site] = evidence
+        # A site that was bad before the change gets time to recover: the change may be its fix.
+        elif evidence.bad > max(evidence.changed, self._rollout.created):
+            # Its edge's report of the change may only be on its way, so that is no finding yet.
+            self._failed[site] = replace(evidence, is_lacking=not evidence.changed)
         self._soaks.pop(site, None)
         return None

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import batched
+from math import inf
 from typing import Final
 
 from paxos.core.client.events import Done
@@ -38,12 +39,15 @@ class Health:
         drifting: The sites at which a program runs with another value of a setting of the rollout.
         silent: The sites that have never reported, or at which a program or edge has not answered
             the rollout's request for a sign of life.
+        restarting: The sites at which a program has answered from a process that has not run for
+            the soak time.
     """
 
     ill: dict[str, str]
     lacking: tuple[str, ...]
     drifting: tuple[str, ...] = ()
     silent: tuple[str, ...] = ()
+    restarting: tuple[str, ...] = ()
 
     def told(self) -> str:
         """Return a one-line summary of the problems."""
@@ -53,12 +57,13 @@ class Health:
             "the change is missing at": self.lacking,
             "another value runs at": self.drifting,
             "no sign of life from": self.silent,
+            "a program restarts at": self.restarting,
         }
         return "; ".join(f"{what} {_summarize(sites)}" for what, sites in problems.items() if sites)
 
     def __bool__(self) -> bool:
         """Return True if no site has a problem."""
-        return not (self.ill or self.lacking or self.drifting or self.silent)
+        return not (self.ill or self.lacking or self.drifting or self.silent or self.restarting)
 
 
 def _summarize(sites: Sequence[str]) -> str:
@@ -80,6 +85,7 @@ class SiteEvidence:
         probe: The revision of the latest probe, or 0 if there is none.
         answered: The revision up to which all of the site's programs and edges have answered
             probes. None if the site has no report.
+        uptime: The shortest uptime in the programs' answers, in seconds. Infinite if none has one.
     """
 
     changed: int
@@ -89,19 +95,23 @@ class SiteEvidence:
     detail: str
     probe: int
     answered: int | None
+    uptime: float
 
     def has_answered(self, probe: int) -> bool:
         """Return True if the site reports, and all its reporters have seen the given probe."""
         return self.answered is not None and self.answered >= probe
 
 
-def build_health(sites: Mapping[str, SiteEvidence], silent: Iterable[str]) -> Health:
-    """Return the problems of the given sites, of which those in ``silent`` owe an answer."""
+def build_health(
+    sites: Mapping[str, SiteEvidence], silent: Iterable[str], restarting: Iterable[str]
+) -> Health:
+    """Return the problems of the given sites. The caller has judged their answers to probes."""
     return Health(
         {site: each.detail for site, each in sites.items() if each.bad},
         tuple(site for site, each in sites.items() if each.is_lacking),
         tuple(site for site, each in sites.items() if each.is_drifting),
         tuple(silent),
+        tuple(restarting),
     )
 
 
@@ -261,4 +271,7 @@ def _build_evidence(
         detail=detail,
         probe=next((item.mod_revision for item in items if item.key == probe_key(site)), 0),
         answered=min(answers, default=None),
+        uptime=min(
+            (each.uptime for _, each in programs if each and each.uptime is not None), default=inf
+        ),
     )

@@ -11,11 +11,14 @@ compares the two revisions, and skips a key that another client has modified.
 A key that already has its new value is not written. If an earlier rollout put it into that state,
 the step rewrites that rollout's saved value instead. Its revision then differs too, so a rollback
 of the earlier rollout does not undo the later one.
+
+A rollback that restores the value of a superseded rollout rewrites that rollout's saved value in
+the same transaction. The revisions are then equal again, so it can be rolled back next.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import batched
 from typing import Final
@@ -39,12 +42,17 @@ from statemachines.edge_config.client import (
     Operation,
     Put,
     decode_get,
+    decode_history,
     get_query,
+    history_query,
 )
 from statemachines.edge_config.keys import VerbatimKey
 
 STEP_KEYS_MAX: Final = 60
 """Maximum number of keys per step. Each key uses two of a transaction's 128 operations."""
+
+ROLLBACK_KEYS_MAX: Final = 40
+"""Maximum number of keys per step of a rollback, in which each key uses up to three operations."""
 
 STEP_BYTES_MAX: Final = 512 * 1024
 """Maximum total size of the values in a step. A larger value is written in its own step."""
@@ -131,8 +139,14 @@ class StepExecutor:
                 restorable[previous.key.removeprefix(prefix)] = previous
         return restorable
 
-    async def roll_back(self, rollout: ObservedRollout) -> bool:
+    async def roll_back(
+        self, rollout: ObservedRollout, superseded: Sequence[ObservedRollout]
+    ) -> bool:
         """Scan the saved previous values once, and restore every key that can be restored.
+
+        Args:
+            rollout: The rollout.
+            superseded: The earlier, unfinished rollouts that share a key with it.
 
         Returns:
             True if nothing was left to restore. Otherwise, reread the rollout and call again.
@@ -141,13 +155,16 @@ class StepExecutor:
         start: str | None = ""
         is_done = True
         while start is not None:
-            page = await self._store.page(prefix, start=start, limit=STEP_KEYS_MAX)
+            page = await self._store.page(prefix, start=start, limit=ROLLBACK_KEYS_MAX)
             start = page.next_key
+            overwritten = await self._find_overwritten(
+                superseded, {each.key.removeprefix(prefix): each for each in page.items}
+            )
             conditions, operations = [rollout.unchanged_condition], list[Operation]()
             remaining_bytes = STEP_BYTES_MAX
             for previous, current in await self.unmodified_keys(rollout, page.items):
                 key = previous.key.removeprefix(prefix)
-                remaining_bytes -= _value_size(previous)
+                remaining_bytes -= _value_size(previous) + _value_size(overwritten.get(key))
                 if remaining_bytes < 0 and operations:
                     start = previous.key
                     break
@@ -158,11 +175,46 @@ class StepExecutor:
                     _make_put_or_delete(VerbatimKey(key), original),
                     Delete(previous.key),
                 ]
+                if (saved := overwritten.get(key)) is not None:
+                    saved_key = VerbatimKey(saved.key)
+                    conditions.append(Condition(saved_key, "revision", "==", saved.mod_revision))
+                    operations.append(_make_put_or_delete(saved_key, saved))
             if operations:
                 is_done = False
                 if not (await self._store.transaction(conditions, operations)).succeeded:
                     return False
         return is_done
+
+    async def _find_overwritten(
+        self, rollouts: Sequence[ObservedRollout], later: Mapping[str, KeyValue]
+    ) -> dict[str, KeyValue]:
+        """Return, by key, the saved value of the rollout whose change a later one overwrote.
+
+        The history must show that no client wrote the key in between.
+
+        Args:
+            rollouts: The earlier rollouts.
+            later: The later rollout's saved values, by key. Each was created with its change.
+        """
+        overwritten: dict[str, KeyValue] = {}
+        for rollout in rollouts:
+            prefix = backup_prefix(rollout.name)
+            items = await self.read([prefix + k for k in later if rollout.plan.changes_key(k)])
+            saved = {
+                key.removeprefix(prefix): item
+                for key, item in items.items()
+                if _value_size(item) <= STEP_BYTES_MAX  # or else the step may exceed a command
+            }
+            queries = [history_query(key, item.mod_revision - 1, 2) for key, item in saved.items()]
+            outcomes = await self._client.read_many(self._machine, queries) if queries else ()
+            for (key, item), outcome in zip(saved.items(), outcomes, strict=True):
+                if not isinstance(outcome, Done):
+                    raise RequestRefused(outcome.reason)
+                events = decode_history(outcome.data, outcome.slot).events
+                expected = [item.mod_revision, later[key].create_revision]
+                if [event.revision for event in events] == expected:
+                    overwritten[key] = item
+        return overwritten
 
     async def unmodified_keys(
         self, rollout: ObservedRollout, saved_values: Sequence[KeyValue]

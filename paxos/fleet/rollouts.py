@@ -256,7 +256,15 @@ class Rollouts:
             if observed.plan.needs_answer(site)
             and not each.has_answered(each.probe if each.probe > observed.created else 0)
         ]
-        return build_health(sites, silent)
+        restarting = [
+            site
+            for site, each in sites.items()
+            if observed.plan.needs_answer(site)
+            and each.probe > observed.created
+            and each.has_answered(each.probe)
+            and each.uptime < observed.plan.soak
+        ]
+        return build_health(sites, silent, restarting)
 
     async def kept(self, name: str) -> tuple[Kept, ...]:
         """Return the keys that a rollback skips because another client may have modified them."""
@@ -414,7 +422,12 @@ class Rollouts:
 
     async def _roll_back(self, observed: ObservedRollout) -> State | None:
         """Run one step of a rollback. Return the state to write, if any."""
-        is_done = await self._step_executor.roll_back(observed)
+        superseded = [
+            each
+            for each in await self._records.overlapping(observed)
+            if each.created < observed.created and each.state.phase in RESUMABLE_PHASES
+        ]
+        is_done = await self._step_executor.roll_back(observed, superseded)
         return replace(observed.state, phase="rolled back") if is_done else None
 
     async def _roll_forward(

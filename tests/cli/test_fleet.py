@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from paxos import blocking
 from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.terminal.screens import COLUMNS, run_on_terminal
@@ -32,6 +33,7 @@ def test_fleet_lists_unhealthy_sites_first_in_table_and_json(fleet: Replicas) ->
     ill = fleet("report", "eu/c", "--health", "bad", "--detail", f"{HOSTILE} {'x' * 90}", "--json")
     assert json_lines(ill)[0]["health"] == "bad"
     assert fleet("fleet").stdout.splitlines()[-1] == "3 sites: 1 bad, 1 drifts, 1 fine"
+    assert "starts with 'us/'" in fleet("fleet", "us/").stdout
     worst, drifted, fine = json_lines(fleet("fleet", "eu/", "--json"))
     assert (worst["site"], worst["state"], worst["health"]) == ("eu/c", "bad", "bad")
     assert worst["detail"].startswith(HOSTILE)
@@ -118,3 +120,15 @@ def test_invalid_arguments_exit_2_with_the_reason(
     refused = fleet(*arguments)
     assert refused.exit_code == 2
     assert culprit in refused.stderr
+
+
+@pytest.mark.slow
+def test_status_of_a_rollout_without_a_driver_names_the_command_that_continues_it(
+    fleet: Replicas,
+) -> None:
+    with blocking.open_client(fleet.config) as client:
+        client.rollouts.start("idle", {"fps": 1}, sites=["idle"], soak=0)
+    assert "`paxos rollout resume idle`" in fleet("rollout", "status", "idle").stdout
+    assert fleet("rollout", "resume", "idle").exit_code == 0
+    assert "resume" not in fleet("rollout", "status", "idle").stdout
+    assert fleet("rollout", "forget", "idle").exit_code == 0

@@ -12,12 +12,13 @@ from unittest import mock
 import trio
 
 from paxos.fleet import fleet
+from paxos.fleet.key_layout import report_key
 from paxos.fleet.rollouts import Rollouts
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.format import TEXT
 from tests.fleet.fake_store import EPOCH, FakeConnection, FakeStore
 
-Reaction = Literal["works", "crashes", "falls back", "is bad"]
+Reaction = Literal["works", "crashes", "restarts", "falls back", "is bad"]
 
 Behavior = Callable[[str, str, float], Reaction]
 """What a program does, given its site, the configured model and the seconds since it saw that."""
@@ -47,6 +48,9 @@ class World:
             match behavior(site, model, trio.current_time() - seen_at):
                 case "works":
                     await client.report(site, runs={"model": model})
+                case "restarts":
+                    fleet._first_report_times.pop(report_key(site, "main", is_edge=False), None)
+                    await client.report(site, runs={"model": model})
                 case "falls back":
                     await client.report(site, runs={"model": "builtin"})
                 case "is bad":
@@ -61,8 +65,13 @@ async def running_sites(
     """Run one program at each site. All start with the model "v1", and have reported it."""
     store = FakeStore()
     # The rate limit of reports compares the wall clock with the store's time.
-    clock = SimpleNamespace(time=lambda: EPOCH / 1e6 + trio.current_time())
-    with mock.patch.object(fleet, "time", clock):
+    clock = SimpleNamespace(
+        time=lambda: EPOCH / 1e6 + trio.current_time(), monotonic=trio.current_time
+    )
+    with (
+        mock.patch.object(fleet, "time", clock),
+        mock.patch.object(fleet, "_first_report_times", {}),
+    ):
         async with trio.open_nursery() as nursery:
             link = FakeConnection(store)
             world = World(store, EdgeConfigClient(link), Rollouts(link), nursery)

@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock, trio_test
 
+from paxos.fleet import fleet as fleet_module
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import probe_key, report_key
 from paxos.fleet.reports import DEADLINE_MIN_S, EdgeReport, ProgramReport
@@ -40,6 +41,7 @@ def breaks(reaction: Reaction, after_s: float = 0) -> Behavior:
     [
         ("falls back", "another value runs at a"),
         ("is bad", "bad health at a (no picture)"),
+        ("restarts", "a program restarts at a"),
         ("crashes", " a"),  # it drifts if it never reported the new value, or else it is silent
     ],
 )
@@ -290,3 +292,36 @@ async def test_full_tolerance_still_waits_for_the_soak_time(autojump_clock):
     async with running_sites(SITES) as world:
         assert (await roll_out(world, tolerate=1)).phase == "done"
         assert trio.current_time() >= SOAK_S
+
+
+@trio_test
+async def test_soak_time_starts_again_after_a_single_restart(autojump_clock):
+    def behavior(site: str, model: str, age: float) -> Reaction:
+        return "restarts" if model == "v2" and 55 <= age < 65 else "works"
+
+    async with running_sites(SITES, behavior) as world:
+        assert (await roll_out(world, stages=[], partial=True)).phase == "done"
+        assert trio.current_time() > 60 + SOAK_S
+
+
+@pytest.mark.parametrize("is_command", [False, True])
+@trio_test
+async def test_new_client_or_command_for_each_report_is_no_restart(is_command, autojump_clock):
+    async def report(world: World) -> None:
+        while True:
+            if is_command:
+                fleet_module._first_report_times.clear()
+            await Fleet(FakeConnection(world.store), reports_uptime=not is_command).report("a")
+            await trio.sleep(10)
+
+    async with running_sites([]) as world:
+        world.nursery.start_soon(report, world)
+        assert (await roll_out(world, sites=["a"])).phase == "done"
+
+
+@trio_test
+async def test_bad_canary_is_not_blamed_for_the_delay_of_its_edge_report(autojump_clock):
+    async with running_sites(SITES, breaks("is bad")) as world:
+        edge = EdgeReport(SyncStatus(), 1, ("a/",), 0, 0)
+        await world.config.put(report_key("a", "e", is_edge=True), edge.encode(), JSON)
+        assert (await roll_out(world)).why == "bad health at a (no picture)"

@@ -12,6 +12,7 @@ from trio.testing import MockClock, trio_test
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import OutcomeUnknown
 from paxos.fleet.rollouts import Rollouts
+from statemachines.edge_config.format import TEXT
 from tests.fleet.fake_store import FakeConnection, lose_connection
 from tests.fleet.simulated_sites import running_sites
 
@@ -146,3 +147,57 @@ async def test_rollout_that_a_hotfix_of_release_1_1_did_not_stop_stops_itself(
         await rollouts.resume("feature")
         assert (await rollouts.drive("feature")).why == SUPERSEDED
         assert [await world.model(site) for site in SITES] == ["v3"] * 3
+
+
+@pytest.mark.parametrize("models", [["v2", "v3"], ["v2", "v3", "v4"], ["", "v3"], ["v2", "", "v4"]])
+@trio_test
+async def test_superseded_rollouts_roll_back_in_reverse_order(models, autojump_clock):
+    sites = [f"s{number}" for number in range(70)]  # more than one step
+    async with running_sites([]) as world:
+        rollouts = world.rollouts
+        for site in sites:
+            await world.config.put(f"{site}/model", b"v1", TEXT)
+        for model in models:
+            put, delete = ({"model": model}, []) if model else ({}, ["model"])
+            await rollouts.start(
+                f"r{model}", put, delete=delete, sites=[*sites, "z"], canary=sites, by_hand=True
+            )
+            await rollouts.drive(f"r{model}")
+        for model, previous in reversed(list(zip(models, ["v1", *models], strict=False))):
+            await rollouts.rollback(f"r{model}")
+            await rollouts.drive(f"r{model}")
+            assert {await world.model(site) for site in sites} == {previous}
+            assert await rollouts.kept(f"r{model}") == ()
+
+
+@trio_test
+async def test_rollback_of_a_hotfix_does_not_hand_an_operators_write_to_the_earlier_rollout(
+    autojump_clock,
+):
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("feature", {"model": "v2"}, canary=["a", "b"], by_hand=True)
+        await rollouts.drive("feature")
+        await world.config.put("a/model", b"v2", TEXT)
+        await rollouts.start("hotfix", {"model": "v3"}, soak=0)
+        await rollouts.drive("hotfix")
+        for name in ("hotfix", "feature"):
+            await rollouts.rollback(name)
+            await rollouts.drive(name)
+        assert [await world.model(site) for site in SITES] == ["v2", "v1", "v1"]
+
+
+@trio_test
+async def test_hotfix_rolls_back_although_the_history_is_gone(autojump_clock):
+    async with running_sites(SITES) as world:
+        rollouts = world.rollouts
+        await rollouts.start("feature", {"model": "v2"}, canary=["a"], by_hand=True)
+        await rollouts.drive("feature")
+        await rollouts.start("hotfix", {"model": "v3"}, soak=0)
+        await rollouts.drive("hotfix")
+        await world.config.compact((await world.config.stats()).revision)
+        for name in ("hotfix", "feature"):
+            await rollouts.rollback(name)
+            assert (await rollouts.drive(name)).phase == "rolled back"
+        assert [await world.model(site) for site in SITES] == ["v2", "v1", "v1"]
+        assert [each.key for each in await rollouts.kept("feature")] == ["a/model"]

@@ -21,7 +21,7 @@ from tests.fleet.simulated_sites import Reaction, World, running_sites
 SITES = ["a", "b", "c", "d"]
 SOAK_S = 100
 INTERVAL_S = 10
-FAULTS = ["crashes", "falls back", "is bad", "loses power"]
+FAULTS = ["crashes", "restarts", "falls back", "is bad", "loses power"]
 
 
 @dataclass(frozen=True)
@@ -62,6 +62,8 @@ class Simulation:
             self.dead_sites.add(site)
         if site in self.dead_sites or fault == "crashes":
             return "crashes"
+        if fault == "restarts":
+            return "restarts"
         return "falls back" if fault == "falls back" else "is bad" if fault else "works"
 
     async def drive(self, world: World, name: str) -> None:

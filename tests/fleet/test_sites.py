@@ -27,7 +27,9 @@ from tests.fleet.fake_store import EPOCH, FakeConnection, FakeStore
 @pytest.fixture(autouse=True)
 def replicated_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let this machine's clock agree with that of ``FakeStore``."""
-    clock = SimpleNamespace(time=lambda: EPOCH / 1e6 + trio.current_time())
+    clock = SimpleNamespace(
+        time=lambda: EPOCH / 1e6 + trio.current_time(), monotonic=trio.current_time
+    )
     monkeypatch.setattr(fleet, "time", clock)
     monkeypatch.setattr(sites, "time", clock)
 
@@ -127,7 +129,7 @@ async def test_health_reports_are_deduplicated_and_throttled_except_new_failures
 async def test_health_report_is_accepted_from_a_client_with_a_wrong_clock() -> None:
     world = FakeFleet()
     assert await world.fleet.report("a")
-    with mock.patch.object(fleet, "time", SimpleNamespace(time=lambda: 0.0)):
+    with mock.patch.object(fleet, "time", SimpleNamespace(time=lambda: 0.0, monotonic=lambda: 0.0)):
         assert await world.fleet.report("a", detail="the battery is new")
 
 

@@ -77,7 +77,7 @@ def report(
 
     async def execute() -> None:
         async with open_client(target) as client:
-            fleet = Fleet(client, machine)
+            fleet = Fleet(client, machine, reports_uptime=False)
             while True:
                 if await fleet.report(
                     site, health=health, detail=detail, runs=settings, program=program

@@ -21,7 +21,7 @@ from paxos.cli.options import DurationParam, Target
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.rollout_health import Health
-from paxos.fleet.rollout_plan import SUPERSEDED_BY, Phase
+from paxos.fleet.rollout_plan import ACTIVE_PHASES, SUPERSEDED_BY, Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts
 from paxos.fleet.sites import to_json_value
 from paxos.input.json_document import parse_json
@@ -239,6 +239,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
             "lacking": list(health.lacking),
             "drifting": list(health.drifting),
             "silent": list(health.silent),
+            "restarting": list(health.restarting),
             "kept": [_skipped_key_fields(each) for each in skipped],
         }
         print_json(_rollout_fields(current) | extra)
@@ -252,6 +253,12 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
         _print_sites("not yet applied", health.lacking)
         _print_sites("running another value", health.drifting)
         _print_sites("no sign of life", health.silent)
+        _print_sites("restarted within the soak time", health.restarting)
+    if current.phase in ACTIVE_PHASES:
+        command = "resume" if current.phase == "running" else "rollback"
+        print_line(
+            f"if the command that drives it has exited, run `paxos rollout {command} {name}`"
+        )
     _warn_about_skipped_keys(skipped)
 
 
