@@ -11,11 +11,10 @@ import shlex
 from itertools import takewhile
 
 from paxos.core.acl import ADMINISTER, IMPERSONATE, MEMBER, PATH_CHARS_MAX, Grant, grant_fault
+from paxos.core.acl import KEY_PERMISSIONS as KEY_PERMISSIONS
 
 CONFIG_MACHINE = "config"
 """The state machine that ``paxos access`` assumes for ``KEY_PERMISSIONS`` on a path."""
-
-KEY_PERMISSIONS = ("read", "write", "lease")
 
 _GRANT_HINT_PATTERN = re.compile(
     r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)", re.DOTALL

@@ -1,8 +1,9 @@
 """The replicated access control list (ACL): grants, groups, tokens and an audit log.
 
 A state machine declares the permissions that a command needs (``Guarded``), and ``Authorizer``
-checks them against this table. While the table has no grants, everything is allowed. Once it has
-one, access is denied by default, and at least one administrator always remains.
+checks them against this table. While the table has no grants, it allows everything, and only the
+leader limits who may administer (``paxos.core.serving.screening``). Once it has a grant, access is
+denied by default, and at least one administrator always remains.
 
 Commands, query results and the snapshot section are lines of text with tab-separated fields::
 
@@ -72,6 +73,9 @@ Earlier releases read the rest as a token hash that cannot exist, so they deny e
 
 PLAIN_RIGHTS = ("read", "write", "lease", "submit", "claim")
 """The permissions that apply within state machines."""
+
+KEY_PERMISSIONS = ("read", "write", "lease")
+"""The permissions whose paths mean something else in each state machine."""
 
 INCLUDED_IN = {"read": ("submit", "claim")}
 """The permissions that imply another permission.
@@ -479,6 +483,31 @@ def refusal(name: str, missing: Grant) -> NotAllowed:
         f"{NOT_ALLOWED}{name} may not {action}{scope}; an administrator can allow it:"
         f" paxos access grant {missing}"
     )
+
+
+def missing_role(name: str) -> str:
+    """Return the error for a client whose role may not administer a cluster without an ACL."""
+    return (
+        f"{NOT_ALLOWED}{plain(name) or 'this client'} may not administer the cluster: without an"
+        " ACL, that needs the cluster's secret, or a certificate with the role administrator"
+    )
+
+
+def unscoped_grant_error(command: bytes) -> str:
+    """Return why an ACL command must not be proposed, or an empty string.
+
+    A grant to read ``site-7`` without a state machine would also show the tasks of that kind.
+    """
+    for line in command.decode(errors="replace").split("\n"):
+        match line.split("\t"):
+            case [verb, who, right, "", path] if (
+                verb == _GRANT_TAG and right in KEY_PERMISSIONS and path
+            ):
+                return (
+                    f"{NOT_ALLOWED}the grant `{Grant(who, right, '', path)}` has a path, but would"
+                    " apply to every state machine: name one, such as config"
+                )
+    return ""
 
 
 def hidden_refusal(name: str, right: str, machine: str) -> NotAllowed:

@@ -148,12 +148,14 @@ class ClientProved:
     """A client was authenticated. This precedes all other events of its connection.
 
     ``mark`` is the encoded name, which is placed before each of the client's submissions in a
-    batch.
+    batch. Both are empty if the certificate has no name that a grant could refer to.
+    ``has_admin_role`` says whether its role lets the client administer a cluster without an ACL.
     """
 
     client: ClientId
     name: str
     mark: bytes
+    has_admin_role: bool = True
 
     def __str__(self) -> str:
         return f"c{self.client} is {self.name}"

@@ -29,7 +29,7 @@ from paxos.client.admin.node_connection import NodeConnection
 from paxos.client.client import Client
 from paxos.client.forwarded_watches import describe_new_upstream
 from paxos.client.freshness import MAX_AGE_S, Answer, LevelName
-from paxos.core.acl import ACCESS
+from paxos.core.acl import ACCESS, NOT_ALLOWED
 from paxos.core.client.events import Done, Failed, Outcome, Unknown
 from paxos.core.client.protocol import MACHINE_NAME_LENGTH_MAX
 from paxos.core.client.urgency import UrgentCommand
@@ -52,6 +52,7 @@ from paxos.core.messages import (
     UrgentSubmit,
     Watch,
 )
+from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.edge.send_gate import SendGate
 from paxos.edge.upstream_view import MEMBERS_QUERY, UpstreamView
 from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused, encode_request_error
@@ -85,6 +86,11 @@ UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
 STARTING_MESSAGE = "this edge is starting"
 REPLACED_MESSAGE = "this edge has moved to a restored cluster, or to new hosts"
 QUEUE_CLOSED_MESSAGE = "this edge is preparing its disk for sent commands; see its log"
+
+_NOT_FORWARDED = (
+    f"{NOT_ALLOWED}an edge does not purge the cluster or change its policy: connect to a replica"
+).encode()
+"""The edge would send the command with its own identity, which may be an administrator's."""
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 
@@ -272,7 +278,11 @@ class UpstreamForwarder:
         return b""
 
     def _forward(self, client: ClientId, message: Submit | Read | Watch) -> None:
-        if isinstance(message, Submit):
+        if isinstance(message, Submit) and message.machine == PURGE_MACHINE:
+            numbers = range(message.first, message.first + len(message.commands))
+            results = tuple(Result(each, Status.REFUSED, 0, _NOT_FORWARDED) for each in numbers)
+            self._node.answer(client, Results(message.session, results))
+        elif isinstance(message, Submit):
             self._submit(client, message)
         elif isinstance(message, Watch) and (notice := self._take_restore_notice(client)):
             self._refuse(client, message.number, notice)

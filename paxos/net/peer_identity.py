@@ -86,6 +86,11 @@ class Identity:
             return ""
         return f"{self.name}{THROUGH}{self.gateway}" if self.gateway else self.name
 
+    @property
+    def has_admin_role(self) -> bool:
+        """Whether this identity may administer a cluster that has no ACL."""
+        return self.role in (Role.ADMINISTRATOR, Role.NODE)
+
     def is_node(self, node: int) -> bool:
         """Return whether this identity may act as ``node``."""
         return self.role is Role.NODE and self.name in (str(node), WILDCARD_ID)

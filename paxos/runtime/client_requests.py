@@ -134,9 +134,11 @@ class ClientRequestHandler:
     def _report_identity(self, client: ClientId, channel: Channel) -> None:
         """Report a client's authenticated name to the replica, before its first request."""
         self._new_clients.discard(client)
-        name = channel.who.proved_name if isinstance(channel, Authenticated) else ""
-        if name:
-            self._handle(ClientProved(client, name, codec.encode_sender(name)))
+        if isinstance(channel, Authenticated):
+            identity = channel.who
+            name = identity.proved_name
+            mark = codec.encode_sender(name) if name else b""
+            self._handle(ClientProved(client, name, mark, identity.has_admin_role))
 
     def _handle_client(
         self,
@@ -187,7 +189,7 @@ class ClientRequestHandler:
                 self._handle(AdminRequested(client, message))
 
     def _encode_status(self, client: ClientId) -> bytes:
-        """Return the status as JSON. With ACLs, stored data is redacted for non-administrators."""
+        """Return the status as JSON. Stored data is redacted for all but administrators."""
         status = self._get_status()
         is_trusted = self._replica.may_administer(client)
         return status_document(status if is_trusted else redacted_status(status))

@@ -234,9 +234,11 @@ class SteppedCluster:
         """Deliver a client's submission to a node."""
         self.handle(node, Submitted([read_submission(client, encode_submission(message))]))
 
-    def authenticate(self, node: NodeId, client: ClientId, name: str) -> None:
+    def authenticate(
+        self, node: NodeId, client: ClientId, name: str, *, has_admin_role: bool = True
+    ) -> None:
         """Authenticate a client's connection to a node as ``name``."""
-        self.handle(node, ClientProved(client, name, encode_sender(name)))
+        self.handle(node, ClientProved(client, name, encode_sender(name), has_admin_role))
 
     def open_session(self, node: NodeId, client: ClientId) -> SessionId:
         """Open a session through a leader, delivering all messages. Return the session ID."""

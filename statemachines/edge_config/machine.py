@@ -286,6 +286,10 @@ class EdgeConfig:
         """Return the permissions that a command requires; see ``Guarded``."""
         return permissions.command_permissions(command, self._leases, self._limits)
 
+    def _is_administration(self, command: bytes) -> bool:
+        """See ``Authorizer.is_administration``."""
+        return permissions.is_administration(command)
+
     def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
         """Return the permissions that a query or watch requires; see ``Guarded``."""
         return permissions.query_permissions(query, self._leases, self._limits)

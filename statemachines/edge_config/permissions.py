@@ -29,6 +29,16 @@ from statemachines.edge_config.lease_permissions import (
 from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.schema_permissions import admit_writers, command_read_permission
 
+_ADMIN_COMMANDS = (fmt.COMPACT, fmt.RETAIN)
+
+
+def is_administration(command: bytes) -> bool:
+    """Return whether a command requires ``administer``, other than etcd's ``Compact``.
+
+    Kubernetes makes that call every five minutes, and a gateway's callers have no role.
+    """
+    return unpack_fields(command, fmt.FORMAT, fmt.FORMAT_ANY_KEY)[1] in (*_ADMIN_COMMANDS, QUOTA)
+
 
 def command_permissions(
     command: bytes, leases: LeaseTable, limits: EdgeConfigLimits
@@ -51,7 +61,7 @@ def command_permissions(
     elif kind == fmt.TRANSACTION:
         expect_fields(fields, 5)
         yield from _transaction_permissions(fields, leases, limits)
-    elif kind in (fmt.COMPACT, fmt.RETAIN):
+    elif kind in _ADMIN_COMMANDS:
         yield RequiredPermission("administer")
     elif kind in (fmt.GRANT, fmt.RENEW, fmt.REVOKE):
         yield RequiredPermission("lease", None)

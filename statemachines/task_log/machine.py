@@ -217,6 +217,10 @@ class TaskLog:
             command, self._store, self._transitions.schedules, self._limits
         )
 
+    def _is_administration(self, command: bytes) -> bool:
+        """See ``Authorizer.is_administration``."""
+        return permissions.is_administration(command)
+
     def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
         """Return the permissions that a query or watch requires; see ``Guarded``."""
         return permissions.query_permissions(query, self._store)

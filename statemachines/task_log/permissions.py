@@ -41,11 +41,17 @@ _WORKER_COMMANDS = (
     fmt.DECLINE,
     fmt.EXCHANGE,
 )
+_ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN)
 
 
 class _IsolationGate(FeatureGate):
     __slots__ = ()
     feature = FEATURE_TASK_ISOLATION
+
+
+def is_administration(command: bytes) -> bool:
+    """Return whether a command requires ``administer``."""
+    return unpack_fields(command, fmt.FORMAT)[1] in (*_ADMIN_COMMANDS, QUOTA)
 
 
 def command_permissions(
@@ -85,7 +91,7 @@ def command_permissions(
         yield RequiredPermission("claim")
     elif kind == fmt.TICK:
         yield RequiredPermission("read", None)
-    elif kind in (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN):
+    elif kind in _ADMIN_COMMANDS:
         yield RequiredPermission("administer")
     elif kind == QUOTA:
         yield SET_QUOTA_PERMISSION

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 from click.testing import Result
+from trio.testing import trio_test
 
+from paxos import Grant, open_client, open_node
 from paxos.cli.options import CONFIG_ENV_VAR
+from paxos.cluster import bootstrap_cluster
+from paxos.core.serving import screening
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
+
+
+TASK_LOG = "statemachines.task_log:TaskLog"
 
 
 @pytest.fixture(scope="module")
@@ -108,26 +117,47 @@ def test_key_grant_does_not_cover_tasks_and_error_suggests_the_task_grant(
     assert paxos("task", "list", "--kind", "site-7", env=dana).exit_code == 0
 
 
-def test_status_warns_administrators_about_a_grant_on_all_state_machines(
-    secure: Replicas, tmp_path: Path
+@pytest.mark.parametrize("right", ["read", "submit"])
+def test_grant_refuses_a_path_with_an_empty_machine(secure: Replicas, right: str) -> None:
+    refused = secure("access", "grant", "fay", right, "site-7", "--machine", "")
+    assert refused.exit_code == 2
+    assert "would apply to every state machine" in refused.output
+
+
+@pytest.mark.slow
+@trio_test
+async def test_unscoped_grant_of_an_earlier_release_is_reported_until_it_is_revoked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fay, grant = issue_client(secure, "fay", tmp_path / "fay"), ("fay", "read", "site-7")
-    assert secure("access", "grant", *grant, "--machine", "").exit_code == 0
-    wait_until(lambda: "fay read site-7" in secure("status").output, "status names the grant")
-    own = paxos("status", env=fay)
-    assert (own.exit_code, "grants" in own.output) == (0, False)
-    assert secure("access", "grant", *grant).exit_code == 0
-    assert secure("access", "revoke", *grant, "--machine", "").exit_code == 0
-    wait_until(lambda: "grants" not in secure("status").output, "the warning ends")
-    assert paxos("config", "get", "site-7/fps", env=fay).exit_code == 0
+    file = bootstrap_cluster(
+        tmp_path / "cluster",
+        replicas=1,
+        machines={"config": "statemachines.edge_config:EdgeConfig", "tasks": TASK_LOG},
+        base_port=free_base_port(1),
+        secure=True,
+    )
+    monkeypatch.setattr(screening, "unscoped_grant_error", lambda _: "")
 
+    async def run(*arguments: str, config: Path = file.path) -> Result:
+        env = {CONFIG_ENV_VAR: str(config)}
+        return await trio.to_thread.run_sync(partial(paxos, *arguments, env=env))
 
-def test_unscoped_revoke_also_removes_a_grant_on_all_state_machines(secure: Replicas) -> None:
-    grant = ("gil", "read", "site-7")
-    for machine in ("", "config"):
-        assert secure("access", "grant", *grant, "--machine", machine).exit_code == 0
-    assert secure("access", "revoke", *grant).exit_code == 0
-    assert secure("access", "explain", *grant).exit_code == 1
+    async with open_node(file, 1), open_client(file) as client:
+        old = [Grant(who, "read", "", "site-7") for who in ("fay", "gil")]
+        await client.access.grant(Grant("admin", "administer"), *old)
+        assert "fay read site-7" in (await run("status")).output
+        assert (await run("cert", "issue", "client", "fay", str(tmp_path / "fay"))).exit_code == 0
+        own = await run("status", config=tmp_path / "fay" / "cluster.toml")
+        assert (own.exit_code, "grants" in own.output) == (0, False)
+        for who in ("fay", "gil"):
+            assert (await run("access", "grant", who, "read", "site-7")).exit_code == 0
+        assert (
+            await run("access", "revoke", "fay", "read", "site-7", "--machine", "")
+        ).exit_code == 0
+        assert (await run("access", "revoke", "gil", "read", "site-7")).exit_code == 0
+        assert "grants" not in (await run("status")).output
+        assert (await run("access", "explain", "fay", "read", "site-7")).exit_code == 0
+        assert (await run("access", "explain", "gil", "read", "site-7")).exit_code == 1
 
 
 def test_revocation_takes_effect_immediately(secure: Replicas, tmp_path: Path) -> None:
@@ -210,3 +240,24 @@ def test_access_on_a_plaintext_cluster_suggests_init_secure(tmp_path: Path) -> N
         assert refused.exit_code == 1
         assert "cannot identify this client" in refused.output
         assert "paxos cert init" in refused.output
+
+
+@pytest.mark.slow
+def test_worker_certificate_cannot_administer_a_cluster_without_an_acl(tmp_path: Path) -> None:
+    with replicas(tmp_path / "cluster", "tcp", 1, "segments", "--secure") as cluster:
+        cluster.start(1)
+        assert cluster("cert", "issue", "worker", "resizer", str(tmp_path / "w")).exit_code == 0
+        worker = {CONFIG_ENV_VAR: str(tmp_path / "w" / "cluster.toml")}
+        assert paxos("config", "put", "jobs/1", "done", env=worker).exit_code == 0
+        for command in (
+            ("backup", str(tmp_path / "all.backup")),
+            ("access", "grant", "resizer", "administer"),
+            ("policy", "--archive", str(tmp_path / "archive")),
+            ("snapshot", "--purge"),
+            ("quota", "--state", "1GiB"),
+            ("config", "compact", "1"),
+        ):
+            denied = paxos(*command, env=worker)
+            assert denied.exit_code == 1, denied.output
+            assert "role administrator" in " ".join(denied.output.split()), command
+        assert cluster("quota", "--state", "1GiB").exit_code == 0

@@ -30,6 +30,7 @@ from paxos.core.messages import (
     Status,
     Submit,
 )
+from paxos.core.serving.purge import PURGE_COMMAND, PURGE_MACHINE
 from paxos.edge.site import open_edge
 from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.cli.replicas import paxos as command
@@ -293,3 +294,11 @@ def test_worker_is_notified_of_a_task_lost_while_disconnected(tmp_path: Path) ->
                 lost = running.wait_event("lost")
                 assert lost["task"] == "t"
                 assert wait_for_task(main)["attempt"] == 2
+
+
+@pytest.mark.slow
+@trio_test
+async def test_edge_does_not_lend_its_identity_to_a_purge(site: SiteSetup) -> None:
+    async with site[0].up(), edge(site) as url, service.open_client([url]) as client:
+        with pytest.raises(paxos.RequestForbidden, match="an edge does not purge"):
+            await client.submit(PURGE_MACHINE, PURGE_COMMAND)

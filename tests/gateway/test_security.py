@@ -43,8 +43,12 @@ GRANTS = [
     BOBS_TOKEN,
     TRUST,
     Grant("gw", "read"),  # no caller may benefit from this
-    *(Grant(who, right, "", f"/{who}") for who in ("alice", "bob") for right in ("read", "write")),
-    Grant("alice", "lease", "", "/alice"),
+    *(
+        Grant(who, right, "config", f"/{who}")
+        for who in ("alice", "bob")
+        for right in ("read", "write")
+    ),
+    Grant("alice", "lease", "config", "/alice"),
 ]
 
 
@@ -221,7 +225,7 @@ async def test_revoked_token_ends_an_idle_stream(secure, monkeypatch):
             assert await cancel_reason_of(stream) == INVALID_TOKEN[1]
 
 
-@pytest.mark.parametrize("grant", [Grant("alice", "read", "", "/alice"), TRUST], ids=str)
+@pytest.mark.parametrize("grant", [Grant("alice", "read", "config", "/alice"), TRUST], ids=str)
 @pytest.mark.slow
 async def test_revoked_grant_ends_watches(secure, grant):
     async with secure.running():

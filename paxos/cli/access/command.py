@@ -62,8 +62,8 @@ path_argument = click.argument("path", metavar="[PATH]", default="")
 machine_option = click.option(
     "--machine",
     metavar="NAME",
-    help="The state machine, or '' for all. Default: config for read, write and lease on a PATH, "
-    "and otherwise all.",
+    help="The state machine. Default: config for read, write and lease on a PATH, and otherwise "
+    "all.",
 )
 
 
@@ -154,6 +154,11 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
     granted what each client needs.
     """
     grants = _parse_grants(who, rights, path, machine)
+    if machine == "" and any(each.path and each.right in PLAIN_RIGHTS for each in grants):
+        raise click.UsageError(
+            "--machine is empty, so the path would apply to every state machine: name one, or"
+            " leave the option out"
+        )
     for each in grants:
         _check_grant(target, each)
     grants = _scope_grants(target, grants, path, machine)

@@ -38,6 +38,7 @@ from paxos.core.serving.policy import is_proposal
 from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.core.serving.sessions import Session, SessionTable
 from paxos.core.state_machine import (
+    CommandFailed,
     FeatureGate,
     Guarded,
     Ownership,
@@ -78,6 +79,24 @@ class Authorizer:
             for name, machine in machines.items()
             if (repeats_key := getattr(machine, "_repeats_key", None)) is not None
         }
+        self._administration_checks: dict[str, Callable[[bytes], bool]] = {
+            name: check
+            for name, machine in machines.items()
+            if (check := getattr(machine, "_is_administration", None)) is not None
+        }
+
+    def is_administration(self, machine: str, command: bytes) -> bool:
+        """Whether a command needs the role administrator or node while there is no ACL.
+
+        The leader asks this before it proposes, so it never runs users' code.
+        """
+        if machine in (ACCESS, PURGE_MACHINE):
+            return True
+        check = self._administration_checks.get(machine)
+        try:
+            return check is not None and check(command)
+        except CommandFailed:
+            return False  # it is malformed, so applying it will fail too
 
     def open_session(self, name: str) -> SessionId:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""

@@ -96,6 +96,11 @@ class ClientRouting:
         identity = self.identities.get(client)
         return "" if identity is None else identity.name
 
+    def has_admin_role(self, client: ClientId) -> bool:
+        """Whether the client may administer a cluster without an ACL. Plaintext has no roles."""
+        identity = self.identities.get(client)
+        return identity is None or identity.has_admin_role
+
     def has_pending_queries(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
         return client in self._read_counts or client in self.watches_by_client

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 
+from paxos.core.acl import ACCESS, NotAllowed
 from paxos.core.config import FEATURE_ACL
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.effects import Effect, Reply
@@ -17,6 +18,7 @@ from paxos.core.messages import Overloaded, Result, Results, Status
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.confirmation.gate import ResponseGate
 from paxos.core.serving.executor import Executor
+from paxos.core.serving.screening import screen
 
 CLOSED_CLIENTS: ClientId = 0
 """The queue of snapshot marks, and of requests that close sessions. The connections of those end at
@@ -81,15 +83,19 @@ class SubmissionHandler:
                 continue
             if (self._gate.refusal or self._gate.is_full) and self._turn_away(submission, out):
                 continue
+            is_limited = not (has_acl or self._clients.has_admin_role(client))
+            work = submission.work
+            may_change_acl = submission.is_urgent or (work is not None and work.kind[0] == ACCESS)
+            if (is_limited or may_change_acl) and self._refuse(submission, is_limited, out):
+                continue
             if has_acl or submission.needs_name:
                 if not self._supports_acl:
                     text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
                     out.append(Reply(client, Overloaded(session, first, 0, text)))
                     continue
                 identity = self._clients.identities.get(client)
-                if identity is not None:
+                if identity is not None and identity.name:
                     payload, key = identity.mark + payload, (session, identity.name)
-            work = submission.work
             if work is not None and work.commands > 1 and not self._executor.session(session)[0]:
                 # Its session has expired, so no command runs. If it were split, a client before
                 # 0.9.0 would send the parts again in reverse order.
@@ -104,6 +110,21 @@ class SubmissionHandler:
             else:
                 text = "the leader's proposal queue is full (pending_bytes_max)"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
+
+    def _refuse(self, submission: Submission, is_limited: bool, out: list[Effect]) -> bool:
+        """Reject a submission if one of its commands fails ``screen``."""
+        client, session = submission.client, submission.session
+        name = self._clients.name(client) if is_limited else None
+        refusals, has_others = screen(self._executor, submission, name)
+        if not refusals:
+            return False
+        slot = self._executor.applied_through
+        self._executor.on_error(ACCESS, slot, NotAllowed(refusals[0].data.decode()))
+        out.append(Reply(client, Results(session, tuple(refusals))))
+        if has_others:  # the client sends those again
+            text = "another command of this submission was refused"
+            out.append(Reply(client, Overloaded(session, submission.first, 0, text)))
+        return True
 
     def _turn_away(self, submission: Submission, out: list[Effect]) -> bool:
         """Reject a submission if it is for a user's machine, whose results could not leave."""
