@@ -19,7 +19,6 @@ from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 from tests.waiting import wait_until
 
-
 TASK_LOG = "statemachines.task_log:TaskLog"
 
 
