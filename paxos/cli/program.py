@@ -166,6 +166,10 @@ COMMAND_GROUPS = {
             "paxos.cli.cert.command:cert",
             "Issue, renew and revoke mutual TLS (mTLS) certificates.",
         ),
+        "site": (
+            "paxos.cli.access.site:site",
+            "Add and remove the edge sites of a secure cluster.",
+        ),
         "access": (
             "paxos.cli.access.command:access",
             "Manage permissions in the access control list (ACL).",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING
@@ -10,7 +9,8 @@ from typing import TYPE_CHECKING
 import transports
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialsInvalid
-from paxos.security.tokens import TOKEN_ENV_VAR
+from paxos.security.token_credentials import TokenCredentials, TokenOnlyCredentials
+from paxos.security.tokens import read_token
 from transports.tls_only import enforce_tls
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
     """Return a function that loads the cluster file's TLS credentials on its first call.
 
     If the environment variable ``PAXOS_TOKEN`` is set, a client authenticates with that token
-    instead of a certificate.
+    instead of a certificate. Unless the file names a CA, the token authenticates the nodes too.
 
     Args:
         cluster: The cluster file.
@@ -37,15 +37,11 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
                 f"{cluster.path}: no certificates are configured, but a TLS connection needs them;"
                 " set PAXOS_SECRET or PAXOS_TLS_CERT, or add a [tls] table"
             )
-        token = os.environ.get(TOKEN_ENV_VAR, "").strip() if node is None else ""
+        token = read_token() if node is None else ""
+        if token and cluster.tls.secret:
+            return TokenOnlyCredentials(token)
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
-        if token:
-            from paxos.security.token_credentials import (
-                TokenCredentials,  # imported here to avoid an import cycle
-            )
-
-            return TokenCredentials(files, token)
-        return Credentials(files)
+        return TokenCredentials(files, token) if token else Credentials(files)
 
     return read
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from paxos.security.errors import CredentialsInvalid
 from paxos.security.secret import read_secrets
 from paxos.security.settings import TlsSettings
+from paxos.security.tokens import read_token
 from paxos.support.plaintext import is_plaintext_allowed
 
 if TYPE_CHECKING:
@@ -34,7 +35,16 @@ def node_tls(given: TlsSettings | None, recorded: TlsSettings | None) -> TlsSett
 
 
 def with_secret(file: ClusterFile) -> ClusterFile:
-    """Return a client's cluster file. The variables' secret applies unless it has certificates."""
+    """Return a client's cluster file. The variables' secret applies unless it has certificates.
+
+    A token takes the secret's place: it needs no file either, and never falls back to plaintext.
+    """
+    if file.tls is None and read_token():
+        return replace(file, tls=TlsSettings(secret=True))
+    return _with_variables_secret(file)
+
+
+def _with_variables_secret(file: ClusterFile) -> ClusterFile:
     if file.tls is not None and (file.tls.secrets or not file.tls.secret):
         return file
     if not (secrets := read_secrets()):
@@ -58,7 +68,7 @@ def file_node_with_secret(file: ClusterFile, node: NodeId) -> ClusterFile:
     is_on_disk = file.storage != "memory" and path.parent.is_dir()
     stored = path.read_bytes() if is_on_disk and path.exists() else None
     recorded = None if stored is None else TlsSettings(secret=True, plain=stored == _MIGRATING)
-    if (given := with_secret(file).tls) is None:
+    if (given := _with_variables_secret(file).tls) is None:
         if recorded is None:
             return file
         raise lost_secret(f"delete {path}")

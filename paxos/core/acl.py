@@ -20,7 +20,7 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS
+from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS, FEATURE_SITES
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
 from paxos.core.state_machine import (
@@ -62,6 +62,14 @@ BEARER = "token"
 The grant's path holds the hash of the token.
 """
 
+SITE = "site"
+"""Like ``BEARER``, but its holder does not get the grants of ``EVERYONE``.
+
+It needs ``FEATURE_SITES``.
+"""
+
+TOKEN_KINDS = (BEARER, SITE)
+
 NAME_HASH_SEPARATOR = "\t"
 """Separates a name from the hash of the token that authenticated it, in permission checks."""
 
@@ -86,7 +94,18 @@ same state.
 """
 
 EVERYONE = "everyone"
-"""Matches every authenticated client."""
+"""Matches every authenticated client, except one with a ``SITE`` token."""
+
+ROLE = "role:"
+ADMINISTRATORS, NODES = f"{ROLE}administrator", f"{ROLE}node"
+"""From ``FEATURE_SITES`` on, these match every certificate with that role, whatever its name."""
+
+ADMIN_ROLE_SUFFIX = NAME_HASH_SEPARATOR + ADMINISTRATORS
+"""Follows an administrator's name in permission checks. A node's name shows its role already.
+
+In the log, it is a sender's name of its own, in front of the real one. The owner of a session is
+therefore the same before and after the upgrade to ``FEATURE_SITES``.
+"""
 
 NODE_PREFIX = "node "
 """The prefix of a node's name. No client certificate has such a name."""
@@ -116,13 +135,13 @@ class Grant(NamedTuple):
     """One ACL entry.
 
     Attributes:
-        who: A client name, a group (``GROUP`` followed by its name), or ``EVERYONE``.
-        right: The permission: one of ``PLAIN_RIGHTS``, ``ADMINISTER``, ``MEMBER``, ``BEARER`` or
-            ``IMPERSONATE``.
+        who: A client name, a group (``GROUP`` followed by its name), a role, or ``EVERYONE``.
+        right: The permission: one of ``PLAIN_RIGHTS``, ``ADMINISTER``, ``MEMBER``,
+            ``IMPERSONATE`` or ``TOKEN_KINDS``.
         machine: The state machine that the grant applies to, or empty for all. Only
             ``PLAIN_RIGHTS`` can have one.
         path: The grant covers this path and everything below it, by whole segments. Empty covers
-            all paths. For ``MEMBER`` this is the group, for ``BEARER`` the token hash, and for
+            all paths. For ``MEMBER`` this is the group, for a token its hash, and for
             ``IMPERSONATE`` the callers.
     """
 
@@ -201,20 +220,36 @@ class AccessControlList:
         return any(who in self._permission_counts for who in self.speaks_for(name))
 
     def speaks_for(self, name: str) -> tuple[str, ...]:
-        """Return the principals whose grants apply: the name, ``EVERYONE`` and its groups.
+        """Return the principals whose grants apply: the name, ``EVERYONE``, its role and groups.
 
         The result is empty for an unauthenticated client, for one whose token was revoked, and for
         a gateway that may not impersonate the name.
         """
+        shared: tuple[str, ...] = (EVERYONE,)
+        has_roles = self.feature >= FEATURE_SITES
         if THROUGH in name:
             name, _, gateway = name.partition(THROUGH)
             if self.impersonation(gateway, name) is None:
                 return ()
+        elif name.endswith(ADMIN_ROLE_SUFFIX):
+            name, shared = plain(name), (EVERYONE, ADMINISTRATORS) if has_roles else shared
         elif NAME_HASH_SEPARATOR in name:
             name, _, token = name.partition(NAME_HASH_SEPARATOR)
             if self.tokens.get(token) != name:
                 return ()
-        return (name, EVERYONE, *self._groups.get(name, ())) if name else ()
+            if token in self._grant_index.get((name, SITE, ""), ()):
+                shared = ()
+        elif has_roles and name.startswith(NODE_PREFIX):
+            shared = (EVERYONE, NODES)
+        return (name, *shared, *self._groups.get(name, ())) if name else ()
+
+    def is_outsider(self, name: str) -> bool:
+        """Whether a client has a site's token, or a revoked one.
+
+        It is denied what any other client may see without a grant: the status and the policy.
+        """
+        has_token = NAME_HASH_SEPARATOR in name and THROUGH not in name
+        return has_token and EVERYONE not in self.speaks_for(name)
 
     def administers(self, name: str) -> bool:
         """Whether a client may change the ACL and the members, and take snapshots.
@@ -281,6 +316,7 @@ class AccessControlList:
         changes = list(_parse_changes(command, self.feature))
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
+        name = name.removesuffix(ADMIN_ROLE_SUFFIX)
         if not self.grants and changes[0] != (_GRANT_TAG, Grant(name, ADMINISTER)):
             raise CommandFailed(
                 "there are no rights yet, and everybody may do everything: the first is your own to"
@@ -329,7 +365,14 @@ class AccessControlList:
             return b""
         if query == b"mine":
             principals = self.speaks_for(name)
-            own_grants = sorted(grant for grant in self.grants if grant.who in principals)
+            # A token's hash lets a server pose as the cluster to that token's holder.
+            own_hash = name.partition(NAME_HASH_SEPARATOR)[2]
+            own_grants = sorted(
+                grant
+                for grant in self.grants
+                if grant.who in principals
+                and (grant.right not in TOKEN_KINDS or grant.path == own_hash)
+            )
             return _encode_lines(
                 [("", plain(name)), *((_GRANT_TAG, *grant) for grant in own_grants)]
             )
@@ -366,7 +409,9 @@ class AccessControlList:
             if kind == _GRANT_TAG:
                 grants[Grant(*fields)] = None
             elif kind == _AUDIT_TAG:
-                slot, calendar, author, action = fields
+                # Up to 1.1.0, the author of a membership change kept its token's hash.
+                slot, calendar, *parts, action = fields
+                author = NAME_HASH_SEPARATOR.join(parts)
                 self.did.append(AuditEntry(int(slot), int(calendar), author, action))
             else:
                 ensure(kind == _OWNER_TAG, f"the snapshot's ACL has an unknown entry type {kind!r}")
@@ -402,7 +447,7 @@ class AccessControlList:
         self._admin_count += is_admin_grant(grant)
         if right == MEMBER:
             insort(self._groups.setdefault(who, []), GROUP + path)
-        elif right == BEARER:
+        elif right in TOKEN_KINDS:
             self._token_names.setdefault(path, []).append(who)
             self.tokens[path] = who
         else:
@@ -416,7 +461,7 @@ class AccessControlList:
         if right == MEMBER:
             self._groups[who].remove(GROUP + path)
             _drop_if_empty(self._groups, who)
-        elif right == BEARER:
+        elif right in TOKEN_KINDS:
             names = self._token_names[path]
             names.remove(who)
             if names:
@@ -451,7 +496,7 @@ def _covering_grant(paths: Mapping[str, Grant], path: str | None) -> Grant | Non
 
 
 def plain(name: str) -> str:
-    """Return a name without its token hash or gateway."""
+    """Return a name without its token hash, role or gateway."""
     return name.partition(NAME_HASH_SEPARATOR)[0]
 
 
@@ -518,6 +563,11 @@ def hidden_refusal(name: str, right: str, machine: str) -> NotAllowed:
     )
 
 
+def hidden_policy(name: str) -> NotAllowed:
+    """Return the error for an outsider that asks for the policy."""
+    return NotAllowed(f"{NOT_ALLOWED}the token of {plain(name)} may not read the cluster's policy")
+
+
 def not_owner(name: str, ownership: Ownership) -> NotAllowed:
     """Return the error for an unmet ``Ownership``. It reveals neither the owner nor any path."""
     who = "its owner or an administrator" if ownership.owner else "an administrator"
@@ -579,7 +629,8 @@ def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
     group = who.removeprefix(GROUP)
     if who != EVERYONE and not is_name(group):
         return f"{who!r} is no name: give that in a certificate, group:NAME or everyone"
-    if right == BEARER and is_name(who) and len(path) == TOKEN_HASH_CHARS and not machine:
+    is_token = right == BEARER or (right == SITE and feature >= FEATURE_SITES)
+    if is_token and is_name(who) and len(path) == TOKEN_HASH_CHARS and not machine:
         return ""
     permissions = (*PLAIN_RIGHTS, ADMINISTER, *([IMPERSONATE] if feature >= FEATURE_KV else []))
     if right not in (*permissions, MEMBER):

@@ -150,12 +150,14 @@ class ClientProved:
     ``mark`` is the encoded name, which is placed before each of the client's submissions in a
     batch. Both are empty if the certificate has no name that a grant could refer to.
     ``has_admin_role`` says whether its role lets the client administer a cluster without an ACL.
+    ``role_mark`` is the encoded ``ADMIN_ROLE_SUFFIX`` for an administrator, and otherwise empty.
     """
 
     client: ClientId
     name: str
     mark: bytes
     has_admin_role: bool = True
+    role_mark: bytes = b""
 
     def __str__(self) -> str:
         return f"c{self.client} is {self.name}"

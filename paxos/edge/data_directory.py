@@ -7,6 +7,7 @@ import os
 import shutil
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile
@@ -31,6 +32,12 @@ SCOPE_FILE_NAME: Final = "scope.json"
 NODE_DIRECTORY_NAME: Final = "node-1"
 _UNOPENED_LOG_FILE_STEMS: Final = frozenset({"lock", "identity", "segment-0000000001"})
 """The file stems of a log that was never opened. Opening a log creates its second segment."""
+
+
+def default_path(site: str) -> Path:
+    """Return a site's directory. It holds pending writes, so it never depends on ``cd``."""
+    state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    return Path(state, "paxos", "edges", quote(site, safe=""))
 
 
 def bootstrap_or_load(data: Path) -> ClusterFile:

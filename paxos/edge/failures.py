@@ -63,6 +63,8 @@ def classify_error(error: BaseException) -> FailureCause:
             return FailureCause.UNRELATED
         case CredentialsInvalid():
             return FailureCause.CERTIFICATE
+        case NoReplicaReachable() if "invalid token" in error.reason:
+            return FailureCause.DENIED
         case NoReplicaReachable() if "certificate" in error.reason:
             return FailureCause.CERTIFICATE  # the TLS handshake failed, on either side
         case RequestForbidden():

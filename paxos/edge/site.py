@@ -33,6 +33,7 @@ from paxos.core.limits import Limits, Timing
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
+from paxos.edge.credential import read_credential
 from paxos.edge.disk_budget import measure_disk
 from paxos.edge.follower import CONFIG_MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
@@ -49,6 +50,7 @@ from paxos.fleet.key_layout import SCHEMAS_KEY
 from paxos.logging import setup as log_setup
 from paxos.net.succession import encode_edge_succession, encode_upstream
 from paxos.runtime.node import Node
+from paxos.security.tokens import SITE_CREDENTIAL_VARIABLE
 from paxos.storage.base import DataDamaged
 from paxos.storage.deferred_start import DeferredStartStorage
 from paxos.support import simulation
@@ -102,10 +104,11 @@ class _Settings:
 
 @async_entry_point
 async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
-    upstream: service.Target,
-    data: str | os.PathLike[str],
+    upstream: service.Target | None = None,
+    data: str | os.PathLike[str] | None = None,
     *,
-    scope: Sequence[str],
+    credential: str | None = None,
+    scope: Sequence[str] | None = None,
     site: str | None = None,
     listen: str = LISTEN,
     http: str = "",
@@ -134,6 +137,11 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     Args:
         upstream: The cluster to follow: a cluster file, its path, or replica URLs.
         data: The edge's data directory, which is created on the first start. Do not copy it.
+            With a credential, the default is ``paxos/edges/SITE`` in ``$XDG_STATE_HOME``, or else
+            in ``~/.local/state``.
+        credential: What ``paxos site add`` printed; by default ``$PAXOS_SITE_CREDENTIAL``. It
+            authenticates the edge, and supplies the site and the defaults of ``upstream`` and
+            ``scope``.
         scope: The key prefixes to follow, such as ``["site-7/", "global/"]``. Adding or
             removing one causes a full resynchronization. Their order does not matter.
         site: The path of this site, such as ``site-7``, which must be within the scope. The edge
@@ -160,7 +168,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:
-        ConfigurationInvalid: The directory, a URL, the scope or the site is invalid.
+        ConfigurationInvalid: The credential, directory, scope or site, or a URL, is invalid.
         StorageError: The data directory is in use, corrupt or not writable.
         TransportError: The edge cannot or may not listen on ``listen`` or ``pass_on``.
     """
@@ -169,6 +177,19 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
     elif tell is not None:
         raise TypeError("open_edge() got both on_result and its former name, tell: remove tell")
+    if (given := read_credential(credential)) is not None:
+        if site is not None and site.removesuffix("/") != given.site:
+            raise ConfigurationInvalid(f"the credential is for the site {given.site}, not {site}")
+        if transport_for is not transports.transport_for:
+            raise ConfigurationInvalid("pass either transport_for or a credential, not both")
+        upstream, scope = upstream or given.upstream, given.scope if scope is None else scope
+        site, transport_for = given.site, given.transports()
+        data = data_directory.default_path(site) if data is None else data
+    if upstream is None or data is None or scope is None:
+        raise ConfigurationInvalid(
+            f"an edge needs the credential that `paxos site add` prints, in"
+            f" {SITE_CREDENTIAL_VARIABLE}, or else an upstream, a scope and a data directory"
+        )
     scope = validate_scope(scope, rules)
     routes = find_routes(upstream, via, transport_for)
     if is_encrypted(listen):  # it would lend the edge's permissions to every certificate of the CA

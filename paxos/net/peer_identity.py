@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from paxos.core.acl import NAME_HASH_SEPARATOR, NODE_PREFIX, THROUGH, is_name
+from paxos.core.acl import NAME_HASH_SEPARATOR, NODE_PREFIX, ROLE, THROUGH, is_name
 
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
@@ -97,8 +97,8 @@ class Identity:
 
 
 def is_client_name(name: str) -> bool:
-    """Whether a client may have this name. An external CA or a gateway could imitate a node's."""
-    return is_name(name) and not name.startswith(NODE_PREFIX)
+    """Whether a client may have this name. An external CA or a gateway could imitate a role."""
+    return is_name(name) and not name.startswith((NODE_PREFIX, ROLE))
 
 
 def node_name(node: int | str) -> str:

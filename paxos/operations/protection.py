@@ -13,6 +13,7 @@ from typing import NamedTuple
 from paxos.core.acl import (
     AUDIT_ENTRIES_MAX,
     PLAIN_RIGHTS,
+    TOKEN_KINDS,
     AccessControlList,
     AuditEntry,
     Grant,
@@ -136,7 +137,9 @@ class CarryOver:
         return grants
 
     def _note(self, verdict: str, grants: Iterable[Grant]) -> None:
-        self.notes.extend(f"{verdict}: {grant}" for grant in sorted(grants))
+        # The notes may reach a log, and a token's hash is a key; see ``security.server_proof``.
+        shown = (g._replace(path="") if g.right in TOKEN_KINDS else g for g in sorted(grants))
+        self.notes.extend(f"{verdict}: {grant}" for grant in shown)
 
 
 def _audit(acl: AccessControlList, head: SnapshotHead, verb: str, grants: set[Grant]) -> None:

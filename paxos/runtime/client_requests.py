@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from paxos import codec
+from paxos.core.acl import ADMIN_ROLE_SUFFIX
 from paxos.core.events import (
     AdminRequested,
     ClientProved,
@@ -40,6 +41,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import Replica
+from paxos.net.peer_identity import Role
 from paxos.net.status import status_document
 from paxos.runtime.disk.snapshots.tasks import SnapshotTasks
 from paxos.runtime.extensions import Extensions
@@ -54,6 +56,7 @@ _SUBMISSION_TAGS = tuple(
     bytes([tag])
     for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED, codec.SUBMIT_URGENT)
 )
+_ADMIN_ROLE_MARK = codec.encode_sender(ADMIN_ROLE_SUFFIX)
 
 
 class ClientRequestHandler:
@@ -138,7 +141,8 @@ class ClientRequestHandler:
             identity = channel.who
             name = identity.proved_name
             mark = codec.encode_sender(name) if name else b""
-            self._handle(ClientProved(client, name, mark, identity.has_admin_role))
+            role_mark = _ADMIN_ROLE_MARK if name and identity.role is Role.ADMINISTRATOR else b""
+            self._handle(ClientProved(client, name, mark, identity.has_admin_role, role_mark))
 
     def _handle_client(
         self,
@@ -174,6 +178,10 @@ class ClientRequestHandler:
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, SubscribeResults):
                 self._handle(ResultsSubscribed(client, message.session))
+            elif isinstance(
+                message, StatusRequest | FindRequest
+            ) and not self._replica.may_see_status(client):
+                raise codec.ProtocolError("a site's token may not ask for the node's status")
             elif isinstance(message, StatusRequest):
                 self._respond(client, StatusAnswer(message.number, self._encode_status(client)))
             elif isinstance(message, FindRequest):

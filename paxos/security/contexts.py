@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from paxos.security.chain import parse_pem_certificates, peer_certificate
 from paxos.security.secret import derive_authority, own_certificate
+from paxos.security.server_proof import ALPN_PROTOCOL
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 
 _X509_ERR_EXPIRED = 10
@@ -35,6 +36,7 @@ class TlsContexts(NamedTuple):
     client: ssl.SSLContext
     trusted: tuple[bytes, ...]
     certificate: Mapping[str, Any]
+    certificate_der: bytes
 
 
 def load_contexts(files: CredentialFiles) -> TlsContexts:
@@ -47,6 +49,7 @@ def load_contexts(files: CredentialFiles) -> TlsContexts:
     # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
     # has already closed its socket causes a connection reset.
     server.num_tickets = 0
+    server.set_alpn_protocols([ALPN_PROTOCOL])
     client, trusted = load_trust_store(files, ssl.PROTOCOL_TLS_CLIENT)
     # A client's certificate need not be valid for a server, so the first test does not check that.
     unverified_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -54,10 +57,11 @@ def load_contexts(files: CredentialFiles) -> TlsContexts:
     unverified_context.verify_mode = ssl.CERT_NONE
     for context in (server, client, unverified_context):
         _load_certificate(context, files)
-    certificate = _handshake_in_memory(files, unverified_context, server, "clientAuth")
+    server_side = _handshake_in_memory(files, unverified_context, server, "clientAuth")
     if files.listens:
         _handshake_in_memory(files, client, server, "serverAuth")
-    return TlsContexts(server, client, trusted, certificate)
+    der = server_side.getpeercert(binary_form=True) or b""
+    return TlsContexts(server, client, trusted, peer_certificate(server_side), der)
 
 
 def load_trust_store(files: CredentialFiles, protocol: int) -> TrustStore:
@@ -171,8 +175,8 @@ def _renewal_hint(files: CredentialFiles, context: ssl.SSLContext) -> str:
 
 def _handshake_in_memory(
     files: CredentialFiles, client: ssl.SSLContext, server: ssl.SSLContext, usage: str
-) -> Mapping[str, Any]:
-    """Run a handshake in memory, and return the client's certificate as the server sees it."""
+) -> ssl.SSLObject:
+    """Run a handshake in memory, and return the server's side of it."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_side = client.wrap_bio(to_client, to_server)
     server_side = server.wrap_bio(to_server, to_client, server_side=True)
@@ -196,4 +200,4 @@ def _handshake_in_memory(
         raise CredentialsInvalid(
             f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
         ) from error
-    return peer_certificate(server_side)
+    return server_side

@@ -10,6 +10,7 @@ from typing import TypedDict
 from paxos.security.secret import read_secrets
 from paxos.security.settings import CredentialsInvalid, TlsSettings, read_settings
 from paxos.security.tokens import TOKEN_ENV_VAR as TOKEN_VARIABLE
+from paxos.security.tokens import read_token
 
 _Path = str | os.PathLike[str] | None
 
@@ -63,7 +64,7 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
         return TlsSettings(revoked=revoked, secret=True, secrets=secrets)
     if not (uses_files or revoked):
         return None
-    if not cert and not (ca and _has_token()):
+    if not cert and not (ca and read_token()):
         raise CredentialsInvalid(
             "tls_cert (PAXOS_TLS_CERT) is missing: with mutual TLS, every process needs a"
             f" certificate. A client can use tls_ca and a token ({TOKEN_VARIABLE}) instead"
@@ -89,10 +90,6 @@ def _certificate_count(path: Path) -> int:
 
 def _getenv(name: str) -> str:
     return os.environ.get(f"PAXOS_{name.upper()}", "").strip()
-
-
-def _has_token() -> bool:
-    return bool(os.environ.get(TOKEN_VARIABLE, "").strip())
 
 
 def _resolve_path_option(name: str, value: _Path) -> str:

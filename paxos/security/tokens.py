@@ -7,14 +7,23 @@ protect it like a private key.
 
 from __future__ import annotations
 
+import os
 import secrets
 from hashlib import sha256
 
 TOKEN_ENV_VAR = "PAXOS_TOKEN"  # noqa: S105 - not a secret
 """If this environment variable is set, clients present its token instead of a certificate."""
 
+SITE_CREDENTIAL_VARIABLE = "PAXOS_SITE_CREDENTIAL"
+"""Holds what ``paxos site add`` prints. Only an edge reads it, and not the site's programs."""
+
 _TOKEN_BYTES = 32
 _FRAME_PREFIX = b"paxos token "
+
+
+def read_token() -> str:
+    """Return the token in the environment, or an empty string."""
+    return os.environ.get(TOKEN_ENV_VAR, "").strip()
 
 
 def new_token() -> str:

@@ -30,11 +30,9 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
         cluster.keep_leader_stable()
         cluster.start(*cluster.nodes)
         cluster.leader()
-        too_early = cluster("access", "grant", "alice", "read")
-        assert too_early.exit_code == 1
-        assert "paxos access grant admin administer" in too_early.output
         begun = cluster("access", "grant", "admin", "administer")
-        assert "everyone still has every permission except administer" in begun.output
+        assert "granted: role:node administer" in begun.output
+        assert "paxos access revoke everyone" in begun.output
         assert cluster("config", "put", "site-7/fps", "25").exit_code == 0
         assert cluster("access", "revoke", "everyone").exit_code == 0
         yield cluster

@@ -36,6 +36,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.serving.policy import Policy, Rule, policy_command
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
+from paxos.edge.credential import SiteCredential, parse_credential
 from paxos.formation import messages as formation
 from paxos.formation.records import file_from_record, record_from_file
 from paxos.gateway.wire.rpc import RpcError
@@ -46,6 +47,7 @@ from paxos.net.fragments import Fragmenter
 from paxos.operations.backups import BackupInvalid, verify_backup
 from paxos.policy.memory import decode_memory
 from paxos.replay import record as results_record
+from paxos.security import server_proof
 from paxos.service import memory_cluster
 from paxos.storage import segment_format as layout
 from paxos.storage import segments
@@ -504,6 +506,19 @@ TARGETS: dict[str, Target] = {
     "gRPC requests": Target(gateway.grpc_body, (RpcError,), gateway.GRPC_BODIES),
     "JSON requests": Target(gateway.json_body, (RpcError,), gateway.JSON_BODIES),
     "gateway connections": Target(gateway.connection, (), gateway.CONNECTIONS),
+    "site credentials": _text_target(
+        parse_credential,
+        (ConfigurationInvalid,),
+        SiteCredential("site-7", ("tcp://a:1",), ("site-7/",), "paxos-1").encode(),
+    ),
+    "server proofs": Target(
+        lambda data: (
+            server_proof.respond(data, ["5" * 64], b"certificate"),
+            server_proof.response_error(data, "5" * 64, b"challenge", b"certificate"),
+        ),
+        (),
+        [b"5" * server_proof.CHALLENGE_BYTES, b"U" + bytes(32)],
+    ),
     "durations": _text_target(quantities.parse_duration, (ValueError,), "1h30m", "-5", "2.5s"),
     **{
         f"imports of {name}": _text_target(

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from paxos.net.connection_quota import ConnectionQuota, parse_host
+from paxos.security.server_proof import CHALLENGE_BYTES
 from paxos.transport import AuthenticationFailed
 from transports import address
 from transports.framing import UNEXPECTED_TLS_ERROR
@@ -28,6 +29,7 @@ from transports.isolation import isolate_errors
 from transports.rejection_log import log_rejection
 from transports.tcp import SocketAcceptor
 from transports.tls.session import HANDSHAKE_TIMEOUT_S, NOT_TLS_ERROR, TLS_HANDSHAKE_BYTE, Session
+from transports.tls.stream import TlsStream
 
 if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
@@ -173,6 +175,8 @@ class AcceptQueue:
                     return None
                 session = Session(self._credentials, server_side=True)
                 await self._handshake(stream, remote, session)
+                if session.is_challenged:
+                    await _prove_token(stream, remote, session)
                 return session
         except (OSError, trio.BrokenResourceError) as error:
             raise AuthenticationFailed(str(error)) from error
@@ -194,6 +198,15 @@ class AcceptQueue:
             except AuthenticationFailed as error:
                 await _reject(stream, remote, str(error), session.outgoing.read())
             await stream.send_all(session.outgoing.read())
+
+
+async def _prove_token(stream: trio.SocketStream, remote: str, session: Session) -> None:
+    """Authenticate this node to a client that has only a token."""
+    challenge = await TlsStream(stream, session).receive_exactly(CHALLENGE_BYTES)
+    response, error = session.answer_challenge(challenge)
+    if error:
+        await _reject(stream, remote, error, session.encrypt(response))
+    await stream.send_all(session.encrypt(response))
 
 
 def _is_unknown_protocol(sock: socket.socket) -> bool:

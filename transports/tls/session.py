@@ -14,16 +14,18 @@ from typing import TYPE_CHECKING, Any
 
 from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
+from paxos.security import server_proof
 from paxos.security.chain import peer_certificate
+from paxos.security.credentials import Credentials
 from paxos.security.impersonation import with_caller
-from paxos.security.token_credentials import TokenCredentials
+from paxos.security.token_credentials import PROVEN_NODE, TokenCredentials, TokenOnlyCredentials
 from paxos.transport import AuthenticationFailed, Channel, ChannelClosed
 from transports.rejection_log import log_rejection
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
     from paxos.security.anonymous_credentials import AnonymousCredentials
-    from paxos.security.credentials import Credentials, RevocableChannel
+    from paxos.security.credentials import RevocableChannel
 
 HANDSHAKE_TIMEOUT_S = 3.0
 """A connection whose TLS handshake takes longer than this is closed."""
@@ -37,6 +39,11 @@ TLS_REQUIRED_ERROR = (
     " certificate"
 )
 
+_NO_PROOF_ERROR = (
+    "rejected the server: a token without a CA works only with a node of release 2.0.0 or later,"
+    " and not through a proxy that terminates TLS. Set PAXOS_TLS_CA, or unset PAXOS_TOKEN if"
+    " the server needs none"
+)
 _CERTIFICATE_REQUIRED = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
 _NO_TLS_1_3_ERROR = "peer does not support TLS 1.3"
 _SSL_ERROR_MESSAGES = {
@@ -94,6 +101,10 @@ class Session:
         self._validated_at = time.monotonic()
         self._certificate: Mapping[str, Any] = {}
         context = credentials.context(listening=server_side)
+        # Taken with the context, because a renewal may replace the certificate at any time.
+        self._prove = (
+            credentials.prover() if server_side and isinstance(credentials, Credentials) else None
+        )
         self.tls = context.wrap_bio(
             self.incoming,
             self.outgoing,
@@ -118,6 +129,41 @@ class Session:
         # Save the certificate, because it is unavailable after a later TLS error.
         self._certificate = peer_certificate(self.tls)
         return True
+
+    @property
+    def is_challenged(self) -> bool:
+        """Whether the client has asked for the exchange in ``paxos.security.server_proof``."""
+        return self.tls.selected_alpn_protocol() == server_proof.ALPN_PROTOCOL
+
+    def answer_challenge(self, challenge: bytes) -> tuple[bytes, str]:
+        """On the listening side, return the response, and why the client is refused or ""."""
+        assert self._prove is not None
+        return self._prove(challenge)
+
+    def challenge(self) -> bytes:
+        """On the dialing side, return the challenge, or nothing if a CA has verified the server.
+
+        Raises:
+            AuthenticationFailed: The server cannot answer one.
+        """
+        if not isinstance(self._credentials, TokenOnlyCredentials):
+            return b""
+        if not self.is_challenged:
+            raise AuthenticationFailed(_NO_PROOF_ERROR)
+        return server_proof.new_challenge(self._credentials.token_hash)
+
+    def check_proof(self, challenge: bytes, response: bytes) -> None:
+        """Trust the server as a node if it has answered ``challenge`` correctly.
+
+        Raises:
+            AuthenticationFailed: It has not.
+        """
+        assert isinstance(self._credentials, TokenOnlyCredentials)
+        certificate = self.tls.getpeercert(binary_form=True) or b""
+        token_hash = self._credentials.token_hash
+        if error := server_proof.response_error(response, token_hash, challenge, certificate):
+            raise AuthenticationFailed(error)
+        self._certificate = PROVEN_NODE
 
     def describe_error(self, error: ssl.SSLError) -> str:
         """Return a readable explanation of a TLS error on this connection."""

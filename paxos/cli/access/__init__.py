@@ -1,1 +1,1 @@
-"""``paxos access``: management of the access control list (ACL)."""
+"""``paxos access`` and ``paxos site``: management of the access control list (ACL)."""

@@ -13,6 +13,12 @@ from contextlib import contextmanager
 
 import click
 
+from paxos.cli.access.changes import (
+    add_grants,
+    run_with_client,
+    translate_auth_error,
+    warn_of_first_grants,
+)
 from paxos.cli.access.scope import default_grant_machine, task_log_names
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
@@ -20,16 +26,21 @@ from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
+from paxos.client.client import Client
 from paxos.client.grant_advice import KEY_PERMISSIONS, grant_command, narrowest_grant
 from paxos.core.acl import (
-    ACCESS,
-    ADMINISTER,
+    ADMIN_ROLE_SUFFIX,
+    ADMINISTRATORS,
     BEARER,
     EVERYONE,
     GROUP,
     IMPERSONATE,
     MEMBER,
+    NAME_HASH_SEPARATOR,
+    NODES,
     PLAIN_RIGHTS,
+    ROLE,
+    SITE,
     Grant,
     grant_fault,
 )
@@ -39,7 +50,7 @@ from paxos.net.peer_identity import is_client_name
 from paxos.security.tokens import hash_token, new_token
 
 EXAMPLES = [
-    ("first, make yourself an administrator", "paxos access grant admin administer"),
+    ("create a token for a worker", "paxos access token resizer"),
     ("let alice read and write one site's keys", "paxos access grant alice read,write site-7"),
     ("deny everything that is not explicitly granted", "paxos access revoke everyone"),
     ("check a permission", "paxos access explain alice write site-7/cam-3/fps"),
@@ -50,8 +61,8 @@ EXAMPLES = [
 def access() -> None:
     """Manage permissions in the access control list (ACL).
 
-    Permissions are granted to the names in certificates, so they require a cluster with mutual TLS
-    (`paxos cert init`). While the ACL is empty, every client that can connect has full access.
+    Permissions are granted to the names of tokens and certificates, so the cluster needs a secret
+    or certificates. Without an ACL, every client that can connect may read and write everything.
     The permissions are read, write, lease, submit, claim, and administer, which implies them all.
     A gateway needs impersonate to act for callers that present a certificate.
     """
@@ -106,6 +117,10 @@ def _check_grant(target: Target, grant: Grant) -> None:
         and not is_client_name(path.removeprefix(GROUP))
     ):
         raise click.UsageError(f"a gateway cannot impersonate a node ({path}): name a client")
+    if who.startswith(ROLE) and who not in (ADMINISTRATORS, NODES):
+        raise click.UsageError(
+            f"only {ADMINISTRATORS} and {NODES} can have grants: use a name or a group"
+        )
     if "*" in path.split("/"):
         raise click.UsageError(
             "a path has no wildcards, and covers everything below it: remove * and what follows"
@@ -141,17 +156,16 @@ def _check_grant(target: Target, grant: Grant) -> None:
 def grant(target: Target, *, who: str, rights: str, path: str, machine: str | None) -> None:
     """Grant permissions to WHO, at PATH and below.
 
-    WHO is the name in a certificate, a node such as "node 3", group:NAME, or everyone. RIGHT is a
-    permission: read, write, lease, submit, claim or administer. PATH is a key, a key prefix made of
-    whole segments, or a task kind. Without PATH, the grant applies everywhere. A leading slash is
-    part of the key: /a and a are different paths.
+    WHO is the name of a token, site or certificate, group:NAME, role:administrator, role:node, or
+    everyone. RIGHT is a permission: read, write, lease, submit, claim or administer. PATH is a key,
+    a key prefix made of whole segments, or a task kind. Without PATH, the grant applies everywhere.
+    A leading slash is part of the key: /a and a are different paths.
 
     With the permission impersonate, WHO is a gateway, and PATH names the callers that it may act
     for: a name, group:NAME, or everyone. An administrator must be named individually.
 
-    Your first grant must make you an administrator. That first command also grants all other
-    permissions to everyone, so that running clients keep working. Revoke those once you have
-    granted what each client needs.
+    The first grant creates the ACL. It also grants what everyone could do until then, so that
+    running programs keep working. Revoke the grants of everyone once each client has its own.
     """
     grants = _parse_grants(who, rights, path, machine)
     if machine == "" and any(each.path and each.right in PLAIN_RIGHTS for each in grants):
@@ -163,28 +177,9 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
         _check_grant(target, each)
     grants = _scope_grants(target, grants, path, machine)
 
-    async def change(acl: Access) -> list[Grant]:
-        listing = await acl.get_acl()
-        is_acl_empty = not listing.rights.grants
-        if is_acl_empty and grants[0] != Grant(listing.me, ADMINISTER):
-            raise CommandError(
-                Exit.REFUSED,
-                "the ACL is empty, so every client that can connect has full access",
-                "Make yourself an administrator first: paxos access grant "
-                f"{Grant(listing.me, ADMINISTER)}",
-            )
-        default_grants = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if is_acl_empty else []
-        with _translate_feature_error(grants):
-            await acl.grant(*grants, *default_grants)
-        return default_grants
-
-    default_grants = _run_with_access(target, change)
-    _print_grants(target, "granted", [*grants, *default_grants])
-    if default_grants:
-        warn(
-            "everyone still has every permission except administer; remove them with `paxos "
-            "access revoke everyone`"
-        )
+    with_defaults = _add_grants(target, grants)
+    _print_grants(target, "granted", with_defaults)
+    warn_of_first_grants(with_defaults, grants)
 
 
 @access.command(
@@ -237,22 +232,19 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | N
 def token(target: Target, *, name: str) -> None:
     """Create a bearer token and print it once.
 
-    Use a token for a program that cannot have a certificate. A client that presents the token is
-    authenticated as NAME. The cluster stores only the token's hash.
+    Use a token for a program that must not have the cluster's secret. A client that presents the
+    token is authenticated as NAME, and has the grants of NAME and of everyone.
 
-    Pass the token in the PAXOS_TOKEN environment variable. The program also needs the CA's
-    certificate, tls/authority.pem, which is not secret: name it in PAXOS_TLS_CA, or copy it with
-    the cluster file. The token is valid until `paxos access revoke NAME`.
+    Pass the token in the PAXOS_TOKEN environment variable. The program needs no file, and survives
+    a rotation of the secret. The token is valid until `paxos access revoke NAME`.
     """
     secret = new_token()
     token_grant = Grant(name, BEARER, "", hash_token(secret))
     if problem := grant_fault(token_grant):
         raise click.UsageError(problem)
-
-    async def grant_token(acl: Access) -> None:
-        await acl.grant(token_grant)
-
-    _run_with_access(target, grant_token)
+    if not is_client_name(name):
+        raise click.UsageError(f"{name!r} names a node or a role: choose another name")
+    warn_of_first_grants(_add_grants(target, [token_grant]), [token_grant])
     if target.json:
         print_json({"who": name, "token": secret})
     else:
@@ -288,7 +280,7 @@ def list_(target: Target, *, mine: bool) -> None:
         warn(
             f"{listing.me} has no permissions"
             if mine
-            else "the ACL is empty: every client has full access"
+            else "the ACL is empty: every client may read and write everything"
         )
         return
     rows = [[each.who, each.right, each.path or "-", each.machine or "-"] for each in grants]
@@ -328,8 +320,10 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
 
     async def find() -> tuple[bool, Grant | None]:
         async with open_client(target) as client:
-            with _translate_auth_error():
+            with translate_auth_error():
                 listing = await Access(client).get_own_grants()
+                has_role = any(each.who == ADMINISTRATORS for each in listing.rights.grants)
+                role = ADMIN_ROLE_SUFFIX if has_role else ""
                 if listing.me != who or not listing.rights.grants or requested.right == IMPERSONATE:
                     listing = await Access(client).get_acl()
             listing.rights.feature = (await client.latest_configuration()).configuration.feature
@@ -337,8 +331,12 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
         if requested.right == IMPERSONATE:
             return bool(listing.rights.grants), listing.rights.impersonation(who, requested.path)
         permission = RequiredPermission(requested.right, requested.path)
+        name = who + role if listing.me == who else who
+        for each in listing.rights.grants:
+            if (each.who, each.right) == (who, SITE):
+                name = f"{who}{NAME_HASH_SEPARATOR}{each.path}"
         return bool(listing.rights.grants), listing.rights.why(
-            who, scoped_grants.machine, permission
+            name, scoped_grants.machine, permission
         )
 
     has_grants, matching_grant = run(find)
@@ -381,28 +379,15 @@ def log(target: Target) -> None:
 
 
 def _run_with_access[T](target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
-    async def request() -> T:
-        async with open_client(target) as client:
-            with _translate_auth_error():
-                return await work(Access(client))
-
-    return run(request)
+    return run_with_client(target, lambda client: work(client.access))
 
 
-@contextmanager
-def _translate_auth_error() -> Iterator[None]:
-    """Translate the error from a replica that cannot authenticate the client."""
-    try:
-        yield
-    except CommandFailed as error:
-        if ACCESS not in str(error):
-            raise
-        raise CommandError(
-            Exit.REFUSED,
-            "refused: the replica cannot identify this client, and permissions are granted to "
-            "names",
-            "ACLs require certificates (`paxos cert init`) and this release on every node.",
-        ) from error
+def _add_grants(target: Target, grants: list[Grant]) -> list[Grant]:
+    async def add(client: Client) -> list[Grant]:
+        with _translate_feature_error(grants):
+            return await add_grants(client, await client.access.get_acl(), grants)
+
+    return run_with_client(target, add)
 
 
 @contextmanager

@@ -28,10 +28,18 @@ from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cli.task.options import size_callback
 from paxos.edge import site
+from paxos.edge.credential import read_credential
+from paxos.edge.data_directory import default_path
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
+from paxos.security.errors import CredentialsInvalid
+from paxos.security.tokens import SITE_CREDENTIAL_VARIABLE
 
 EXAMPLES = [
+    (
+        "run a site of a secure cluster, with the credential that `paxos site add` printed",
+        "PAXOS_SITE_CREDENTIAL=$CREDENTIAL paxos edge",
+    ),
     (
         "replicate the keys of site 7 and the global keys",
         "paxos edge --upstream $PAXOS_PEERS --site site-7 --scope site-7/ --scope global/"
@@ -79,18 +87,16 @@ class _EdgeCommand(CommandWithExamples):
 @click.command(cls=_EdgeCommand, examples=[*EXAMPLES, *QUEUE_EXAMPLES])
 @click.option(
     "--upstream",
-    required=True,
     metavar="URL,...|FILE",
-    help="The cluster to replicate from: replica URLs, or a cluster.toml. With URLs, the "
-    "certificate comes from $PAXOS_TLS_CERT, or the cluster file in $PAXOS_CONFIG.",
+    help="The cluster to replicate from: replica URLs, or a cluster.toml. Default: the URLs in "
+    "the site's credential.",
 )
 @click.option(
     "--scope",
     "scopes",
     multiple=True,
-    required=True,
     metavar="PREFIX",
-    help="Replicate the keys with this prefix. Repeatable.",
+    help="Replicate the keys with this prefix. Repeatable. Default: the credential's scope.",
 )
 @click.option(
     "--site",
@@ -103,9 +109,9 @@ class _EdgeCommand(CommandWithExamples):
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
-    required=True,
     metavar="DIR",
-    help="Data directory, created on first start. Never copy it.",
+    help="Data directory, created on first start. Never copy it. Default with a credential: "
+    "paxos/edges/SITE in $XDG_STATE_HOME, or else in ~/.local/state.",
 )
 @click.option(
     "--listen",
@@ -165,10 +171,10 @@ class _EdgeCommand(CommandWithExamples):
 @log_options
 def edge(
     *,
-    upstream: str,
+    upstream: str | None,
     scopes: tuple[str, ...],
     site_name: str | None,
-    data: Path,
+    data: Path | None,
     listen: str,
     http: str,
     relay_listen: str,
@@ -181,6 +187,9 @@ def edge(
 ) -> None:
     """Run an edge: a site's local copy of selected keys.
 
+    In a secure cluster, `paxos site add` prints a credential. With that in $PAXOS_SITE_CREDENTIAL,
+    the edge needs no option. Otherwise give --upstream, --scope and --data.
+
     Clients, including `paxos config get`, `list` and `watch`, connect to an edge as they would to a
     replica. The edge keeps serving while the cluster is unreachable, even after a restart, and
     stores pending writes and sent commands until they are uploaded. Requests from `paxos worker`
@@ -192,6 +201,18 @@ def edge(
     ("ready"), "listen" (its URL), "scope" and "site". On SIGTERM or SIGINT, it exits with status 0
     within 5 seconds.
     """
+    try:
+        credential = read_credential(None)
+    except CredentialsInvalid as error:
+        raise CommandError(Exit.USAGE, str(error)) from error
+    if credential is not None:
+        data = data or default_path(credential.site)
+        scopes = scopes or credential.scope
+    elif not (upstream and scopes and data):
+        raise click.UsageError(
+            f"set {SITE_CREDENTIAL_VARIABLE} to what `paxos site add` printed, or give --upstream,"
+            " --scope and --data"
+        )
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
         lambda lines, reason: log_setup.format_log_line(
@@ -209,10 +230,10 @@ def edge(
         " directory only if the edge had nothing left to upload."
     )
     with translate_node_errors(corruption_remedy, remedy):
-        if "://" in upstream:
-            configure_endpoint_tls(url.strip() for url in upstream.split(","))
-        else:
+        if upstream and "://" not in upstream:
             configure_tls_and_proxy(read_cluster_file(Path(upstream)))
+        elif upstream and credential is None:
+            configure_endpoint_tls(url.strip() for url in upstream.split(","))
         edge_factory = partial(
             site.open_edge,
             upstream,

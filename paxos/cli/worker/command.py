@@ -51,6 +51,7 @@ from paxos.client.client import Client
 from paxos.errors import RequestRefused
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.security.secret import SECRET_VARIABLES
+from paxos.security.tokens import SITE_CREDENTIAL_VARIABLE
 from paxos.storage.base import StorageError
 from paxos.support.exception_groups import unwrap_groups
 from paxos.tasks.functions import TaskFunction
@@ -377,7 +378,8 @@ def program_handler(
             except OSError as error:
                 raise _temp_dir_error(error) from error
             # Whoever may submit a task controls the program's input, and often sees its output.
-            environment = {k: v for k, v in os.environ.items() if k not in SECRET_VARIABLES}
+            hidden = (*SECRET_VARIABLES, SITE_CREDENTIAL_VARIABLE)
+            environment = {k: v for k, v in os.environ.items() if k not in hidden}
             environment |= job_environment(job, inputs, progress)
             async with progress_pipe(progress, work.progress):
                 try:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from paxos.core.acl import ADMINISTER, AccessControlList, Grant, refusal
+from paxos.core.acl import ADMINISTER, AccessControlList, Grant, plain, refusal
 from paxos.core.config import FEATURE, FEATURE_MEMBERSHIP, Change, Configuration
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import Ballot
@@ -217,7 +217,7 @@ class AdminHandler:
             self._proposer.submit_change(None)
             return []  # this change is in flight, or another one that must finish first
         reasons = self._find_change_blockers(requested, now)
-        self._proposer.submit_change(None if reasons else Change(requested), self._requester)
+        self._proposer.submit_change(None if reasons else Change(requested), plain(self._requester))
         refusals = self._membership.expire(reasons, self._decided_through, now)
         if self._membership.requested is None:
             self._proposer.set_pending_configuration(None, self._decided_through)

@@ -98,11 +98,11 @@ class Authorizer:
         except CommandFailed:
             return False  # it is malformed, so applying it will fail too
 
-    def open_session(self, name: str) -> SessionId:
+    def open_session(self, name: str, role: str = "") -> SessionId:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
         if not self.acl.grants:
             return self._sessions.open()
-        if not self.acl.is_known(name) and not self._may_propose_policy(name):
+        if not self.acl.is_known(name + role) and not self._may_propose_policy(name):
             return self._sessions.skip_id()
         return self._sessions.open(name, lru_tiebreak=self.acl.feature >= FEATURE_LRU_TIEBREAK)
 

@@ -10,6 +10,7 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping
 
+from paxos.core.acl import ADMIN_ROLE_SUFFIX
 from paxos.core.events import ClientProved
 from paxos.core.ids import ClientId, Slot
 from paxos.core.limits import Limits
@@ -95,6 +96,13 @@ class ClientRouting:
         """Return the client's authenticated name, or an empty string."""
         identity = self.identities.get(client)
         return "" if identity is None else identity.name
+
+    def acl_name(self, client: ClientId) -> str:
+        """Return the client's name for permission checks, with an administrator's role."""
+        identity = self.identities.get(client)
+        if identity is None:
+            return ""
+        return identity.name + ADMIN_ROLE_SUFFIX if identity.role_mark else identity.name
 
     def has_admin_role(self, client: ClientId) -> bool:
         """Whether the client may administer a cluster without an ACL. Plaintext has no roles."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 
 from paxos.core.acl import ACCESS, NotAllowed
-from paxos.core.config import FEATURE_ACL
+from paxos.core.config import FEATURE_ACL, FEATURE_SITES
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.effects import Effect, Reply
 from paxos.core.events import Submission, Submitted
@@ -89,13 +89,14 @@ class SubmissionHandler:
             if (is_limited or may_change_acl) and self._refuse(submission, is_limited, out):
                 continue
             if has_acl or submission.needs_name:
-                if not self._supports_acl:
+                if (feature := self._next_feature) < FEATURE_ACL:
                     text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
                     out.append(Reply(client, Overloaded(session, first, 0, text)))
                     continue
                 identity = self._clients.identities.get(client)
                 if identity is not None and identity.name:
-                    payload, key = identity.mark + payload, (session, identity.name)
+                    role_mark = identity.role_mark if feature >= FEATURE_SITES else b""
+                    payload, key = role_mark + identity.mark + payload, (session, identity.name)
             if work is not None and work.commands > 1 and not self._executor.session(session)[0]:
                 # Its session has expired, so no command runs. If it were split, a client before
                 # 0.9.0 would send the parts again in reverse order.
@@ -144,7 +145,6 @@ class SubmissionHandler:
         return True
 
     @property
-    def _supports_acl(self) -> bool:
-        """Whether the next slot's feature level supports sender names in the log."""
-        configuration = self._configurations.at(self._learner.decided_through + 1)
-        return configuration.feature >= FEATURE_ACL
+    def _next_feature(self) -> int:
+        """The next slot's feature level, which says what the log may record about a sender."""
+        return self._configurations.at(self._learner.decided_through + 1).feature
