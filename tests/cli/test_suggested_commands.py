@@ -120,7 +120,7 @@ def test_parse_check_rejects_invalid_commands(text):
 def follow(tmp_path, monkeypatch):
     """Run advice up to the point where it would contact the cluster, and return its grants."""
     assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
-    monkeypatch.setattr(access, "_run_with_access", lambda _target, _change: [])
+    monkeypatch.setattr(access, "_add_grants", lambda _target, grants: grants)
     monkeypatch.setattr(access, "default_grant_machine", AsyncMock(return_value="config"))
 
     def run(message):

@@ -20,8 +20,10 @@ from paxos.core.acl import (
     grant_fault,
     read_answer,
 )
-from paxos.core.config import FEATURE_SITES
+from paxos.core.config import FEATURE_SITES, Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ClientProved, ReadsRequested
+from paxos.core.ids import Voter
 from paxos.core.messages import Level, Proved, Read, Reconfigure, Status, Submit
 from paxos.core.serving.policy import POLICY_MACHINE
 from paxos.core.state_machine import RequiredPermission
@@ -115,7 +117,8 @@ def test_role_administers_without_a_grant_to_its_name() -> None:
 
 @pytest.mark.parametrize("feature", [FEATURE_SITES - 1, FEATURE_SITES])
 def test_role_is_logged_only_from_its_feature_level(feature: int) -> None:
-    world = AclCluster(feature=feature)
+    voters = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
+    world = AclCluster(initial_configuration=Configuration(1, voters, feature=feature))
     session = connect_administrator(world)
     first = Submit(session, 1, 0, ACCESS, (change("grant", [Grant("ops", ADMINISTER)]),))
     (result,) = world.submit(OPS, first)

@@ -62,8 +62,7 @@ def no_default_credentials() -> Iterator[None]:
 
 async def has(client: Any, key: str, value: object) -> None:
     async def check() -> bool:
-        entry = await client.config.get_entry(key)
-        return entry is not None and entry.value == value
+        return bool((await client.config.get(key)).value == value)
 
     await until(check)
 
@@ -152,7 +151,7 @@ async def test_site_gets_only_its_prefixes_survives_a_rotation_and_can_be_remove
             assert "not allowed" in (await cluster.run(*denied, token=token)).output, denied
         assert (await cluster.run("status", "--timeout", "1", token=token)).exit_code
         async with cluster.edge("site-7", credential) as edge:
-            assert await edge.client.config.get("shared/codec") == "av1"
+            assert (await edge.client.config.get("shared/codec")).value == "av1"
             await edge.client.config.put("site-7/fps", 30)
 
             async def has_reported() -> bool:

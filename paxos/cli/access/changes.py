@@ -111,6 +111,6 @@ def translate_auth_error() -> Iterator[None]:
             Exit.REFUSED,
             "refused: the replica cannot identify this client, and permissions are granted to "
             "names",
-            f"Give the nodes and this command a secret ({SECRET_COMMAND}), or certificates. An edge"
-            " of a plaintext cluster needs no credential.",
+            f"Set PAXOS_SECRET for the nodes and this command (`{SECRET_COMMAND}` makes one), or"
+            " use certificates. An edge of a plaintext cluster needs no credential.",
         ) from error

@@ -37,10 +37,6 @@ from paxos.security.tokens import SITE_CREDENTIAL_VARIABLE
 
 EXAMPLES = [
     (
-        "run a site of a secure cluster, with the credential that `paxos site add` printed",
-        "PAXOS_SITE_CREDENTIAL=$CREDENTIAL paxos edge",
-    ),
-    (
         "replicate the keys of site 7 and the global keys",
         "paxos edge --upstream $PAXOS_PEERS --site site-7 --scope site-7/ --scope global/"
         " --data ./edge",
