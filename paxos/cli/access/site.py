@@ -79,7 +79,7 @@ def add(
     token = new_token()
     grants = [
         Grant(name, SITE, "", hash_token(token)),
-        *(Grant(name, "read", CONFIG_MACHINE, path) for path in [*readable, SCHEMAS_KEY]),
+        *(Grant(name, "read", CONFIG_MACHINE, path) for path in readable),
         *(Grant(name, "write", CONFIG_MACHINE, path) for path in writable),
     ]
     if len(grants) + len(FIRST_GRANTS) >= CHANGES_MAX:

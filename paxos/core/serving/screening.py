@@ -7,8 +7,9 @@ no feature level, and a log that has such a command replays as it always did.
 from __future__ import annotations
 
 from paxos.core.acl import ACCESS, missing_role, unscoped_grant_error
+from paxos.core.consensus.value import Value
 from paxos.core.events import Submission
-from paxos.core.messages import Result, Status, Submit
+from paxos.core.messages import Malformed, Result, Status, Submit
 from paxos.core.serving.executor import Executor
 
 
@@ -22,7 +23,10 @@ def screen(
         submission: What the client sent.
         limited_name: The client's name if its role keeps it from administering, and otherwise None.
     """
-    submit = executor.unpack_batch(submission.payload)[0]
+    submit = next(iter(executor.submissions_in(Value(None, submission.payload))))
+    if isinstance(submit, Malformed) and limited_name is not None:
+        # Below level 13, the next submission in its batch could complete it.
+        return [Result(submission.first, Status.REFUSED, 0, b"malformed submission")], False
     if not isinstance(submit, Submit):
         return [], True
     refusals = []

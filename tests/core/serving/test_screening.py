@@ -84,6 +84,12 @@ def test_other_commands_need_no_role(world: AclCluster) -> None:
     assert statuses(world, WORKER, "r", b"x", b"malformed") == [Status.DONE] * 2
 
 
+def test_malformed_submission_without_the_role_never_reaches_the_log(world: AclCluster) -> None:
+    frame = codec.encode(Submit(1, 1, 0, PURGE_MACHINE, (PURGE_COMMAND,)))[:-1]
+    world.cluster.handle(world.leader, Submitted([codec.read_submission(WORKER, frame)]))
+    assert world.answers(WORKER)[-1].results[0][1:] == (Status.REFUSED, 0, b"malformed submission")
+
+
 def test_commands_beside_a_refused_one_are_sent_again(world: AclCluster) -> None:
     assert statuses(world, WORKER, "r", b"x", b"quota") == [Status.REFUSED]
     refused, retry = world.answers(WORKER)[-2:]
