@@ -104,7 +104,12 @@ def test_role_administers_without_a_grant_to_its_name() -> None:
     session = connect_administrator(world)
     (result,) = world.submit(OPS, Submit(session, 1, 0, ACCESS, (change("grant", [SITE_TOKEN]),)))
     assert result.status == Status.DONE
-    world.cluster.handle(world.leader, ReadsRequested([(OPS, Read(1, Level.LOCAL, 0, "r", b""))]))
+    world.cluster.handle(
+        world.leader,
+        ReadsRequested(
+            [(OPS, Read(number=1, machine="r", query=b"", level=Level.LOCAL, at_least=0))]
+        ),
+    )
     assert world.answers(OPS)[-1].status == Status.DONE
     wanted = next_configuration(
         world.cluster.configuration(world.leader), member_roles([1, 2, 3], [4])

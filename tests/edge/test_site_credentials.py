@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -46,18 +45,14 @@ class Cluster:
         env = {"PAXOS_PEERS": self.url}
         if token or self.secret:
             env |= {"PAXOS_TOKEN": token} if token else {"PAXOS_SECRET": str(self.secret)}
-        return await trio.to_thread.run_sync(partial(run_command, *arguments, env=env))
+        result = await trio.to_thread.run_sync(partial(run_command, *arguments, env=env))
+        transports.set_default_credentials(None)  # a command sets them for its whole process
+        return result
 
     async def must(self, *arguments: str, token: str = "") -> str:
         result = await self.run(*arguments, token=token)
         assert result.exit_code == 0, result.output
         return result.stdout.strip()
-
-
-@pytest.fixture(autouse=True)
-def no_default_credentials() -> Iterator[None]:
-    yield
-    transports.set_default_credentials(None)
 
 
 async def has(client: Any, key: str, value: object) -> None:
@@ -193,7 +188,6 @@ async def test_site_behind_a_relay_writes_what_it_was_granted(
     async with cluster.node() as node:
         relay = await cluster.must("site", "add", "site-7")
         credential = await cluster.must("site", "add", "site-8", "--write", "site-8/")
-        transports.set_default_credentials(None)
         monkeypatch.setenv(SITE_CREDENTIAL_VARIABLE, credential)
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
         async with (
