@@ -15,7 +15,8 @@ from tests.monitoring.clusters import document
 
 
 @pytest.mark.slow
-async def test_reports_hide_the_query_of_a_url(tmp_path) -> None:
+async def test_reports_hide_the_query_of_a_url(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("PAXOS_HTTP_VALUES", "show")
     port = free_base_port(3)
     url = f"ws://127.0.0.1:{port}"
     endpoints = f"{url}/?token=hunter2,ws://127.0.0.1:{port + 2}/?token=hunter2"
