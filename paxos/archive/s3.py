@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain
 from random import random
 from typing import Any, TypeVar
@@ -191,7 +191,7 @@ class S3Store:
         with self._translate_errors():
             return iter(self._listings.keys(prefix, after))
 
-    @property
+    @cached_property
     def _listings(self) -> VerifiedListings:
         return VerifiedListings(self._url, self._reader, self._retry, self._temporary_object)
 

@@ -15,6 +15,7 @@ let nodes form an empty cluster. A listing is therefore accepted only with evide
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -26,6 +27,13 @@ from paxos.archive.errors import ArchiveUnreachable
 
 ATTEMPTS_MAX = 3
 """An upload between two requests can change the last entry, so one mismatch is no error."""
+
+END_VALID_S = 600.0
+"""For this long, a listing that reaches the same end as a verified one needs no further requests.
+
+Those would triple the cost of the leader's check in every minute. Such a listing could lack only
+what was added after that end in the meantime, and has every log file if the end is a snapshot.
+"""
 
 PROBE_PREFIX = "zz-listing-probe-"
 """Begins the key of a temporary object. It sorts after every name that an archive uses."""
@@ -55,6 +63,7 @@ class VerifiedListings:
         self._client = client
         self._retry = retry
         self._temporary_object = temporary_object
+        self._verified_end = ("", 0.0)  # the last entry, and until when that is valid
 
     def directories(self) -> list[str]:
         """See ``Store``."""
@@ -64,7 +73,8 @@ class VerifiedListings:
 
     def keys(self, prefix: str, after: str) -> list[tuple[str, int]]:
         """See ``Store``. The listing goes beyond ``prefix``, so that it is rarely empty."""
-        start = max(prefix, after)
+        # Not the directory's own name, after which SeaweedFS also skips its contents.
+        start = after if after > prefix else prefix[:-1]
         entries = self._verified_keys(start) or (self._verified_keys("") if start else {})
         entries = entries or self._with_probe(partial(self._list_after, ""))
         directory = f"{prefix}/" if prefix else ""
@@ -88,10 +98,14 @@ class VerifiedListings:
             if not (entries := _without_probes(list_all())):
                 return {}
             *_, previous, last = "", *sorted(entries)
+            end, valid_until = self._verified_end
+            if last == end and time.monotonic() < valid_until:
+                return entries
             if (
                 not self._has_more(last)
                 and max(_without_probes(list_end(previous)), default="") == last
             ):
+                self._verified_end = (last, time.monotonic() + END_VALID_S)
                 return entries
         raise self._incomplete(f"ends at {last!r}, but further listings do not confirm that end")
 

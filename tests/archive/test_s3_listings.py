@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 import paxos
-from paxos.archive import s3
+from paxos.archive import s3, s3_listings
 from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.store import open_store
 from tests.archive.s3_proxy import s3_proxy
@@ -139,6 +139,20 @@ def test_upload_during_a_listing_is_no_error(bucket):
     numbers, bucket.page_size = count(), 1000
     bucket.replace = lambda _: bucket.keys.append("p/f/1") if next(numbers) == 1 else None
     assert [key for key, _ in mock_store().keys("")] == [*KEYS, "f/1"]
+
+
+@pytest.mark.parametrize(("valid_s", "requests"), [(3600, 1), (0, 3)])
+def test_end_is_verified_again_once_it_has_changed_or_expired(
+    bucket, monkeypatch, valid_s, requests
+):
+    monkeypatch.setattr(s3_listings, "END_VALID_S", valid_s)
+    store, queries, bucket.page_size = mock_store(), [], 1000
+    first = list(store.keys(""))
+    bucket.replace = queries.append
+    assert list(store.keys("")) == first and len(queries) == requests
+    bucket.page_size, bucket.has_tokens = 9, False
+    with pytest.raises(ArchiveUnreachable, match="listing is incomplete"):
+        store.keys("")
 
 
 def test_empty_location_without_write_access_names_the_cause(bucket):
