@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from trio.testing import trio_test
 
 from paxos import Grant, open_client, open_node
 from paxos.cli.options import CONFIG_ENV_VAR
-from paxos.cluster import bootstrap_cluster
+from paxos.cluster import bootstrap_cluster, dump
 from paxos.core.serving import screening
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
@@ -258,3 +259,30 @@ def test_worker_certificate_cannot_administer_a_cluster_without_an_acl(tmp_path:
             assert denied.exit_code == 1, denied.output
             assert "role administrator" in " ".join(denied.output.split()), command
         assert cluster("quota", "--state", "1GiB").exit_code == 0
+
+
+@pytest.mark.slow
+@trio_test
+async def test_first_grant_below_level_13_must_name_its_author_and_sites_are_refused(
+    tmp_path: Path,
+) -> None:
+    file = bootstrap_cluster(
+        tmp_path / "cluster",
+        replicas=1,
+        machines={"config": "statemachines.edge_config:EdgeConfig"},
+        base_port=free_base_port(1),
+        secure=True,
+    )
+    file = replace(file, feature=12)
+    file.path.write_text(dump(file))
+
+    async def run(*arguments: str) -> str:
+        env = {CONFIG_ENV_VAR: str(file.path)}
+        return (await trio.to_thread.run_sync(partial(paxos, *arguments, env=env))).output
+
+    async with open_node(file, 1):
+        assert "paxos upgrade" in await run("site", "add", "site-7")
+        assert "paxos access grant admin administer" in await run("access", "token", "ci")
+        begun = await run("access", "grant", "admin", "administer")
+        assert '"node any" administer' in begun
+        assert "role:" not in begun

@@ -89,7 +89,8 @@ def test_archive_of_a_release_continues_with_its_later_revocations(hosts, tmp_pa
         with hosts.client() as client:
             assert client.config.get("key").value == "good"
         assert ("builds" in hosts.run("a", "access", "list")) == is_valid
-        assert str(token) in hosts.log("a")
+        assert "builds token" in hosts.log("a")
+        assert token.path not in hosts.log("a"), "the hash would let a server pose as the cluster"
         hosts.archived_write("next")
         hosts.wipe("a")
 
