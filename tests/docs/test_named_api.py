@@ -12,7 +12,7 @@ import paxos
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
-NOT_PYTHON = {"paxos.conf", "paxos.env", "paxos.example.com", "paxos.sysusers"}
+NOT_PYTHON = {"paxos.conf", "paxos.env", "paxos.example.com", "paxos.secret", "paxos.sysusers"}
 """File and host names."""
 
 
