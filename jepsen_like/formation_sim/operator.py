@@ -212,7 +212,7 @@ class Operator:
             disk.logs[f"{log[1]}.away"] = disk.logs.pop(log[1])
             host.restart()
             world.record("advice: move a log away", host)
-        elif "pass its certificate again" in text:
+        elif "certificate again" in text:
             host.has_tls_options = True
         elif self._has_exited_at_a_new_url(host, kept):
             self._empty(host)  # it has printed that it was removed, and its data can be deleted
