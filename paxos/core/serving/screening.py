@@ -7,7 +7,6 @@ no feature level, and a log that has such a command replays as it always did.
 from __future__ import annotations
 
 from paxos.core.acl import ACCESS, missing_role, unscoped_grant_error
-from paxos.core.consensus.value import Value
 from paxos.core.events import Submission
 from paxos.core.messages import Malformed, Result, Status, Submit
 from paxos.core.serving.executor import Executor
@@ -23,9 +22,10 @@ def screen(
         submission: What the client sent.
         limited_name: The client's name if its role keeps it from administering, and otherwise None.
     """
-    submit = next(iter(executor.submissions_in(Value(None, submission.payload))))
+    submit = next(iter(executor.decode_strictly(submission.payload)))
     if isinstance(submit, Malformed) and limited_name is not None:
-        # Below level 13, the next submission in its batch could complete it.
+        # Below level 13, it could swallow the start of the next submission in its batch, or be
+        # completed by the previous one. The result would be commands that were never screened.
         return [Result(submission.first, Status.REFUSED, 0, b"malformed submission")], False
     if not isinstance(submit, Submit):
         return [], True

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import msgpack
 import pytest
 
 from paxos import codec
@@ -88,6 +91,25 @@ def test_malformed_submission_without_the_role_never_reaches_the_log(world: AclC
     frame = codec.encode(Submit(1, 1, 0, PURGE_MACHINE, (PURGE_COMMAND,)))[:-1]
     world.cluster.handle(world.leader, Submitted([codec.read_submission(WORKER, frame)]))
     assert world.answers(WORKER)[-1].results[0][1:] == (Status.REFUSED, 0, b"malformed submission")
+
+
+def test_two_valid_looking_submissions_cannot_combine_to_a_purge_below_level_13() -> None:
+    configuration = replace(AclCluster().cluster.initial_configuration, feature=12)
+    world = AclCluster(initial_configuration=configuration)
+    world.cluster.authenticate(world.leader, WORKER, "resizer", has_admin_role=False)
+    session = world.cluster.open_session(world.leader, WORKER)
+    # A nil and a truncated integer, which takes the next body up to the inside of its command.
+    first = codec.encode(Submit(session, 1, 0, "r", (b"x",))) + b"\xc0\xcf\x00\x00"
+    hidden = msgpack.packb(PURGE_MACHINE) + msgpack.packb(PURGE_COMMAND)
+    second = codec.encode(Submit(session, 0xC000A172C400 + len(hidden) + 1, 0, "r", (hidden,)))
+    submissions = [codec.read_submission(WORKER, frame) for frame in (first, second)]
+    batch = codec.unpack_logged_batch(b"".join(each.payload for each in submissions))
+    assert batch[1].machine == PURGE_MACHINE
+
+    world.cluster.handle(world.leader, Submitted(submissions))
+    world.cluster.run(0.05)
+    logged = codec.unpack_logged_batch(world.last.commands)
+    assert [each.machine for each in logged] == ["r"]
 
 
 def test_commands_beside_a_refused_one_are_sent_again(world: AclCluster) -> None:
