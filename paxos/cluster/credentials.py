@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import transports
 from paxos.security.credentials import Credentials
+from paxos.security.options import read_certificate_variables
 from paxos.security.settings import CredentialsInvalid
 from paxos.security.token_credentials import TokenCredentials, TokenOnlyCredentials
 from paxos.security.tokens import read_token
@@ -38,9 +39,12 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
                 " set PAXOS_SECRET or PAXOS_TLS_CERT, or add a [tls] table"
             )
         token = read_token() if node is None else ""
-        if token and cluster.tls.secret:
+        tls = cluster.tls
+        if node is None and tls.secret and not tls.secrets:  # see ``with_secret``
+            tls = read_certificate_variables() or tls
+        if token and tls.secret:
             return TokenOnlyCredentials(token)
-        files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
+        files = tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         return TokenCredentials(files, token) if token else Credentials(files)
 
     return read

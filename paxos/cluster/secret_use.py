@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from paxos.security.errors import CredentialsInvalid
+from paxos.security.options import read_certificate_variables
 from paxos.security.secret import read_secrets
 from paxos.security.settings import TlsSettings
 from paxos.security.tokens import read_token
@@ -37,10 +38,13 @@ def node_tls(given: TlsSettings | None, recorded: TlsSettings | None) -> TlsSett
 def with_secret(file: ClusterFile) -> ClusterFile:
     """Return a client's cluster file. The variables' secret applies unless it has certificates.
 
-    A token takes the secret's place: it needs no file either, and never falls back to plaintext.
+    A token or ``PAXOS_TLS_*`` takes the secret's place, so that a worker with both is no
+    administrator. The result then holds no secret, and ``credentials_of`` reads those variables.
     """
-    if file.tls is None and read_token():
-        return replace(file, tls=TlsSettings(secret=True))
+    if file.tls is not None and (file.tls.secrets or not file.tls.secret):
+        return file
+    if read_token() or ((file.tls or read_secrets()) and read_certificate_variables()):
+        return replace(file, tls=replace(file.tls or TlsSettings(secret=True), plain=False))
     return _with_variables_secret(file)
 
 

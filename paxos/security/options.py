@@ -84,6 +84,11 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
         raise CredentialsInvalid(f"tls_names (PAXOS_TLS_NAMES): {error}") from error
 
 
+def read_certificate_variables() -> TlsSettings | None:
+    """Return the settings in ``PAXOS_TLS_*``, or None if those name no certificate and no CA."""
+    return read_options({}) if _getenv("tls_cert") or _getenv("tls_ca") else None
+
+
 def _certificate_count(path: Path) -> int:
     return path.read_bytes().count(b"BEGIN CERTIFICATE") if path.is_file() else 0
 

@@ -1,5 +1,7 @@
 """``paxos cert`` with the secret as its CA, through a rotation and a restore."""
 
+import re
+
 import pytest
 
 from paxos.security.certificates import read_san_hosts
@@ -40,6 +42,33 @@ def test_certificate_is_one_private_bundle_and_can_be_revoked_after_a_restore(cl
         cluster.run("cert", "revoke", "client", "shop", status=1)
         cluster.run("cert", "renew", "--in", tmp_path / "out", status=2)
         assert "rotate" in cluster.run("cert", "revoke", "administrator", "admin", status=1)
+
+
+@pytest.mark.parametrize(
+    ("table", "variables"),
+    [("", {}), ("secret = true", {}), ("secret = true\nplain = true", {"PAXOS_SECRET": None})],
+)
+def test_certificate_replaces_the_secret_for_a_cluster_file_too(
+    cluster, tmp_path, table, variables
+):
+    with cluster.running(OLD):
+        cluster.run("cert", "issue", "worker", "press", tmp_path)
+        text = (tmp_path / "data/cluster.toml").read_text()
+        file = tmp_path / "client.toml"
+        file.write_text(text.replace("[tls]\nsecret = true", table and f"[tls]\n{table}"))
+        variables = variables | {"PAXOS_TLS_CERT": str(tmp_path / "tls/worker-press.pem")}
+        cluster.run("config", "put", "a", "1", "--config", file, **variables)
+        output = cluster.run("access", "token", "ci", "--config", file, status=1, **variables)
+        assert "press may not administer" in output
+
+
+def test_token_uses_tls_with_the_file_of_a_migrating_node(cluster, tmp_path):
+    with cluster.running(OLD):
+        token = re.search(r"paxos-\S{43}", cluster.run("access", "token", "ci"))[0]
+        text = (tmp_path / "data/cluster.toml").read_text()
+        file = tmp_path / "client.toml"
+        file.write_text(text.replace("secret = true", "secret = true\nplain = true"))
+        cluster.run("config", "list", "--config", file, PAXOS_SECRET=None, PAXOS_TOKEN=token)
 
 
 def test_rotation_names_each_certificate_and_a_renewed_one_survives(cluster, tmp_path):
