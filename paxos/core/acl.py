@@ -500,6 +500,11 @@ def plain(name: str) -> str:
     return name.partition(NAME_HASH_SEPARATOR)[0]
 
 
+def without_token_hash(grant: Grant) -> Grant:
+    """Return a grant for output that may reach a log. A hash lets a server pose as the cluster."""
+    return grant._replace(path="") if grant.right in TOKEN_KINDS else grant
+
+
 def no_rights(name: str) -> NotAllowed:
     """Return the error for a client that is unauthenticated or has no permissions."""
     if not name:

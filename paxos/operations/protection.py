@@ -13,11 +13,11 @@ from typing import NamedTuple
 from paxos.core.acl import (
     AUDIT_ENTRIES_MAX,
     PLAIN_RIGHTS,
-    TOKEN_KINDS,
     AccessControlList,
     AuditEntry,
     Grant,
     is_admin_grant,
+    without_token_hash,
 )
 from paxos.core.ids import Slot
 from paxos.core.serving.policy import (
@@ -137,9 +137,7 @@ class CarryOver:
         return grants
 
     def _note(self, verdict: str, grants: Iterable[Grant]) -> None:
-        # The notes may reach a log, and a token's hash is a key; see ``security.server_proof``.
-        shown = (g._replace(path="") if g.right in TOKEN_KINDS else g for g in sorted(grants))
-        self.notes.extend(f"{verdict}: {grant}" for grant in shown)
+        self.notes.extend(f"{verdict}: {without_token_hash(grant)}" for grant in sorted(grants))
 
 
 def _audit(acl: AccessControlList, head: SnapshotHead, verb: str, grants: set[Grant]) -> None:

@@ -81,7 +81,9 @@ def test_archive_of_a_release_continues_with_its_later_revocations(hosts, tmp_pa
 
     assert hosts.restore(hosts.archive, "--until", before_acl)["rights"] == [str(own)]
     assert hosts.restore(tmp_path / "backup")["rights"] == [str(own)]
-    assert str(token) in hosts.restore(hosts.archive, "--until", point, "--revert-acl")["rights"]
+    reverted = hosts.restore(hosts.archive, "--until", point, "--revert-acl")
+    assert f"{token.who} token" in reverted["rights"]
+    assert token.path not in str(reverted)
 
     (first,) = list_clusters(hosts.archive)
     for setting, is_valid in ((str(point), False), (f"{first}/{point},revert-acl", True)):

@@ -224,11 +224,13 @@ def print_new_cluster(
     cluster: BootstrapResult, last_slot: int, as_json: bool, **more_fields: str
 ) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
+    from paxos.core.acl import without_token_hash
     from paxos.edge.data_directory import is_edge
     from paxos.security.authority import INITIAL_SETTINGS
 
     file, acl, origin = cluster.file, cluster.acl, cluster.file.origin
     assert origin is not None
+    grants = [str(without_token_hash(each)) for each in sorted(acl.grants)]
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
@@ -241,8 +243,7 @@ def print_new_cluster(
         ]
         fields = {"cluster_id": file.cluster, "config": str(file.path), "through": last_slot}
         fields |= {"origin": origin.cluster, "is_successor": origin.is_successor}
-        grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
-        rights = {"rights": grants} if acl.grants else {}
+        rights = {"rights": grants if file.tls is not None else []} if grants else {}
         if cluster.protection_notes:
             fields["protection"] = cluster.protection_notes
         print_json(fields | more_fields | {"nodes": nodes} | rights)
@@ -295,5 +296,5 @@ def print_new_cluster(
         )
     elif acl.grants:
         print_line("  restored these grants (`paxos access list`):")
-        for grant in sorted(acl.grants):
+        for grant in grants:
             print_line(f"    {grant}")
