@@ -155,7 +155,8 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
             # reads one, which marks it as in use and then as closed.
             refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
             if recorded in release.SINCE_0_9 and (storage, has_compacted) == ("sqlite", False):
-                assert "not a record: it begins with 8" in refusal  # the format of level 13
+                is_explained = recorded.version == "1.1.0"  # 8 is the format of level 13
+                assert ("has format 8" if is_explained else "it begins with 8") in refusal
             else:
                 assert "the version that wrote it" in refusal or "has format 6" in refusal
             await rolling.step()
