@@ -185,7 +185,7 @@ class PolicyKeeper:
             self._listed = credentials.file_revocations
         if policy.slot > self._memory.replicated.slot or self._listed is not listed:
             self._update(policy)
-        if not self._memory.replicated.slot and ALWAYS_CONFIRM not in self._memory.pending:
+        if not policy.always_confirms and ALWAYS_CONFIRM not in self._memory.pending:
             self._adopt_default_confirmation()
         if credentials:
             credentials.cluster_revocations = self._revocations
@@ -216,6 +216,7 @@ class PolicyKeeper:
         own, lost = settings.archive, self._memory.settings - settings.names
         return {
             "slot": self._memory.replicated.slot,
+            "founding_feature": self._cluster.feature,
             "archive": in_force.archive or None,
             "retention_s": in_force.retention_us // 1_000_000 if in_force.archive else None,
             "revoked": len(self._revocations),
@@ -243,7 +244,8 @@ class PolicyKeeper:
         configuration = replica.agreement.configurations.at(executor.applied_through + 1)
         # A witness, or a node that has just joined, does not have the cluster's policy.
         has_policy = executor.has_started and self._node.part is not Part.WITNESS
-        if has_policy and lacks_default_confirmation(executor.policy, configuration):
+        founding = self._cluster.feature
+        if has_policy and lacks_default_confirmation(executor.policy, configuration, founding):
             self._update(executor.policy, ALWAYS_CONFIRM)
 
     def _update(self, policy: Policy, *defaults: Rule) -> None:

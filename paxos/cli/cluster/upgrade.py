@@ -97,7 +97,8 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             wanted = plans.with_version_hold(wanted, hold)
         # No second survey: the nodes may now pause to sort indexes or to migrate.
         if latest.feature < FEATURE_CONFIRM_CHOICE <= target_level:
-            return discovery, target_level, await _raise_with_confirmation(target, cluster, wanted)
+            note = await _raise_with_confirmation(target, cluster, discovery, wanted)
+            return discovery, target_level, note
         await cluster.reconfigure(wanted)
         return discovery, target_level, ""
 
@@ -133,13 +134,15 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
 
 
 async def _raise_with_confirmation(
-    target: Target, cluster: LiveCluster, wanted: Configuration
+    target: Target, cluster: LiveCluster, discovery: DiscoveryResult, wanted: Configuration
 ) -> str:
     """Raise the level to one that has ``confirm always`` by default. Return a note about that."""
+    policies = (each.get("policy") or {} for each in discovery.documents.values())
+    founding = min(each.get("founding_feature", wanted.feature) for each in policies)
     async with open_client(target) as client:
         policy = await read_policy(client, Policy())
         await cluster.reconfigure(wanted)
-        if lacks_default_confirmation(policy, wanted):
+        if lacks_default_confirmation(policy, wanted, founding):
             # The nodes propose the same until it is in force, so this only ends their delay.
             with suppress(PaxosError):
                 await client.submit(POLICY_MACHINE, policy_command(propose=[ALWAYS_CONFIRM]))

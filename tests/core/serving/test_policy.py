@@ -201,10 +201,19 @@ def test_proposal_of_confirmation_needs_level_13_and_yields_to_a_choice():
 def test_only_an_unchanged_policy_with_majority_writes_lacks_the_default_confirmation():
     voters = frozenset(Voter(node, 1) for node in (1, 2, 3))
     majority, small = Quorums(voters, 2, 2), Quorums(voters, 3, 1)
-    assert lacks_default_confirmation(Policy(), Configuration(1, majority))
-    assert not lacks_default_confirmation(Policy(slot=9), Configuration(1, majority))
-    assert not lacks_default_confirmation(Policy(), Configuration(1, small))
-    assert not lacks_default_confirmation(Policy(), Configuration(1, majority, feature=12))
+    assert lacks_default_confirmation(Policy(), Configuration(1, majority), 12)
+    assert not lacks_default_confirmation(Policy(slot=9), Configuration(1, majority), 12)
+    assert not lacks_default_confirmation(Policy(), Configuration(1, small), 12)
+    assert not lacks_default_confirmation(Policy(), Configuration(1, majority, feature=12), 12)
+
+
+def test_cluster_that_predates_the_default_lacks_it_until_a_choice_is_recorded():
+    configuration = Configuration(1, Quorums(frozenset({Voter(1, 1)}), 1, 1))
+    archived = Policy().after(policy_command(propose=[NEW]), 5, 11)
+    assert lacks_default_confirmation(archived, configuration, 11)
+    for choice in ("add", "remove"):
+        chosen = archived.after(policy_command(**{choice: [ALWAYS_CONFIRM]}), 9)
+        assert not lacks_default_confirmation(chosen, configuration, 11)
 
 
 SHOP = Rule(ISSUED, f"1 5f3a gateway shop 1800000000 {'a' * 16},{'b' * 16} localhost ::1")
