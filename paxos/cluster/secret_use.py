@@ -61,16 +61,23 @@ def file_node_with_secret(file: ClusterFile, node: NodeId) -> ClusterFile:
     """Like ``with_secret``, for a node of that file. Its directory records the secret's use.
 
     Raises:
-        CredentialsInvalid: The node has had a secret, and has none now.
+        CredentialsInvalid: The node has had a secret, and would now accept plaintext.
     """
     from paxos.cluster import HOST_AND_PORT
     from paxos.storage.disk import write_atomically  # lazy, for faster client startup
 
-    if file.tls is not None or file.node(node).url.partition("://")[0] not in HOST_AND_PORT:
+    if file.requires_tls or file.node(node).url.partition("://")[0] not in HOST_AND_PORT:
         return file
     path = file.data_directory(node) / SECRET_RECORD_FILE
     is_on_disk = file.storage != "memory" and path.parent.is_dir()
     stored = path.read_bytes() if is_on_disk and path.exists() else None
+    if file.tls is not None:  # as after ``paxos cert init``, which cannot see that record
+        if stored not in (None, _MIGRATING):
+            raise CredentialsInvalid(
+                f"{file.path} has `plain = true`, but this node has required a secret, and never"
+                f" accepts plaintext again. Remove that line. To open it on purpose, delete {path}"
+            )
+        return file
     recorded = None if stored is None else TlsSettings(secret=True, plain=stored == _MIGRATING)
     if (given := _with_variables_secret(file).tls) is None:
         if recorded is None:

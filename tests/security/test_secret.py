@@ -180,6 +180,23 @@ async def test_node_accepts_plaintext_only_until_it_has_required_the_secret(open
 
 
 @pytest.mark.slow
+async def test_migration_to_certificates_does_not_reopen_a_node(tmp_path, monkeypatch):
+    port = free_base_port(1)
+    file = bootstrap_cluster(tmp_path, replicas=1, machines=DEFAULT_MACHINES, base_port=port)
+    monkeypatch.setenv("PAXOS_SECRET", OLD)
+    async with paxos.open_node(file.path, 1):
+        pass
+    options = ["cert", "init", "--config", str(file.path)]
+    assert CliRunner().invoke(main, options, env={"PAXOS_SECRET": None}).exit_code == 0
+    with pytest.raises(CredentialsInvalid, match="plain = true"):
+        async with paxos.open_node(file.path, 1):
+            pass
+    file.path.write_text(file.path.read_text().replace("plain = true", ""))
+    async with paxos.open_node(file.path, 1) as node:
+        await node.client.config.put("a", 1)
+
+
+@pytest.mark.slow
 async def test_client_with_a_secret_never_falls_back(open_node, tmp_path, monkeypatch):
     async with open_node():
         monkeypatch.setenv("PAXOS_SECRET", OLD)
