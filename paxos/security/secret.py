@@ -40,6 +40,9 @@ _FILE_BYTES_MAX = 64 * 1024
 _UNUSABLE_PATTERN = re.compile(r"""[^!-~]|["'`$\\{}<>]|^PAXOS_""")
 """Marks a placeholder that was not expanded, or text that programs unquote in different ways."""
 
+_PATH_PATTERN = re.compile(r"[~.]*/.*[._-]|/(etc|mnt|run|var)/")
+"""A path is easy to guess, also where its file is missing. Base64 can start with a slash too."""
+
 _FIX = f"Use the cluster's secret. For a new cluster, create one with `{SECRET_COMMAND}`"
 
 
@@ -97,7 +100,9 @@ def _read_file(path: str) -> str:
 
 
 def _parse(text: str, source: str) -> tuple[Secret, ...]:
-    if os.path.isfile(text):
+    if not text.replace(",", "").strip():
+        raise CredentialsInvalid(f"{source} is set but empty. {_FIX}")
+    if os.path.isfile(text) or _PATH_PATTERN.match(text):
         raise CredentialsInvalid(f"{source} holds a file's path: put it in {SECRET_FILE_VARIABLE}")
     values = [each.strip() for each in re.split(r"\s*[,\r\n]\s*", text.strip())]
     if any(_UNUSABLE_PATTERN.search(each) for each in values):

@@ -96,7 +96,7 @@ def test_empty_variable_is_refused_by_a_new_node(tmp_path, monkeypatch, setting,
         paxos.ConfigurationInvalid, match=f"{variable_of(setting)} is set but empty"
     ):
         read_settings(data=tmp_path, url=URL)
-    arguments = {setting: ""}
+    arguments = {setting: "0123456789abcdef" * 2 if setting == "secret" else ""}
     if setting in VARIABLE_KEYS:
         arguments = {"settings": {setting: SETTING_FIELDS[setting].default}}
     read_settings(data=tmp_path, url=URL, **arguments)  # an argument overrides the variable

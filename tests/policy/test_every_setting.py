@@ -46,6 +46,7 @@ NOT_SETTINGS = {
     *("machines", "builtins"),
     # Dependencies and the behavior of the process.
     *("storage", "transport_for", "rng", "wall_clock_us", "exit_on_failure", "shared"),
+    "is_embedded",
     *("log_format", "log_level"),
 }
 OTHER_VARIABLES = re.compile(

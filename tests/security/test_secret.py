@@ -68,7 +68,9 @@ def test_file_as_people_save_it_gives_the_same_secrets(tmp_path, monkeypatch, co
         ({"PAXOS_SECRET": ",".join(f"{OLD}{n}" for n in range(5))}, "at most 4"),
         ({"PAXOS_SECRET_FILE": OLD}, "No such file"),
         ({"PAXOS_SECRET_FILE": "/dev/zero"}, "not a short text"),
-        ({"PAXOS_SECRET_FILE": "/dev/null"}, "0 characters"),
+        ({"PAXOS_SECRET_FILE": "/dev/null"}, "empty"),
+        ({"PAXOS_SECRET": "/run/secrets/production/paxos/cluster"}, "PAXOS_SECRET_FILE"),
+        ({"PAXOS_SECRET": "./private/a-file-that-is-not-mounted"}, "PAXOS_SECRET_FILE"),
         ({"PAXOS_SECRET": OLD, "PAXOS_SECRET_FILE": "x"}, "both set"),
     ],
 )

@@ -96,7 +96,7 @@ def test_status_names_a_pending_upgrade_once_all_nodes_support_it(supported, is_
 
 @pytest.mark.parametrize(
     ("reason", "advice"),
-    [("invalid token: it was revoked", "certificate or token"), ("refused", "Are they running")],
+    [("invalid token: it was revoked", "token or certificate"), ("refused", "Are they running")],
 )
 def test_timeout_gets_the_advice_that_fits_the_connection_error(monkeypatch, reason, advice):
     assert advice in check(monkeypatch, [NodeResponse("tls://a:1", 1, None, reason)]).stderr

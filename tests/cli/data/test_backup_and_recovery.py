@@ -233,7 +233,7 @@ def test_upgrade_error_identifies_the_outdated_member(
     }
     survey = DiscoveryResult(Governing(1, before), told, {})
     monkeypatch.setattr(
-        "paxos.cli.cluster.upgrade.run_admin_operation", lambda target, work: (survey, 1)
+        "paxos.cli.cluster.upgrade.run_admin_operation", lambda target, work: (survey, 1, "")
     )
     done = paxos("upgrade", "--endpoints", "tcp://h:1")
     assert "the cluster is at feature level 1; nothing was changed" in done.stdout
