@@ -17,8 +17,8 @@ from paxos.archive.catalog import (
 )
 from paxos.archive.files import ClusterArchive
 from paxos.archive.secret_match import belongs_to_others, drop_replaced, own_clusters
-from paxos.archive.sources import list_clusters
-from paxos.archive.store import open_store
+from paxos.archive.sources import clusters_in
+from paxos.archive.store import Store, open_store
 from paxos.archive.upkeep import PAGE_FILES
 from paxos.cluster import ClusterFile
 from paxos.security.settings import secret_fingerprints
@@ -37,13 +37,14 @@ class ChoiceCheck:
         self._location = location
         self._file = file
         self._pinned = pinned
+        self._store: Store | None = None  # kept, because it remembers verified listings
         self._names: list[str] = []  # the clusters among which the last choice was made
         self._problem = ""  # its outcome
         self._next_choice_at = 0.0  # a choice lists every file, so it is paced like an audit
 
     def find_problem(self, now: float) -> str:
         """Return why a restore would refuse or take another cluster, or "". Blocking."""
-        names = list_clusters(self._location, is_patient=False)
+        names = self._list_clusters()
         if set(names) <= {self._file.cluster}:
             return ""
         if names != self._names or now >= self._next_choice_at:
@@ -59,11 +60,15 @@ class ChoiceCheck:
 
     def belongs_to_others(self) -> bool:
         """Return whether the archive is that of clusters with other secrets. Blocking."""
-        names = set(list_clusters(self._location, is_patient=False)) - {self._file.cluster}
+        names = set(self._list_clusters()) - {self._file.cluster}
         if not names.isdisjoint(self._file.lineage.line):
             return False  # an operator has restored one of them under this secret
         archives = map(self._open, sorted(names))
         return belongs_to_others(archives, secret_fingerprints(self._file.tls))
+
+    def _list_clusters(self) -> list[str]:
+        self._store = self._store or open_store(self._location, is_patient=False)
+        return clusters_in(self._store)
 
     def _open(self, cluster: str) -> ClusterArchive:
         store = open_store(f"{self._location}/{cluster}", is_patient=False)

@@ -21,7 +21,7 @@ from paxos.archive.format import Entry, FileInfo, Header, describe_entries, desc
 from paxos.archive.points import Point, parse_point
 from paxos.archive.secret_match import drop_replaced, own_clusters
 from paxos.archive.settings import CLUSTER_ID_PATTERN, parse_archive
-from paxos.archive.store import open_store
+from paxos.archive.store import Store, open_store
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.config import FEATURE
@@ -108,8 +108,12 @@ def open_source(
 
 def list_clusters(location: str, *, is_patient: bool = True) -> list[str]:
     """Return the IDs of the clusters that have a directory in an archive. Blocking."""
-    names = open_store(location, is_patient=is_patient).directories()
-    return sorted(filter(CLUSTER_ID_PATTERN.fullmatch, names))
+    return clusters_in(open_store(location, is_patient=is_patient))
+
+
+def clusters_in(store: Store) -> list[str]:
+    """Like ``list_clusters``, for an open store."""
+    return sorted(filter(CLUSTER_ID_PATTERN.fullmatch, store.directories()))
 
 
 def open_catalog(location: str, *, is_patient: bool = True) -> list[ArchivedCluster]:

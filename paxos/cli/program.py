@@ -106,7 +106,7 @@ COMMAND_GROUPS = {
     "Deployment": {
         "bootstrap": (
             "paxos.cli.cluster.bootstrap:bootstrap",
-            "Let empty nodes form a new cluster, at the first start.",
+            "Let empty nodes form a new cluster.",
         ),
         "edge": (
             "paxos.cli.cluster.edge:edge",

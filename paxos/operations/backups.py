@@ -34,7 +34,7 @@ from paxos.codec.newer_format import (
 )
 from paxos.codec.snapshot import SnapshotInvalid, SnapshotTooNew, read, verify
 from paxos.core.config import Member, Part
-from paxos.core.errors import PaxosError
+from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotHead
@@ -351,6 +351,7 @@ async def take_backup(
 
     Raises:
         DirectoryTaken: The file exists.
+        ConfigurationInvalid: The URL is an edge's, and ``node`` is not given.
         AdminRefused, NoReplicaReachable: No node supplied a snapshot.
         RequestRefused: No leader could confirm the last acknowledged write.
         OSError: The file cannot be written.
@@ -360,6 +361,11 @@ async def take_backup(
     async def download(
         status: Mapping[str, Any], member: Member, name: SnapshotName, is_unconfirmed: bool = False
     ) -> BackupHeader:
+        if status.get("edge") and node is None:
+            raise ConfigurationInvalid(
+                "this URL is an edge's, whose copy cannot restore the cluster: give the URLs of the"
+                " replicas. To save the edge's own state, add --node 1"
+            )
         through, size, digest = name
         head = BackupHeader(
             *(

@@ -442,7 +442,9 @@ async def test_rebuilt_edge_ignores_an_unrelated_cluster(tmp_path, way):
         async with cloud.edge():
             pass
     async with cloud.edge() as edge:
-        await run_command("backup", backup, "--endpoints", edge.url)
+        command = ["backup", str(backup), "--endpoints", edge.url]
+        assert "an edge's" in (await trio.to_thread.run_sync(run_paxos, *command)).output
+        await run_command(*command, "--node", 1)
         if way == "recover":
             await edge.client.config.put("site/lost", "destroyed")
         edge_id = edge.status()["cluster_id"]

@@ -2,7 +2,13 @@
 
 import pytest
 
-from paxos.core.acl import AUDIT_ENTRIES_MAX, AccessControlList, AuditEntry, Grant
+from paxos.core.acl import (
+    AUDIT_ENTRIES_MAX,
+    AccessControlList,
+    AuditEntry,
+    Grant,
+    without_token_hash,
+)
 from paxos.core.serving.policy import ALWAYS_CONFIRM, ARCHIVE, RETENTION, Policy, Rule
 from paxos.operations.protection import CarryOver, Protection
 from tests.operations.states import state
@@ -22,7 +28,9 @@ def acl_of(grants, actions=()):
 def restored(earlier, *later):
     acl, carry_over = acl_of(earlier), CarryOver(later)
     carry_over.tighten_acl(acl, state(7).head)
-    assert all(str(each) in str(carry_over.notes) for each in earlier ^ set(acl.grants))
+    changed = map(without_token_hash, earlier ^ set(acl.grants))
+    assert all(str(each) in str(carry_over.notes) for each in changed)
+    assert TOKEN.path not in str(carry_over.notes)
     return set(acl.grants)
 
 

@@ -174,6 +174,7 @@ def test_untyped_call_has_a_span_under_an_ended_or_remote_parent(traces, flavor)
         parents = [ended, NonRecordingSpan(remote)]
 
     async def scenario(client):
+        await client.config.put("key", 0)  # a client's first write also reads
         for parent in parents:
             with use_span(parent):
                 await client.config.put("key", 1)

@@ -252,7 +252,9 @@ def test_connect_to_an_unresponsive_host_times_out(
         ("tcp://192.0.2.1:0", "this machine does not have that address"),
     ],
 )
-def test_listen_on_an_unknown_or_non_local_address_reports_the_reason(url: str, says: str) -> None:
+def test_listen_on_an_unknown_or_non_local_address_reports_the_reason(url, says, monkeypatch):
+    monkeypatch.setenv("PAXOS_PLAINTEXT", "1")
+
     async def run() -> None:
         with Poller() as bell, pytest.raises(TransportError) as caught:
             async with TcpTransport().listen(url, bell, Channel.close):
