@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
@@ -98,6 +98,10 @@ class BackupTooNew(BackupInvalid, NewerFormat):
     """The backup, or the state in it, is in a format of a later release."""
 
 
+_URLS_FEATURE = 13
+"""The feature level from which every backup without a cluster file has ``BackupHeader.urls``."""
+
+
 @dataclass(frozen=True, slots=True)
 class BackupHeader:
     """The metadata of a backup.
@@ -115,6 +119,8 @@ class BackupHeader:
         protection: ``SECRET`` or ``CERTIFICATES``, by which the cluster authenticated its clients.
             It is empty if it did not, if ``cluster_file`` names the certificates, and in a backup
             of a release up to 1.1.0.
+        urls: The members' URLs, if there is no ``cluster_file``. A restore at one of them replaces
+            the cluster, so that its edges follow.
     """
 
     cluster_id: str
@@ -126,6 +132,7 @@ class BackupHeader:
     cluster_file: str | None
     is_unconfirmed: bool = False
     protection: str = ""
+    urls: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +291,7 @@ class _BackupWriter:
         self._temp_path = path.with_name(f".{unique_temp_name(path)}")
         self._file: BinaryIO = create_private_file(self._temp_path)
         metadata = asdict(head)
-        for optional in ("is_unconfirmed", "protection"):
+        for optional in ("is_unconfirmed", "protection", "urls"):
             if not metadata[optional]:
                 del metadata[optional]
         self._write_and_hash(_MAGIC + json.dumps(metadata, separators=(",", ":")).encode() + b"\n")
@@ -367,6 +374,10 @@ async def take_backup(
                 " replicas. To save the edge's own state, add --node 1"
             )
         through, size, digest = name
+        configuration = status["configuration"]
+        protection = _describe_protection(status, cluster_file, path)
+        # Release 1.1.0 refuses the field, so a backup that it could otherwise read omits it.
+        has_urls = not cluster_file and (protection or configuration["feature"] >= _URLS_FEATURE)
         head = BackupHeader(
             *(
                 status["cluster_id"],
@@ -378,7 +389,8 @@ async def take_backup(
                 cluster_file,
             ),
             is_unconfirmed=is_unconfirmed,
-            protection=_describe_protection(status, cluster_file, path),
+            protection=protection,
+            urls=[each["url"] for each in configuration["members"] if has_urls and each["url"]],
         )
         writer = _BackupWriter(path, head, progress)
         try:
@@ -502,5 +514,5 @@ async def _download_from_member[T](
 def backup_fields(head: BackupHeader) -> dict[str, Any]:
     """Return a backup's metadata as the JSON fields that scripts depend on."""
     fields = asdict(head)
-    del fields["cluster_file"], fields["protection"]
+    del fields["cluster_file"], fields["protection"], fields["urls"]
     return fields

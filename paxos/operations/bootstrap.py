@@ -73,12 +73,14 @@ class Ancestry(NamedTuple):
         is_current: Whether the state is its latest, and so has its latest members.
         line: The other known clusters of its line.
         point: The time or slot that the operator asked for, if any.
+        urls: Its members' URLs, if ``parent`` lacks them.
     """
 
     parent: ClusterFile
     is_current: bool = True
     line: Sequence[Lineage] = ()
     point: str = ""
+    urls: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +212,7 @@ def origin_of(head: SnapshotHead, ancestry: Ancestry, urls: Sequence[str], now_u
     members = head.governing[-1].configuration.members
     # A snapshot omits the URLs of the bootstrap configuration.
     old_urls = [each.url or stored.get(each.voter, "") for each in members]
+    old_urls += ancestry.urls
     if not ancestry.is_current:
         old_urls += stored.values()
     if len(members) == 1 and parent.origin and parent.origin.is_successor:

@@ -247,3 +247,23 @@ def test_command_reports_a_bad_secret_as_a_usage_error(tmp_path, monkeypatch, op
     result = CliRunner().invoke(main, ["status", option, target])
     assert result.exit_code == 2
     assert "openssl rand" in result.output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_secret", [True, False])
+async def test_backup_through_urls_replaces_its_cluster_only_at_its_url(
+    tmp_path, monkeypatch, has_secret
+):
+    async def run(*words):
+        result = await trio.to_thread.run_sync(CliRunner().invoke, main, list(map(str, words)))
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    if has_secret:
+        monkeypatch.setenv("PAXOS_SECRET", OLD)
+    url, other = peer_urls(count=2)
+    async with paxos.open_node(data=tmp_path / "old", url=url, peers=[]) as node:
+        await node.client.config.put("a", 1)
+        await run("backup", tmp_path / "backup", "--endpoints", url)
+    assert "it replaces" in await run("restore", tmp_path / "backup", tmp_path / "a", "--url", url)
+    assert "is a copy" in await run("restore", tmp_path / "backup", tmp_path / "b", "--url", other)

@@ -112,5 +112,6 @@ def translate_auth_error() -> Iterator[None]:
             "refused: the replica cannot identify this client, and permissions are granted to "
             "names",
             f"Set PAXOS_SECRET for the nodes and this command (`{SECRET_COMMAND}` makes one), or"
-            " use certificates (`paxos cert init`). Plaintext edges need no credential.",
+            " use certificates (`paxos cert init`). Plaintext edges need no credential. If this URL"
+            " is an edge's, give the replicas' URLs instead.",
         ) from error
