@@ -159,9 +159,11 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
     Raises:
         ProtocolError: The header is truncated.
     """
-    if len(payload) < _HEADER_BYTES:
-        raise ProtocolError(f"a submission of {len(payload)} bytes is shorter than its header")
-    _, session, first = _HEADER_STRUCT.unpack_from(payload)
+    try:
+        _, session, first = _HEADER_STRUCT.unpack_from(payload)
+    except struct.error:
+        text = f"a submission of {len(payload)} bytes is shorter than its header"
+        raise ProtocolError(text) from None
     return session, first
 
 

@@ -109,7 +109,8 @@ class BatchBuilder:
         if (
             self.entropy is not None
             and configuration.feature >= FEATURE_BATCH_ENTROPY
-            and not commands.startswith(ENTROPY_PREFIX)  # a migration repeats its rehearsal's bytes
+            # A migration repeats its rehearsal's bytes.
+            and not (commands and commands.startswith(ENTROPY_PREFIX))
         ):
             commands = self.entropy.take() + commands
         if self.takes_commands(pending):

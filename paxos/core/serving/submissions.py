@@ -69,6 +69,7 @@ class SubmissionHandler:
         if event.has_slow_upload:
             self._proposer.window.on_slow_upload(now.monotonic)
         has_acl = bool(self._executor.acl.grants)
+        checks_roles = bool(self._clients.identities) and not has_acl
         for submission in event.submissions:
             client, session, first = submission.client, submission.session, submission.first
             payload = submission.payload
@@ -83,7 +84,7 @@ class SubmissionHandler:
                 continue
             if (self._gate.refusal or self._gate.is_full) and self._turn_away(submission, out):
                 continue
-            is_limited = not (has_acl or self._clients.has_admin_role(client))
+            is_limited = checks_roles and not self._clients.has_admin_role(client)
             work = submission.work
             may_change_acl = submission.is_urgent or (work is not None and work.kind[0] == ACCESS)
             if (is_limited or may_change_acl) and self._refuse(submission, is_limited, out):

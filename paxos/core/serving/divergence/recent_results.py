@@ -37,13 +37,14 @@ class RecentResults:
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
         """Store one slot's ``result_digest_inputs``, of which the first identifies the slot."""
-        if len(self._buffer) + len(joined) > BUFFER_BYTES_MAX:
+        size = len(self._buffer) + len(joined)
+        if size > BUFFER_BYTES_MAX:
             self._previous_generation = bytearray(), array("I")
             self._buffer, self._lengths = bytearray(), array("I")
             return
         self._lengths += array("I", [*map(len, pieces), _END_OF_SLOT_MARKER])
         self._buffer += joined
-        if len(self._buffer) > BUFFER_BYTES_MAX // 2:
+        if size > BUFFER_BYTES_MAX // 2:
             self._previous_generation = self._buffer, self._lengths
             self._buffer, self._lengths = bytearray(), array("I")
 
