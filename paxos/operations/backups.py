@@ -14,8 +14,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import MISSING, asdict, dataclass, fields
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import MISSING, asdict, dataclass, field, fields
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol
@@ -132,7 +132,7 @@ class BackupHeader:
     cluster_file: str | None
     is_unconfirmed: bool = False
     protection: str = ""
-    urls: Sequence[str] = ()
+    urls: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +213,7 @@ def open_backup(path: Path) -> Backup:
 
 def _has_more_fields(line: bytes) -> bool:
     metadata = json.loads(line)
-    required = {each.name for each in fields(BackupHeader) if each.default is MISSING}
+    required = {f.name for f in fields(BackupHeader) if f.default is f.default_factory is MISSING}
     known = {each.name for each in fields(BackupHeader)}
     return type(metadata) is dict and required <= metadata.keys() and not metadata.keys() <= known
 
