@@ -28,7 +28,7 @@ from paxos.archive.errors import ArchiveUnreachable
 ATTEMPTS_MAX = 3
 """An upload between two requests can change the last entry, so one mismatch is no error."""
 
-END_VALID_S = 600.0
+END_VALID_S = 3600.0
 """For this long, a listing that reaches the same end as a verified one needs no further requests.
 
 Those would triple the cost of the leader's check in every minute. Such a listing could lack only

@@ -50,7 +50,7 @@ NOT_SETTINGS = {
     *("log_format", "log_level"),
 }
 OTHER_VARIABLES = re.compile(
-    r"PAXOS_(SECRET_FILE|PLAINTEXT|CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)"
+    r"PAXOS_(SECRET_FILE|PLAINTEXT|SITE_CREDENTIAL|CONFIG|TOKEN|LOCK_TOKEN|TASK_\w+|EXPORT_FIELDS|TLS_|PEER)"
 )
 """Those of clients and workers, and prefixes."""
 
