@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from paxos.net.status import format_nodes
+from paxos.policy.register import renewal_command
 
 
 def secrets_of(status: Mapping[str, Any]) -> tuple[str, ...]:
@@ -24,11 +25,6 @@ def describe_secrets(statuses: Sequence[Mapping[str, Any]]) -> str:
         f"{','.join(secrets) or 'none'} on {format_nodes(sorted(nodes))}"
         for secrets, nodes in groups.items()
     )
-
-
-def renewal_command(identity: str) -> str:
-    """Return the command that renews the certificate of an identity such as "client shop"."""
-    return f"paxos cert renew {identity} --in DIR"
 
 
 def check_rotation(statuses: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str, bool]]:

@@ -38,10 +38,9 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.formation.settings import NodeSettings
 from paxos.formation.variables import REPORTED_SETTINGS, SETTINGS, find_misspelled
 from paxos.logging.setup import logger
-from paxos.operations.rotation import renewal_command
 from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_memory
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
-from paxos.policy.register import RegisterEntry, find_outdated
+from paxos.policy.register import RegisterEntry, find_outdated, renewal_command
 from paxos.security.credentials import Credentials, listener_credentials
 from paxos.security.revocation import Revocations, decode_revocations, encode_revocations
 from paxos.security.settings import secret_fingerprints

@@ -41,7 +41,7 @@ def url():
 
 def newer_snapshots(patch):
     patch.setattr(snapshot, "SNAPSHOT_VERSION_LEVEL_13", 7)
-    patch.setattr(snapshot, "_SUPPORTED_VERSIONS", range(1, 7))
+    patch.setattr(snapshot, "_SUPPORTED_VERSIONS", range(1, 8))
 
 
 def newer_records(patch):
