@@ -255,10 +255,9 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
         _print_sites("no sign of life", health.silent)
         _print_sites("restarted within the soak time", health.restarting)
     if current.phase in ACTIVE_PHASES:
-        command = "resume" if current.phase == "running" else "rollback"
-        print_line(
-            f"if the command that drives it has exited, run `paxos rollout {command} {name}`"
-        )
+        resume, rollback = f"`paxos rollout resume {name}`", f"`paxos rollout rollback {name}`"
+        command = resume if current.phase == "running" else rollback
+        print_line(f"if the command that drives it has exited, run {command}")
     _warn_about_skipped_keys(skipped)
 
 
