@@ -136,7 +136,9 @@ async def test_acl_is_dropped_for_development_but_not_by_default_settings(tmp_pa
         )
         words = ("backup", str(backup), "--endpoints", nodes.file.urls[1])
         await in_thread(run_command, *words, env={"PAXOS_CONFIG": str(nodes.file.path)})
-    assert "--machine config=" in run_command("restore", str(backup), data, "--replicas=1").stderr
+    options = ("--replicas=1", "--machine", "users=tests.archive.users:machine", "--json")
+    restored = run_command("restore", str(backup), str(tmp_path / "restored"), *options)
+    assert json.loads(restored.stdout)["rights"]
     assert run_command("restore", str(backup), data, "--dev").exit_code == 0
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     async with paxos.open_node(data=data, url=url, machines=MACHINES, dev=True) as node:

@@ -19,6 +19,7 @@ from paxos.testing.processes import (
     serve_command,
 )
 from statemachines.edge_config.client import KeysUnavailable
+from statemachines.edge_config.json_client import ConfigStore
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import DeleteRange, Put, Txn
 from tests.golden import release
@@ -174,7 +175,9 @@ def test_released_clients_and_edges_keep_working_with_etcd_keys(
             assert settings(mirror_program.contents(listing)) == expected
             with pytest.raises(KeysUnavailable, match="upgrade all nodes and edges"):
                 await at_edge.config.get("site//a")
-            assert (await at_edge.config.put("site/uploaded", "v")).pending
+            with pytest.raises(paxos.RequestFailed, match=r"\.schemas"):  # it never skips them
+                await at_edge.config.put("site/uploaded", "v")
+            assert (await ConfigStore(at_edge).put("site/uploaded", "v")).pending
         async for change in client.config.watch("site/uploaded", after=listing.revision):
             expected[change.key] = [change.revision, mirror_program.fingerprint("v")]
             break

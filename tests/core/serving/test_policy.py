@@ -211,6 +211,7 @@ def test_cluster_that_predates_the_default_lacks_it_until_a_choice_is_recorded()
     configuration = Configuration(1, Quorums(frozenset({Voter(1, 1)}), 1, 1))
     archived = Policy().after(policy_command(propose=[NEW]), 5, 11)
     assert lacks_default_confirmation(archived, configuration, 11)
+    assert not lacks_default_confirmation(Policy(slot=9), configuration, 11)
     for choice in ("add", "remove"):
         chosen = archived.after(policy_command(**{choice: [ALWAYS_CONFIRM]}), 9)
         assert not lacks_default_confirmation(chosen, configuration, 11)
