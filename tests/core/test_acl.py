@@ -18,6 +18,7 @@ from paxos.core.acl import (
     no_rights,
     read_answer,
     refusal,
+    without_token_hash,
 )
 from paxos.core.errors import InvariantBroken
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
@@ -246,3 +247,9 @@ def test_acl_snapshot_is_point_in_time_and_round_trips() -> None:
 def test_snapshot_with_an_unknown_entry_type_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="unknown entry type 'what'"):
         AccessControlList().restore([b"what\tis\tthis"])
+
+
+@pytest.mark.parametrize("kind", ["token", "site"])
+def test_grant_for_output_loses_only_a_token_hash(kind):
+    assert without_token_hash(Grant("job", kind, "", "0" * 64)) == Grant("job", kind)
+    assert without_token_hash(grant := Grant("job", "read", "config", "a")) == grant
