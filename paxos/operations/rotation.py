@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from paxos.net.status import format_nodes
-from paxos.policy.register import renewal_command
+from paxos.security.secret import renewal_command
 
 
 def secrets_of(status: Mapping[str, Any]) -> tuple[str, ...]:

@@ -40,9 +40,10 @@ from paxos.formation.variables import REPORTED_SETTINGS, SETTINGS, find_misspell
 from paxos.logging.setup import logger
 from paxos.policy.memory import POLICY_FILE, PolicyMemory, decode_memory, write_memory
 from paxos.policy.reads import follow_policy, read_policy, try_read_policy
-from paxos.policy.register import RegisterEntry, find_outdated, renewal_command
+from paxos.policy.register import RegisterEntry, find_outdated
 from paxos.security.credentials import Credentials, listener_credentials
 from paxos.security.revocation import Revocations, decode_revocations, encode_revocations
+from paxos.security.secret import renewal_command
 from paxos.security.settings import secret_fingerprints
 from paxos.support.directory_pin import DirectoryPin
 from paxos.support.exception_groups import unwrap_groups

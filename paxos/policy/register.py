@@ -80,8 +80,3 @@ def find_outdated(policy: Policy, held: Collection[str], now: float) -> list[Reg
     ]
     renewed = {str(each) for each in valid if each.signer == newest}
     return [each for each in valid if str(each) not in renewed]
-
-
-def renewal_command(identity: str) -> str:
-    """Return the command that renews the certificate of an identity such as "client shop"."""
-    return f"paxos cert renew {identity} --in DIR"

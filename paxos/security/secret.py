@@ -145,3 +145,8 @@ def own_certificate(secret: Secret, *, is_node: bool) -> CertificateAndKey:
     role, name = (Role.NODE, WILDCARD_ID) if is_node else (Role.ADMINISTRATOR, ADMIN_NAME)
     authority = derive_authority(secret)
     return certificates.issue(authority.certificate, authority.key, WILDCARD_ID, role, name, None)
+
+
+def renewal_command(identity: str) -> str:
+    """Return the command that renews the certificate of an identity such as "client shop"."""
+    return f"paxos cert renew {identity} --in DIR"
