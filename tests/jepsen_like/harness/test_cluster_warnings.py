@@ -86,4 +86,5 @@ def test_migration_that_drops_records_is_one_warning():
         defer_warnings(),
     ):
         test.run()
-    assert len(caught) == 1
+    # In its first run in a process, Hypothesis warns about its own call of `register_random`.
+    assert len([each for each in caught if "register_random" not in str(each.message)]) == 1
