@@ -42,7 +42,7 @@ def test_unsupported_platform_error_lists_the_supported_systems(
 
 
 AS_ON_WINDOWS = """
-import asyncio, click, ctypes, structlog, sys, trio
+import asyncio, click, ctypes, structlog, sys, trio, zoneinfo
 sys.platform, ctypes.CDLL = "win32", None
 sys.modules.update(fcntl=None, resource=None)
 import paxos, paxos.cli
