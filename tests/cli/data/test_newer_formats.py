@@ -46,7 +46,7 @@ def newer_snapshots(patch):
 
 def newer_records(patch):
     patch.setattr(records, "RECORD_VERSION_LEVEL_13", 9)
-    patch.setattr(records, "_record_version", lambda _: 8)
+    patch.setattr(records, "_record_version", lambda _: 9)
     for kind in (3, 4):
         patch.setitem(records._RECORD_DECODERS, 0x90 | kind, records._RECORD_DECODERS[0x10 | kind])
 
