@@ -132,7 +132,18 @@ class Timeline:
             if self.source.archived and not self.skipped:
                 reason += f".\n{_IDLE_ARCHIVE_ADVICE}"
             raise self.unreachable(later, reason)
-        return later - 1
+        return self._first_batch_from(later) - 1
+
+    def _first_batch_from(self, slot: Slot) -> Slot:
+        """Skip the no-ops at the start of a log file. Its name has only the first batch's time."""
+        for file in self.files:
+            if file.first == slot < file.last and file.latest:
+                try:
+                    entries = self.source.read_log(file)[1]
+                except HistoryCorrupt:
+                    continue  # the state before that file is the same, and does not need it
+                return next(entry.slot for entry in entries if entry.time)
+        return slot
 
     def read(self, after: Slot, through: Slot) -> Iterator[tuple[Header, list[Entry]]]:
         """Yield log files that continue from ``after`` to ``through``. They may overlap."""

@@ -193,3 +193,18 @@ def test_time_within_a_small_clock_correction_means_its_first_occurrence():
     timeline = Timeline(SimpleNamespace(files=files))
     points = (100_000, 200_000, 350_000, 400_000)
     assert [timeline.resolve(timestamp_text(start + each)) for each in points] == [1, 1, 3, 4]
+
+
+@pytest.mark.parametrize(("is_corrupt", "slot"), [(False, 3), (True, 1)])
+def test_time_between_two_files_includes_the_no_ops_before_the_next_batch(is_corrupt, slot):
+    start = 2 * 10**15
+    files = [FileInfo(1, 1, start, start, 0), FileInfo(4, 2, start + 9, start + 9, 0)]
+
+    def read_log(_):
+        if is_corrupt:
+            raise HistoryCorrupt("wrong checksum")
+        times = {2: 0, 3: 0, 4: start + 9}
+        return None, [SimpleNamespace(slot=each, time=time) for each, time in times.items()]
+
+    timeline = Timeline(SimpleNamespace(files=files, read_log=read_log))
+    assert timeline.resolve(timestamp_text(start + 5)) == slot
