@@ -20,6 +20,7 @@ from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
 from tests.edge import faulty_relays
 from tests.edge.virtual_network import KEYS, OTHERS, SCAN, Cluster, Edge, FakeClient, state_of
+from tests.waiting import until
 
 FALSE_DATA_MAX_S = 60.0
 """How long an edge may serve data that a relay falsified."""
@@ -169,8 +170,7 @@ def test_edge_without_write_permission_keeps_replicating() -> None:
         edge = Edge(cluster, rng)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(edge.run)
-            await trio.sleep(20)  # for the first copy
-            assert edge.put("a/1", b"site")
+            await until(lambda: edge.put("a/1", b"site"), "the first copy")
             for value in (b"1", b"2", b"3"):
                 await trio.sleep(10)
                 cluster.apply(client.put_command("a/2", value))
@@ -196,7 +196,7 @@ def test_staleness_stays_bounded_and_correct_under_continuous_writes() -> None:
         edge.link.cross = cross
         async with trio.open_nursery() as nursery:
             nursery.start_soon(edge.run)
-            await trio.sleep(1)  # the first copy takes about a dozen round trips
+            await until(lambda: edge.machine._cluster_id, "the first copy")
             for _ in range(30):
                 await trio.sleep(1)
                 age = edge.ages.age(elapsed_us(), 0)
