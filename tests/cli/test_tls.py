@@ -10,9 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from structlog.testing import capture_logs
 
-from paxos.cli.cluster.edge import _warn_if_exposed
 from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, json_lines, paxos, replicas
@@ -196,11 +194,3 @@ def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     refused = secure("member", "add", "--url", "unix:///run/node", str(tmp_path / "node"))
     assert "a Unix socket cannot verify certificates" in refused.output
     assert not (tmp_path / "node").exists()
-
-
-def test_edge_warns_about_a_non_loopback_plaintext_port() -> None:
-    with capture_logs() as logs:
-        _warn_if_exposed("tcp://127.0.0.1:7101")
-        assert not logs
-        _warn_if_exposed("ws://0.0.0.0:7101")
-    assert [line["url"] for line in logs] == ["ws://0.0.0.0:7101"]

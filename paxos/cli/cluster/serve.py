@@ -347,26 +347,27 @@ def _force_exit(*_: object) -> None:
     os._exit(Exit.DONE)
 
 
-def is_exposed_without_tls(url: str) -> bool:
-    """Whether ``url`` is a plaintext port that other machines can reach."""
+def warn_if_exposed(url: str, rights: str, advice: str) -> None:
+    """Log a warning if ``url`` is a plaintext port that other machines can reach.
+
+    ``rights`` says what any client can do there.
+    """
     parts = urlsplit(url)
-    return parts.scheme in ENCRYPTED_AS and not is_loopback(parts.hostname or "")
-
-
-def warn_if_exposed(url: str) -> None:
-    """Log a warning if other machines can reach the node without authentication."""
-    if is_exposed_without_tls(url):
+    if parts.scheme in (*ENCRYPTED_AS, "http") and not is_loopback(parts.hostname or ""):
         log_setup.logger().warning(
-            "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
-            " a node",
+            f"NOT ENCRYPTED: any client that reaches this port can {rights}",
             code="not_encrypted",
             url=url,
-            advice="give the cluster a secret, and unset PAXOS_PLAINTEXT; see docs/operate/tls.md",
+            advice=advice,
         )
 
 
 def _print_ready(node: Node) -> None:
-    warn_if_exposed(node.url)
+    warn_if_exposed(
+        node.url,
+        "read and change everything, and join as a node",
+        "give the cluster a secret, and unset PAXOS_PLAINTEXT; see docs/operate/tls.md",
+    )
     print_json(
         {
             "event": "ready",

@@ -84,9 +84,12 @@ async def test_cluster_below_the_feature_level_is_rejected_at_startup():
 
 @pytest.mark.parametrize(
     ("url", "warns"),
-    [("http://0.0.0.0:1", True), ("https://0.0.0.0:1", False), ("http://[::1]:1", False)],
+    [
+        *(("http://0.0.0.0:1", True), ("https://0.0.0.0:1", False), ("http://[::1]:1", False)),
+        *(("ws://0.0.0.0:7101", True), ("tcp://127.0.0.1:7101", False)),
+    ],
 )
 def test_non_loopback_plaintext_port_is_logged(url, warns):
     with capture_logs() as logs:
-        gateway._warn_if_exposed(url)
+        gateway.warn_if_exposed(url, "read", "listen on loopback")
     assert any("NOT ENCRYPTED" in line["event"] for line in logs) == warns
