@@ -377,7 +377,7 @@ def program_handler(
                 await trio.to_thread.run_sync(_write_inputs, inputs, job.inputs)
             except OSError as error:
                 raise _temp_dir_error(error) from error
-            # Whoever may submit a task controls the program's input, and often sees its output.
+            # A task's submitter controls the program's input, and often sees its output.
             hidden = (*SECRET_VARIABLES, SITE_CREDENTIAL_VARIABLE)
             environment = {k: v for k, v in os.environ.items() if k not in hidden}
             environment |= job_environment(job, inputs, progress)
