@@ -55,6 +55,7 @@ from paxos.core.serving.confirmation.coordinator import NO_USER_MACHINES, Confir
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
+from paxos.upgrade.executor import OldExecutor
 
 Machines = Mapping[str, StateMachine]
 
@@ -172,6 +173,7 @@ class SteppedCluster:
             timing=self._timing,
             roles=roles,
             confirmation=self._confirmation_setup(node),
+            executor_class=OldExecutor,
         )
         self._nodes[node] = _Node(self, node)
         return self.replicas[node]

@@ -131,6 +131,7 @@ BOUNDARIES = (
             "paxos.input",
             "paxos.storage",
             "paxos.testing.disk",
+            "paxos.upgrade",
             # Simulated links must carry the real fragments.
             "paxos.net.fragments",
             # The simulated log must use the real group commit and free-space checks.

@@ -14,11 +14,9 @@ from paxos.core.acl import (
     grant_fault,
     plain,
 )
-from paxos.core.config import FEATURE_KV
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.state_machine import (
-    KV_FEATURE_GATE,
     CommandFailed,
     Ownership,
     RequiredPermission,
@@ -76,31 +74,6 @@ def test_grant_on_a_maximum_length_path_covers_all_descendant_keys():
 @pytest.mark.parametrize("path", ["/", "//a", "/a/", "/a//b", "/a\x01"])
 def test_path_with_an_empty_segment_or_control_character_is_invalid(path):
     assert grant_fault(Grant("alice", "read", "", path)).startswith("no right counts below")
-
-
-@pytest.mark.parametrize(
-    ("grant", "text"),
-    [
-        (
-            Grant("alice", "read", "", "/a"),
-            "no right counts below '/a': a path is segments between single slashes",
-        ),
-        (
-            trust("alice"),
-            "there is no right 'impersonate': there are read, write, lease, submit, claim,"
-            " administer and member",
-        ),
-    ],
-)
-def test_grant_that_needs_feature_level_7_fails_below_it_with_the_old_error_text(grant, text):
-    acl = table()
-    acl.feature = FEATURE_KV - 1
-    with pytest.raises(CommandFailed) as caught:
-        acl.apply("admin", change("grant", [grant]), AT)
-    assert str(caught.value) == text
-    acl.feature = FEATURE_KV
-    acl.apply("admin", change("grant", [grant]), AT)
-    assert grant in acl.grants
 
 
 @pytest.mark.parametrize("grant", [trust(""), trust("group:"), trust("a")._replace(machine="m")])
@@ -188,7 +161,7 @@ class Owned:
 
 
 def test_caller_keeps_ownership_only_through_a_trusted_gateway():
-    authorizer = Authorizer({"m": Owned()}, SessionTable(1))
+    authorizer = Authorizer({"m": Owned()}, SessionTable(1), AccessControlList())
     grants = [ADMIN, trust("alice"), trust("admin")]
     authorizer.acl.apply("admin", change("grant", grants), AT)
     authorizer.check_command(via("alice"), "m", b"alice", AT)
@@ -199,31 +172,10 @@ def test_caller_keeps_ownership_only_through_a_trusted_gateway():
         authorizer.check_query(via("alice", "other"), "m", b"alice")
 
 
-class Newer:
-    """A state machine whose requests exist only from level 7 on."""
-
-    def command_needs(self, command):
-        return [KV_FEATURE_GATE, RequiredPermission("read", command.decode())]
-
-    query_needs = command_needs
-
-
-def test_new_permission_checks_apply_only_to_queries_below_feature_level_7():
-    authorizer = Authorizer({"m": Newer()}, SessionTable(1))
-    authorizer.acl.apply("admin", change("grant", [ADMIN, ALICE]), AT)
-    authorizer.check_command("alice", "m", b"a", AT)
-    with pytest.raises(NotAllowed):
-        authorizer.check_command("alice", "m", b"b", AT)
-    authorizer.acl.feature = FEATURE_KV - 1
-    authorizer.check_command("alice", "m", b"b", AT)
-    with pytest.raises(NotAllowed):
-        authorizer.check_query("alice", "m", b"b")
-
-
 def test_retry_with_an_idempotency_key_needs_no_permission_but_a_trusted_gateway():
     machine = Owned()
     machine._repeats_key = lambda command, at: command == b"used key"
-    authorizer = Authorizer({"m": machine}, SessionTable(1))
+    authorizer = Authorizer({"m": machine}, SessionTable(1), AccessControlList())
     authorizer.acl.apply("admin", change("grant", [ADMIN, trust("alice")]), AT)
     authorizer.check_command(via("alice"), "m", b"used key", AT)
     for name, command in ((via("alice"), b"new key"), (via("bob"), b"used key")):

@@ -18,7 +18,7 @@ from jepsen_like.world.process import Process
 from jepsen_like.world.simulation import Simulation
 from paxos import codec
 from paxos.cluster import ClusterFile
-from paxos.core.config import FEATURE_BASELINE
+from paxos.core.config import FEATURE
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import FreshAnswer, FreshRead
@@ -47,9 +47,7 @@ class PastStates:
         """Keep the values that the nodes apply during the block."""
         real = Executor.apply
 
-        def apply(
-            executor: Executor, slot: Slot, value: Value, feature: int = FEATURE_BASELINE
-        ) -> Any:
+        def apply(executor: Executor, slot: Slot, value: Value, feature: int = FEATURE) -> Any:
             if slot == len(self._values) + 1 and self._simulation.current.name in self._nodes.hosts:
                 self._values.append((value, feature))
                 self._applied_at.append(self._simulation.now)

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from paxos.core.config import FEATURE
 from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
 from paxos.core.messages import OpenSession, Proved, Status, Submit
@@ -70,20 +69,20 @@ def machine_with(**methods: Callable[..., Any]) -> Any:
 class Replica:
     """An executor with one session, whose state machine has the given methods."""
 
-    def __init__(self, feature: int = FEATURE, **methods: Callable[..., Any]) -> None:
-        self.machine, self.feature = machine_with(**methods), feature
+    def __init__(self, **methods: Callable[..., Any]) -> None:
+        self.machine = machine_with(**methods)
         self.batch: list[Any] = [Proved("ann"), OpenSession(1)]
         self.executor = Executor({"m": self.machine}, lambda *_: self.batch, 10, 100)
         self.noted: list[BaseException] = []
         self.executor.on_error = lambda _machine, _slot, error: self.noted.append(error)
-        self.executor.apply(1, Value(1, b"x"), feature)
+        self.executor.apply(1, Value(1, b"x"))
         self.requests = 0
 
     def submit(self, *commands: bytes, to: str = "m") -> list[tuple[Status, bytes]]:
         self.batch = [Proved("ann"), Submit(1, self.requests + 1, 0, to, commands)]
         self.requests += len(commands)
         slot = self.executor.applied_through + 1
-        applied = self.executor.apply(slot, Value(slot, b"x"), self.feature)
+        applied = self.executor.apply(slot, Value(slot, b"x"))
         return [(each.status, each.data) for each in applied.results_for(1, "ann")]
 
     def chunks(self) -> list[bytes]:

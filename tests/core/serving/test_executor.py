@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxos.core.config import FEATURE_MIN
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
@@ -460,3 +461,11 @@ def test_apply_all_that_returns_the_wrong_type_or_count_fails_the_commands(
     for result, (status, text) in zip(results, expected, strict=True):
         assert result.status == status
         assert result.data.endswith(text)
+
+
+def test_slot_of_an_old_feature_level_is_refused_and_not_applied() -> None:
+    executor = Executor({}, lambda *_: [], 1, 1)
+    with pytest.raises(ConfigurationInvalid, match=r"slot 1 has feature level 11.*OldExecutor"):
+        executor.apply(1, NOOP, FEATURE_MIN - 1)
+    executor.apply(1, NOOP, FEATURE_MIN)
+    assert executor.applied_through == 1

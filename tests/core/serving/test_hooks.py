@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.codec.snapshot import SnapshotInvalid
-from paxos.core.config import FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, MachineIncompatible
 from paxos.core.messages import Status
 from paxos.core.serving import hooks
@@ -107,13 +106,11 @@ def test_subclass_of_bytes_becomes_plain_bytes() -> None:
 
 
 @pytest.mark.parametrize("given", [[b"1", b"2", b"3"], {b"1": b"x", b"2": b"y"}])
-def test_apply_all_with_extra_results_or_a_mapping_fails_from_feature_level_8(
+def test_apply_all_with_extra_results_or_a_mapping_fails(
     given: object,
 ) -> None:
-    before = Replica(FEATURE_STRICT_BATCHES - 1, apply_all=returning(given))
-    assert before.submit(b"a", b"b") == [(Status.DONE, b"1"), (Status.DONE, b"2")]
-    after = Replica(FEATURE_STRICT_BATCHES, apply_all=returning(given))
-    assert [status for status, _ in after.submit(b"a", b"b")] == [Status.FAILED] * 2
+    replica = Replica(apply_all=returning(given))
+    assert [status for status, _ in replica.submit(b"a", b"b")] == [Status.FAILED] * 2
 
 
 def test_apply_all_that_returns_a_base_exception_fails_that_command() -> None:

@@ -9,9 +9,9 @@ import pytest
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import (
+    FEATURE,
     FEATURE_CERTIFICATE_REGISTER,
     FEATURE_CONFIRM_CHOICE,
-    FEATURE_POLICY,
     Configuration,
 )
 from paxos.core.consensus.quorum import Quorums
@@ -52,7 +52,7 @@ def new_executor():
     return Executor({}, codec.unpack_batch, 10, 100)
 
 
-def submit(executor, command, name="", machine=POLICY_MACHINE, feature=FEATURE_POLICY):
+def submit(executor, command, name="", machine=POLICY_MACHINE, feature=FEATURE):
     """Apply a command in a new session, and return its status and result."""
 
     def apply(submission):
@@ -154,13 +154,6 @@ def test_query_returns_only_a_policy_that_the_caller_lacks():
     assert executor.query(POLICY_MACHINE, b"%d" % executor.policy.slot) == (Status.DONE, b"")
 
 
-def test_command_below_its_feature_level_fails_as_in_earlier_releases():
-    executor = new_executor()
-    status, text = submit(executor, PROPOSAL, feature=FEATURE_POLICY - 1)
-    assert (status, executor.policy) == (Status.FAILED, Policy())
-    assert text.startswith(b"no state machine is named")
-
-
 @pytest.fixture
 def guarded():
     executor = new_executor()
@@ -182,10 +175,6 @@ def test_node_without_grants_may_only_propose(guarded):
 def test_client_may_not_propose_an_archive(guarded, name):
     assert submit(guarded, PROPOSAL, name)[0] != Status.DONE
     assert guarded.policy == Policy()
-
-
-def test_node_without_grants_gets_no_session_below_the_feature_level(guarded):
-    assert b"no rights" in submit(guarded, PROPOSAL, "node 1", feature=FEATURE_POLICY - 1)[1]
 
 
 def test_proposal_of_confirmation_needs_level_13_and_yields_to_a_choice():

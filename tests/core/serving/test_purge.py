@@ -6,7 +6,7 @@ import pytest
 
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import FEATURE_PURGE, Configuration, Member, Part
+from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.events import Received
@@ -63,10 +63,10 @@ def new_executor():
     return Executor({"echo": Echo(), "hook": PurgeableEcho()}, codec.unpack_batch, 10, 100)
 
 
-def apply(executor, submission, name="", feature=FEATURE_PURGE):
+def apply(executor, submission, name=""):
     batch = codec.wrap_submission(codec.encode_submission(submission))
     value = Value(1, (codec.encode_sender(name) if name else b"") + batch)
-    applied = executor.apply(executor.applied_through + 1, value, feature)
+    applied = executor.apply(executor.applied_through + 1, value)
     groups = [*applied.results.values(), *(applied.results_by_sender or {}).values()]
     return [(result.status, result.data) for results in groups for result in results]
 
@@ -117,12 +117,6 @@ def test_other_command_for_the_purge_machine_only_fills_a_slot(executor):
     assert executor.purge_slot == 0
 
 
-def test_purge_below_its_feature_level_fails_as_in_earlier_releases(executor):
-    ((status, text),) = apply(executor, purge(2), feature=FEATURE_PURGE - 1)
-    assert (status, executor.purge_slot) == (Status.FAILED, 0)
-    assert text.startswith(b"no state machine is named")
-
-
 def test_purge_needs_an_administrator():
     executor = new_executor()
     grants = change("grant", [Grant("root", ADMINISTER), Grant("app", "write")])
@@ -139,7 +133,7 @@ def purged_cluster():
     """Return two full voters and a witness, with a snapshot before a purge, and the leader."""
     members = tuple(Member(n, 100 + n, Part.WITNESS if n == 3 else Part.VOTER) for n in (1, 2, 3))
     quorums = Quorums.majority([member.voter for member in members])
-    configuration = Configuration(1, quorums, members, feature=FEATURE_PURGE)
+    configuration = Configuration(1, quorums, members)
     cluster = SteppedCluster(machines=machines, initial_configuration=configuration)
     cluster.run(2.0)
     (leader,) = cluster.leaders()

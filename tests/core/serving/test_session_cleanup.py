@@ -6,7 +6,6 @@ import pytest
 
 from paxos import codec
 from paxos.core.acl import ACCESS, Grant, change
-from paxos.core.config import FEATURE_SESSION_CLEANUP
 from paxos.core.consensus.value import Value
 from paxos.core.events import ClientGone
 from paxos.core.ids import CLOSE_REQUEST
@@ -40,8 +39,8 @@ class Echo:
 class Log:
     """An executor with session 1, whose time the test sets."""
 
-    def __init__(self, feature=FEATURE_SESSION_CLEANUP, name=""):
-        self.feature, self.time, self.machine = feature, 1, Echo()
+    def __init__(self, name=""):
+        self.time, self.machine = 1, Echo()
         self.executor = Executor({"echo": self.machine}, codec.unpack_batch, 10, 100)
         self.apply(OpenSession(7), name=name)
 
@@ -51,7 +50,7 @@ class Log:
             sender + codec.wrap_submission(codec.encode_submission(each)) for each in submissions
         )
         slot = self.executor.applied_through + 1
-        applied = self.executor.apply(slot, Value(self.time, batch), self.feature)
+        applied = self.executor.apply(slot, Value(self.time, batch))
         groups = [*applied.results.values(), *(applied.results_by_sender or {}).values()]
         return [(result.status, result.data) for results in groups for result in results]
 
@@ -84,15 +83,6 @@ def test_closed_session_is_removed_and_a_delayed_duplicate_is_never_applied():
     log.apply(OpenSession(7))  # a delayed duplicate too, which gets another ID
     assert log.apply(echo(1, LARGE), close()) == [(Status.EXPIRED, b"session expired")] * 2
     assert (log.machine.count, log.executor.sessions) == (1, 1)
-
-
-def test_close_request_only_acknowledges_below_feature_level_9():
-    log = Log(FEATURE_SESSION_CLEANUP - 1)
-    log.apply(echo(1, LARGE))
-    assert log.apply(close()) == [(Status.REFUSED, b"too many requests open")]
-    assert log.cached == []
-    assert log.apply(echo(1, LARGE)) == []
-    assert log.machine.count == 1
 
 
 def test_only_its_owner_can_close_a_session():
@@ -168,13 +158,6 @@ def test_small_results_expire_only_if_there_are_many(count, cached):
     log.apply(echo(1, *[b"small"] * count))
     log.pass_intervals(3)
     assert log.cached == cached
-
-
-def test_results_do_not_expire_below_feature_level_9():
-    log = Log(FEATURE_SESSION_CLEANUP - 1)
-    log.apply(echo(1, LARGE))
-    log.pass_intervals(3)
-    assert log.cached == [1]
 
 
 def test_restored_replica_expires_the_same_results_at_the_same_slot():

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.acl import Grant, change
+from paxos.core.acl import AccessControlList, Grant, change
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import InvariantBroken
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
@@ -17,7 +17,7 @@ from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.recursion import RECURSION_BUDGET
 from paxos.core.serving.sessions import SessionTable
-from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, Stamp, StateMachine
 
 Batch = list[Submit | OpenSession | Malformed]
 
@@ -110,12 +110,14 @@ def test_reused_request_number_returns_the_original_result() -> None:
     assert outcome(log.apply(submit(session, 2, b"c"))) == [(2, Status.DONE, b"2")]
 
 
-def test_retry_of_an_acknowledged_request_is_ignored() -> None:
+def test_retry_of_an_acknowledged_request_is_refused() -> None:
     log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"))
     log.apply(submit(session, 3, b"c", acked=2))
-    assert log.apply(submit(session, 1, b"a", b"b", b"c")) == [Result(3, Status.DONE, 3, b"3")]
+    *expired, cached = log.apply(submit(session, 1, b"a", b"b", b"c"))
+    assert outcome(expired) == [(n, Status.REFUSED, b"its result has expired") for n in (1, 2)]
+    assert cached == Result(3, Status.DONE, 3, b"3")
 
 
 def test_acknowledged_position_never_decreases() -> None:
@@ -123,7 +125,8 @@ def test_acknowledged_position_never_decreases() -> None:
     session = log.open()
     log.apply(submit(session, 1, b"a", acked=0))
     log.apply(submit(session, 2, b"b", acked=1))
-    assert log.apply(submit(session, 1, b"a", acked=0)) == []
+    results = log.apply(submit(session, 1, b"a", acked=0))
+    assert outcome(results) == [(1, Status.REFUSED, b"its result has expired")]
 
 
 def test_very_large_acknowledgment_is_handled_without_iterating() -> None:
@@ -168,7 +171,7 @@ def test_command_that_raises_fails_deterministically_and_the_batch_continues() -
     results = log.apply(submit(session, 1, b"refuse", b"crash", b"wrong type", b"fine"))
     assert outcome(results) == [
         (1, Status.FAILED, b"no, \\udcff"),
-        (2, Status.FAILED, b"KeyError"),
+        (2, Status.FAILED, CRASH_PREFIX.encode() + b"KeyError"),
         (3, Status.FAILED, b"the state machine returned int, not bytes"),
         (4, Status.DONE, b"1"),
     ]
@@ -284,7 +287,10 @@ def test_failing_query_returns_a_failed_status() -> None:
     executor = ExecutorDriver().executor
     assert executor.query("j", b"refuse") == (Status.FAILED, b"unknown")
     assert executor.query("x", b"")[0] == Status.FAILED
-    assert executor.query("j", b"out of memory") == (Status.FAILED, b"MemoryError")
+    assert executor.query("j", b"out of memory") == (
+        Status.FAILED,
+        CRASH_PREFIX.encode() + b"MemoryError",
+    )
 
 
 def test_watch_returns_a_result_once_the_state_changes() -> None:
@@ -294,7 +300,10 @@ def test_watch_returns_a_result_once_the_state_changes() -> None:
     log.apply(submit(session, 1, b"a"))
     assert log.executor.watch("j", b"0") == (Status.DONE, b"more")
     assert log.executor.watch("j", b"refuse") == (Status.FAILED, b"compacted")
-    assert log.executor.watch("j", b"out of memory") == (Status.FAILED, b"MemoryError")
+    assert log.executor.watch("j", b"out of memory") == (
+        Status.FAILED,
+        CRASH_PREFIX.encode() + b"MemoryError",
+    )
 
 
 def test_watch_on_a_state_machine_without_watch_support_fails() -> None:
@@ -351,18 +360,16 @@ def test_session_table_serialization_is_canonical() -> None:
     assert len(SessionTable(5)) == 0
 
 
-@pytest.mark.parametrize(("feature", "kept"), [(6, ["a", "b", "y"]), (7, ["b", "z", "y"])])
-def test_session_eviction_breaks_owner_ties_by_lru_from_feature_level_7(feature, kept) -> None:
+def test_session_eviction_breaks_owner_ties_by_lru() -> None:
     table = SessionTable(3)
-    authorizer = Authorizer({}, table)
+    authorizer = Authorizer({}, table, AccessControlList())
     grants = [Grant("a", "administer"), Grant("everyone", "read")]
     authorizer.acl.apply("a", change("grant", grants), Stamp(1, 0, 0))
-    authorizer.acl.feature = feature
     opened = [authorizer.open_session(name) for name in "abzy"]
-    assert [table.owner(each) for each in opened if each in table] == kept
+    assert [table.owner(each) for each in opened if each in table] == ["b", "z", "y"]
 
 
 def test_eviction_prefers_the_owner_with_the_most_sessions_over_the_oldest() -> None:
     table = SessionTable(3)
-    opened = [table.open(name, lru_tiebreak=True) for name in "abbc"]
+    opened = [table.open(name) for name in "abbc"]
     assert [each in table for each in opened] == [True, False, True, True]

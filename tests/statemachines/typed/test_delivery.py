@@ -12,6 +12,7 @@ from hypothesis import given
 import paxos
 from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import CommandFailed, RequiredPermission, Stamp, typed
+from paxos.core.acl import AccessControlList
 from paxos.core.config import FEATURE
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
@@ -223,7 +224,9 @@ def test_permission_hook_of_a_format_2_command_does_not_run_below_feature_level_
         def apply(self, state, at):
             pass
 
-    authorizer = Authorizer({"m": typed.Machine(Empty, Guarded)}, SessionTable(1))
+    authorizer = Authorizer(
+        {"m": typed.Machine(Empty, Guarded)}, SessionTable(1), AccessControlList()
+    )
     command = encode(Guarded(), Encoding.EXACT)
     with pytest.raises(ZeroDivisionError):
         authorizer.check_command("ann", "m", command, Stamp(1, 0, 0))

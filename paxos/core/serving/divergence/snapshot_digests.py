@@ -2,7 +2,7 @@
 
 A snapshot stores the cached results of sessions, including the text of each failure, so that a
 retry gets the same answer. Replicas that word an error differently therefore write different
-bytes. From feature level 6 on they compare these digests instead of the digests of the files.
+bytes. They compare these digests instead of the digests of the files.
 """
 
 from __future__ import annotations
@@ -10,16 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 
-from paxos.core.config import FEATURE_VERSIONS, Governing
 from paxos.core.ids import Slot
 from paxos.core.serving.divergence.detector import SNAPSHOT_DIGESTS_MAX
 from paxos.core.snapshot import SESSIONS_SECTION, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import UNCOMPARED_PREFIX
-
-
-def omits_error_texts(timeline: Iterable[Governing]) -> bool:
-    """Whether a snapshot with these configurations is compared without error texts."""
-    return all(each.configuration.feature >= FEATURE_VERSIONS for each in timeline)
 
 
 class SnapshotDigest:

@@ -1,0 +1,30 @@
+"""The feature levels below 12 at which a replicated rule has changed."""
+
+BASELINE = 1
+"""The level of the first release."""
+OWNERS = 5
+"""Commands know their level and their caller, and leases have owners.
+
+From here on, the permissions ``submit`` and ``claim`` imply ``read`` only in task logs.
+"""
+VERSIONS = 6
+"""State machines have versions. Replicas no longer compare the text of a ``CommandFailed``, and the
+result of any other exception starts with ``CRASH_PREFIX``."""
+HIDDEN_PATHS = 6
+"""A command's refusal omits the paths and the workers that its caller may not read."""
+SHARED_USE = 6
+"""``SharedUse`` admits callers other than the owner."""
+KV = 7
+"""The configuration store accepts any key and etcd's operations, and the ACL has gateways."""
+LRU_TIEBREAK = 7
+"""Session eviction breaks ties between owners by recency of use, instead of by name."""
+STRICT_BATCHES = 8
+"""``apply_all`` may not return extra results, a mapping or a set."""
+MACHINE_ROSTER = 8
+"""The log names the state machines."""
+SESSION_CLEANUP = 9
+"""Clients close their sessions, and large cached results expire."""
+POLICY = 10
+"""The cluster has a policy and a purge command."""
+CONFIRMATION = 11
+"""The policy has rules that concern results."""

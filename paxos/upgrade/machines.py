@@ -1,0 +1,13 @@
+"""The place where a state machine gets the old rules that it must hold from its creation on."""
+
+from __future__ import annotations
+
+from paxos.core.state_machine import StateMachine
+
+
+def add_old_rules(machine: StateMachine) -> None:
+    """Prepare a state machine for old entries and snapshots, before its executor first uses it.
+
+    It is changed in place, because the node and the application already refer to it. A machine may
+    be passed more than once.
+    """
