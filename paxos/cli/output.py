@@ -92,6 +92,16 @@ def print_value(value: bytes, *, exact: bool = False) -> None:
         print_bytes(value if omit_newline else value + b"\n")
 
 
+def print_pieces(pieces: Iterable[str]) -> None:
+    """Print a text like ``print_value``. Only for a terminal is it joined in memory."""
+    if sys.stdout.isatty():
+        print_value("".join(pieces).encode())
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.writelines(piece.encode() for piece in pieces)
+        sys.stdout.buffer.flush()
+
+
 def print_bytes(data: bytes) -> None:
     """Write raw bytes to standard output, without escaping."""
     sys.stdout.flush()
