@@ -17,7 +17,7 @@ from trio.testing import MockClock, trio_test
 from paxos.fleet.json_schema import SchemaInvalid, SchemasUnavailable, Validator
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.validating_config import ValidatingConfig
-from paxos.fleet.validating_store import ValidatingStore, ValueRefused, prefix_covers_key
+from paxos.fleet.validating_store import PrefixTree, ValidatingStore, ValueRefused
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -103,7 +103,7 @@ def test_missing_jsonschema_package_gives_an_install_hint(
     ],
 )
 def test_schema_prefix_matches_whole_key_segments(prefix: str, key: str, counts: bool) -> None:
-    assert prefix_covers_key(prefix, key) is counts
+    assert PrefixTree([prefix, "other"]).covering(key) == [prefix] * counts
 
 
 @trio_test
@@ -276,3 +276,9 @@ async def test_client_accepts_a_value_once_its_schema_is_relaxed_or_removed() ->
     await schemas.remove("fps")
     await config.put("fps", 200)
     assert (await config.get("fps")).value == 200
+
+
+def test_key_gets_every_schema_above_it_once():
+    tree = PrefixTree(["a", "*", "a/*", "*/b", "a/b/c", "b"])
+    assert sorted(tree.covering("a/b")) == ["*", "*/b", "a", "a/*"]
+    assert sorted(tree.covering("*/b")) == ["*", "*/b"]
