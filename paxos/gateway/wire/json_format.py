@@ -22,6 +22,12 @@ from paxos.gateway.wire.rpc import Message, RpcError, StatusCode
 DEPTH_MAX = 100
 """How deeply messages may be nested. protobuf's binary parser has the same limit."""
 
+DELIMITERS_MAX = 250_000
+"""How many braces, commas and strings a request may have, because decoding blocks all clients.
+
+The largest transaction has 5,000 operations, with up to 43 of them each.
+"""
+
 _HTTP_STATUS = {
     StatusCode.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
     StatusCode.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
@@ -40,7 +46,7 @@ _HTTP_STATUS = {
 _INTEGER_PATTERN = re.compile(r"-?[0-9]{1,20}")
 _URLSAFE_BASE64_TABLE = bytes.maketrans(b"-_", b"+/")
 _WHITESPACE_PATTERN = re.compile(rb"[ \t\r\n]*")
-_DELIMITER_PATTERN = re.compile(rb'[{}"]')
+_DELIMITER_PATTERN = re.compile(rb'[{},"]')
 _STRING_BODY_PATTERN = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _DECODER = json.JSONDecoder()
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
@@ -57,6 +63,7 @@ class MessageSplitter:
         self._size_max = size_max
         self._scan_offset = 0
         self._depth = 0
+        self._delimiters = 0
         self._in_string = False
         self.buffer = bytearray()
         """Received bytes that are not yet split off. The caller appends to it."""
@@ -83,7 +90,7 @@ class MessageSplitter:
             return None
         data = bytes(buffer[: self._scan_offset])
         del buffer[: self._scan_offset]
-        self._scan_offset = 0
+        self._scan_offset = self._delimiters = 0
         return data
 
     def _scan(self) -> bool:
@@ -101,9 +108,15 @@ class MessageSplitter:
                 self._scan_offset = len(buffer)
                 return False
             self._scan_offset = match.end()
+            self._delimiters += 1
+            if self._delimiters > DELIMITERS_MAX:
+                raise _invalid_argument(
+                    f"the request has more than {DELIMITERS_MAX} braces, commas and strings:"
+                    " split it into smaller transactions"
+                )
             if match[0] == b'"':
                 self._in_string = True
-            else:
+            elif match[0] != b",":
                 self._depth += 1 if match[0] == b"{" else -1
                 if not self._depth:
                     return True

@@ -239,3 +239,19 @@ def test_json_splitter_handles_arbitrary_chunk_boundaries(objects, step):
         splitter.buffer += body[start : start + step]
         found += map(json.loads, iter(splitter.take, None))
     assert (found, splitter.buffer) == (objects, b"")
+
+
+@pytest.mark.parametrize("item", [b"{}", b'""', b"1"])
+def test_json_splitter_refuses_a_request_with_too_many_items_before_it_is_decoded(item):
+    splitter = json_format.MessageSplitter(4 * 2**20)
+    splitter.buffer += b'{"success":[' + b",".join([item] * json_format.DELIMITERS_MAX) + b"]}"
+    with pytest.raises(RpcError, match="split it into smaller transactions"):
+        splitter.take()
+
+
+def test_json_splitter_accepts_the_largest_transactions_one_after_another():
+    fields = dict.fromkeys(messages.RangeRequest.DESCRIPTOR.fields_by_name, "1")
+    text = json.dumps({"success": [{"request_range": fields}] * 5000}).encode()
+    splitter = json_format.MessageSplitter(4 * 2**20)
+    splitter.buffer += text * 2
+    assert [splitter.take(), splitter.take()] == [text, text]
