@@ -17,7 +17,8 @@ from paxos.input.text import InputInvalid, decode_text
 DEPTH_MAX: Final = 500
 """Maximum nesting depth. It is fixed here because Python's own limit varies between versions."""
 
-_TOKEN_PATTERN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
+# An unclosed string is one token. Otherwise each escaped quote in it would start another scan.
+_TOKEN_PATTERN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
 _WORD_PATTERN = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
 _WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
 _COLON_PATTERN = re.compile(r"\s*:")

@@ -123,3 +123,9 @@ def test_formatting_a_circular_value_raises_value_error() -> None:
     endless += [endless, endless]
     with pytest.raises(ValueError, match="Circular"):
         json_text(endless)
+
+
+def test_unclosed_string_with_many_escaped_quotes_is_reported_in_one_pass():
+    text = '{"dashboard": "' + '\\"x\\": 1, ' * 200_000 + "\n}"  # hours if each quote restarts
+    with pytest.raises(InputInvalid, match=r'in "dashboard".*contains a line break'):
+        parse_json(text)
