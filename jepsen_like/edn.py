@@ -12,18 +12,20 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
+# Possessive, so that the end of the input cannot make a token out of a comment's text.
+WHITESPACE_PATTERN: Final = re.compile(r"[\s,]*+(?:;[^\n]*+[\s,]*+)*+")
 TOKEN_PATTERN: Final = re.compile(
-    r"""[\s,]*(?:;[^\n]*[\s,]*)*(?:
-        (?P<word>[^\s,\[\](){}"\\\#;][^\s,\[\](){}"]*)
+    WHITESPACE_PATTERN.pattern
+    + r"""(?:
+        (?P<word>[^\s,\[\](){}"\\\#;][^\s,\[\](){}";]*)
         | (?P<open>\#\{|[\[({]) | (?P<close>[\])}])
         | (?P<text>"[^"\\]*(?:\\.[^"\\]*)*")
         | (?P<letter>\\(?:\w+|.))
-        | (?P<tag>\#[^\s,\[\](){}"]*)
+        | (?P<tag>\#[^\s,\[\](){}";]*)
     )""",
     re.VERBOSE | re.DOTALL,
 )
 Token = re.Match[str]
-WHITESPACE_PATTERN: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
 NUMBER_PATTERN: Final = re.compile(r"([+-]?\d+)N?|[+-]?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?M?", re.ASCII)
 CLOSING_BRACKETS: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 LITERALS: Final = {"nil": None, "true": True, "false": False}

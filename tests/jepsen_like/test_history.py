@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen_like.checkers.linearizability import check
-from jepsen_like.edn import parse_edn
+from jepsen_like.edn import UnterminatedValue, parse_edn
 from jepsen_like.formats import read_file
 from jepsen_like.history import (
     Entry,
@@ -219,3 +219,11 @@ def test_edn_values_are_converted_to_json_values() -> None:
 def test_invalid_edn_raises_value_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"value|closed|deep|closing bracket"):
         parse_edn(text)
+
+
+@pytest.mark.parametrize("comment", ["; was [1 2]", ";" * 200, '; "', "; }"])
+@pytest.mark.parametrize("space", ["", " "])
+def test_edn_comment_is_never_read_as_a_value(comment, space):
+    assert parse_edn(f"{{:a 1{space}{comment}\n :b 2}}") == {":a": 1, ":b": 2}
+    with pytest.raises(UnterminatedValue):
+        parse_edn(f"{{:a 1{space}{comment}")
