@@ -16,6 +16,7 @@ from paxos.core.serving.administration import AdminHandler
 from paxos.core.serving.confirmation.coordinator import Confirmation, ConfirmationStatus
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import Executor
+from paxos.core.serving.level_raise import LevelRaise, LevelRaiseStatus
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
 from paxos.core.serving.version_activation import MachineStatus, VersionActivator
 
@@ -40,6 +41,7 @@ class ReplicaStatus:
             a cluster with ACLs.
         machines: The versions of each typed or versioned state machine.
         confirmation: The confirmation of results, if this node takes part in it.
+        level_raise: What this node does not serve until older rules have ended, if anything.
     """
 
     node: NodeId
@@ -66,6 +68,7 @@ class ReplicaStatus:
     waiting: Waiting | None = None
     machines: Mapping[str, MachineStatus] = field(default_factory=dict)
     confirmation: ConfirmationStatus | None = None
+    level_raise: LevelRaiseStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +103,10 @@ class StatusReporter:
         administration: AdminHandler,
         activation: VersionActivator,
         confirmation: Confirmation,
+        level_raise: LevelRaise,
         drop_counts: Mapping[str, int],
     ) -> None:
+        self._level_raise = level_raise
         self._confirmation = confirmation
         self._me = me
         self._agreement = agreement
@@ -136,6 +141,7 @@ class StatusReporter:
             waiting=self.waiting(now),
             machines=self._activation.status(),
             confirmation=self._confirmation.status(),
+            level_raise=self._level_raise.status(now),
             **self._membership_status(now),
         )
 

@@ -104,6 +104,8 @@ def _format_edge_status(edge: Mapping[str, Any]) -> str:
 def not_ready_reason(metrics: NodeMetrics) -> str:
     """Return why a node cannot serve clients, or an empty string if it is ready."""
     replica, runtime = metrics
+    if (wait := replica.level_raise) and wait.reason and not wait.is_delegated:
+        return wait.reason
     if runtime.edge is not None:
         return "" if runtime.edge["has_copy"] else "no copy yet"
     if replica.removed or runtime.removal is not None:

@@ -39,6 +39,7 @@ NODE_STATUS_FIELDS = (
     "differs",
     "differences",
     "confirmation",
+    "level_raise",
     "certificate",
     "waiting",
     "syncs",

@@ -66,7 +66,7 @@ async def assert_retries_change_nothing(client: paxos.Client, contents: dict[str
     assert await connect(client).read(Dump()) == contents["state"]["library"]
 
 
-def test_recorded_node_recovers_state_policy_and_purge_and_continues_like_the_release(
+def test_recorded_node_recovers_state_policy_and_purge_and_continues_under_current_rules(
     recording: Recording,
 ) -> None:
     async def scenario(client: paxos.Client) -> None:
@@ -79,7 +79,11 @@ def test_recorded_node_recovers_state_policy_and_purge_and_continues_like_the_re
         assert state["rules"] == rules
         assert state["overridden rules"] == [f"retention {30 * day_us}"]
         await assert_retries_change_nothing(client, recording.contents)
-        assert await library.run_round(client, 4) == recording.contents["next round"]
+        results = await library.run_round(client, 4)
+        if recording.release in release.SINCE_0_10:  # level 11 has corrected the lookups
+            assert results == recording.contents["next round"]
+        else:
+            assert results["set"] == "'[6, 9, 10]'" != recording.contents["next round"]["set"]
 
     recording.run(scenario, archive="archive?retention=30d")
 

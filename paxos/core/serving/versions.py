@@ -139,6 +139,7 @@ class VersionRegistry:
         machines: The constructor argument.
         running: Those of them that the roster names, or all if there is no roster.
         on_roster_changed: Called when ``running`` has been replaced.
+        on_adopted: Called when a typed state machine has switched to a schema.
         supported: What the code supports, for each typed or versioned state machine.
         active: The activation in force, for each state machine that has had one.
         configured_limits: The limits in this node's code, for each built-in state machine.
@@ -158,6 +159,7 @@ class VersionRegistry:
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
         self.machines = self.running = machines
         self.on_roster_changed: Callable[[], None] = lambda: None
+        self.on_adopted: Callable[[], None] = lambda: None
         self._typed_machines = {n: m for n, m in machines.items() if isinstance(m, HasSchema)}
         self.supported: dict[str, Support] = {}
         for name, machine in machines.items():
@@ -200,6 +202,11 @@ class VersionRegistry:
     def skipped_migrations(self, machine: str) -> Sequence[int]:
         """Return the versions that took effect without the migration that this code has."""
         return getattr(self._typed_machines.get(machine), "_skipped_migrations", ())
+
+    def outdated_machines(self) -> list[str]:
+        """Return the typed state machines whose schema selects rules below ``FEATURE_MIN``."""
+        machines = self._typed_machines.items()
+        return [name for name, each in machines if getattr(each, "_has_old_rules", False)]
 
     # --- applying the log ---
 
@@ -347,6 +354,7 @@ class VersionRegistry:
                 self._typed_machines[name].adopt(self.version_of(name), schema)
             except MachineIncompatible as error:
                 raise make_incompatibility_error(name, slot, str(error)) from None
+            self.on_adopted()
         elif schema:
             raise make_incompatibility_error(
                 name, slot, "it is a typed state machine, and this code is not"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from paxos.core.ids import Instant, NodeId
 from paxos.core.replica import Replica
+from paxos.core.serving.level_raise import LevelRaiseStatus
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.serving.versions import SKIPPED_MIGRATION_HINT, describe_skipped_migration
 from paxos.logging.format_bytes import difference_text
@@ -32,6 +33,7 @@ class ReplicaLogger:
         self._logged_versions: dict[str, int] = {}  # as last logged
         self._logged_migrations: set[tuple[str, int]] = set()
         self._hold = (False, False)  # whether it was held, and outvoted, as last logged
+        self._level_raise: LevelRaiseStatus | None = None  # as last logged
         self._proposals = ProposalTracker(replica)
         self._command_errors = CommandErrorLogger(log)
         replica.executor.on_error = self._command_errors.log_exception
@@ -48,6 +50,21 @@ class ReplicaLogger:
             self._log.info(
                 "leader changed", code="leader_changed", leader=leader, ballot=str(ballot)
             )
+
+    def log_level_raise(self, now: Instant) -> None:
+        """Log what this node does not serve under older rules, and when that ends."""
+        level_raise = self._replica.level_raise
+        status = level_raise.status(now) if level_raise.is_active else None
+        if status == self._level_raise:
+            return
+        self._level_raise = status
+        if status is None:
+            feature = self._replica.agreement.configurations.latest.feature
+            self._log.info("feature level raised", code="level_raised", feature=feature)
+        else:
+            causes = (f"state machine {name}: {cause}" for name, cause in status.machines.items())
+            why = status.reason or "; ".join(causes)
+            self._log.info("waiting for the feature level", code="level_raise_pending", why=why)
 
     def log_role_changes(self) -> None:
         """Remove and log the replica's campaigns and step-downs."""

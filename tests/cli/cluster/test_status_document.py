@@ -55,6 +55,7 @@ def test_status_has_the_documented_fields() -> None:
         "quotas": None,
         "idempotency_keys": None,
         "machines": None,
+        "level_raise": None,
         "timer_errors": None,
         "enqueued": None,
         "without_worker": None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_FOLLOWER_LEARNING, Configuration, Configurations, Member, Part
+from paxos.core.config import Configuration, Configurations, Member, Part
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.learner import Learner
 from paxos.core.consensus.quorum import Quorums
@@ -189,12 +189,9 @@ def test_watch_subscribes_its_follower():
     assert cluster.answered(ReadAnswer) == [READER]
 
 
-@pytest.mark.parametrize("reason", ["fast network", "feature level", "full disk"])
+@pytest.mark.parametrize("reason", ["fast network", "full disk"])
 def test_follower_does_not_subscribe(reason):
-    feature = FEATURE_FOLLOWER_LEARNING - (reason == "feature level")
-    cluster = Cluster(
-        initial_configuration=Configuration(1, Quorums.majority(VOTERS), feature=feature)
-    )
+    cluster = Cluster(initial_configuration=Configuration(1, Quorums.majority(VOTERS)))
     if reason == "fast network":
         cluster.replicas[cluster.follower].elector.distant_peers.clear()
     cluster.handle(cluster.follower, DiskFull(reason == "full disk"))

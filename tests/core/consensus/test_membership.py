@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from paxos.core.config import FEATURE, Configuration, Member, Part
+from paxos.core.config import FEATURE, FEATURE_MIN, Configuration, Member, Part
 from paxos.core.consensus.membership import WAITERS_MAX
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import (
@@ -375,9 +375,11 @@ def test_node_not_yet_added_catches_up_without_campaigning() -> None:
 
 
 def old_cluster() -> tuple[SteppedCluster, NodeId]:
-    """Return a cluster that was bootstrapped at feature level 1."""
+    """Return a cluster that was bootstrapped at the previous release's feature level."""
     voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
-    return started(initial_configuration=Configuration(1, Quorums.majority(voters), feature=1))
+    return started(
+        initial_configuration=Configuration(1, Quorums.majority(voters), feature=FEATURE_MIN)
+    )
 
 
 def test_feature_level_is_raised_only_when_all_members_support_it() -> None:
@@ -386,7 +388,7 @@ def test_feature_level_is_raised_only_when_all_members_support_it() -> None:
     wanted = dataclasses.replace(latest, version=2, feature=FEATURE)
     others = [node for node in (1, 2, 3) if node != leader]
     cluster.handle(leader, PeerConnected(cluster.identity[others[0]], FEATURE))
-    cluster.handle(leader, PeerConnected(cluster.identity[others[1]], 1))
+    cluster.handle(leader, PeerConnected(cluster.identity[others[1]], FEATURE_MIN))
     cluster.send_admin(leader, Reconfigure(1, wanted))
     (refused,) = cluster.admin_responses()
     assert refused.status == Status.REFUSED
@@ -397,13 +399,6 @@ def test_feature_level_is_raised_only_when_all_members_support_it() -> None:
     cluster.run(0.5)
     assert cluster.admin_responses()[-1].status == Status.DONE
     complete_change(cluster, member_roles((1, 2, 3), (4,)))
-
-
-def test_membership_change_is_rejected_at_feature_level_1() -> None:
-    cluster, _ = old_cluster()
-    answer = change(cluster, member_roles((1, 2, 3), (4,)))
-    assert answer.status == Status.REFUSED
-    assert "paxos upgrade" in answer.text
 
 
 def roles_of(configuration: Configuration) -> RolesByNode:

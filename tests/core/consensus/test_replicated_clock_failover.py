@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
-from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.replicated_clock import (
     CHECKPOINT_INTERVAL_US,
     TIMER_CHECKPOINT_INTERVAL_US,
 )
-from paxos.core.ids import Instant, Voter
+from paxos.core.ids import Instant
 from paxos.core.messages import Accept, OpenSession
 from paxos.core.state_machine import Stamp
 from paxos.testing.stepped import SteppedCluster
@@ -106,18 +104,14 @@ def test_stale_batch_of_a_deposed_leader_does_not_advance_the_clock() -> None:
     assert 4 * S < cluster.write()[0] - granted < 9 * S
 
 
-@pytest.mark.parametrize("feature", [FEATURE_CHAINED_TIME - 1, FEATURE_CHAINED_TIME])
-def test_timestamps_are_chained_only_for_pipelined_batches_when_enabled(
-    feature: int,
-) -> None:
-    quorums = Quorums.majority({Voter(node, 100 + node) for node in (1, 2, 3)})
-    cluster = Cluster(initial_configuration=Configuration(1, quorums, feature=feature))
+def test_timestamps_are_chained_only_for_pipelined_batches() -> None:
+    cluster = Cluster()
     leader = cluster.leader()
     for client in (2, 3):
         cluster.submit(leader, client, OpenSession(client))
     values = {m.slot: m.value for _, _, m in cluster.messages if isinstance(m, Accept)}
     assert values[1].follows is None
-    assert values[2].follows == (values[1].stamp if feature == FEATURE_CHAINED_TIME else None)
+    assert values[2].follows == values[1].stamp
 
 
 class Alarm(EdgeConfig):

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from paxos.core.config import FEATURE, FEATURE_DISK_REPORTS, Configuration, Member, Part
+from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import DeadlinePassed, ReadsRequested, Received, Stalled
 from paxos.core.ids import Voter
@@ -204,13 +204,6 @@ def test_votes_that_user_code_delays_cause_no_election(cause):
         cluster.work(0.1)
         if cause == "queries":
             cluster.handle(cluster.leader, ReadsRequested([(2, read(number, Level.LOCAL))]))
-    assert cluster.campaigns() == []
-
-
-def test_cluster_below_the_feature_level_keeps_its_slow_leader():
-    cluster = Cluster(feature=FEATURE_DISK_REPORTS - 1)
-    cluster.fsync_s[cluster.leader] = 1.0
-    cluster.work(5.0)
     assert cluster.campaigns() == []
 
 

@@ -11,7 +11,7 @@ from jepsen_like.deploy_sim.cluster import (
     DeployedCluster,
     make_configuration,
 )
-from paxos.core.config import FEATURE_CONFIRMATION
+from paxos.core.config import FEATURE
 from paxos.core.messages import (
     Computed,
     Redirect,
@@ -26,11 +26,15 @@ from paxos.core.serving.policy import (
 
 
 class Cluster(DeployedCluster):
-    def __init__(self, parts="vvv", write_quorum=0, feature=FEATURE_CONFIRMATION, **options):
+    def __init__(self, parts="vvv", write_quorum=0, feature=FEATURE, is_default=False, **options):
+        """Unless ``is_default``, the operator has chosen ``confirm deployments``."""
         super().__init__(
             replace(make_configuration(parts, write_quorum), feature=feature), **options
         )
         self.wait(3)
+        if not is_default and self.replicas[self.leader].executor.policy.always_confirms:
+            self.write(policy_command(remove=[ALWAYS_CONFIRM]), POLICY_MACHINE)
+            self.wait(3)
         self.first = self.leader
         self.second, self.third, *self.rest = [*(n for n in self.codes if n != self.first), 0, 0]
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from paxos.core.config import FEATURE, Configuration
+from jepsen_like.sim.nodes.earlier_release import act_as_earlier_release
+from paxos.core.config import FEATURE, FEATURE_MIN, Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import PeerConnected, PeerDisconnected
 from paxos.core.ids import Voter
@@ -11,7 +12,10 @@ from paxos.testing.stepped import SteppedCluster
 
 
 class Fleet(SteppedCluster):
-    """A cluster whose nodes can run different code, and which reports connections."""
+    """A cluster whose nodes can run different code, and which reports connections.
+
+    Below ``FEATURE_MIN``, its nodes stand for an earlier release, and so write an old log.
+    """
 
     def __init__(self, *code, feature=FEATURE, **options):
         self.code = dict(enumerate(code, 1))
@@ -26,6 +30,8 @@ class Fleet(SteppedCluster):
 
     def start(self, node):
         replica = self.start_replica(node)
+        if self.initial_configuration.feature < FEATURE_MIN:
+            act_as_earlier_release(replica)
         for peer in [each for each in self.replicas if each != node]:
             self.handle(node, PeerConnected(self.identity[peer]))
             self.handle(peer, PeerConnected(self.identity[node]))

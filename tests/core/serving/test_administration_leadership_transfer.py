@@ -10,7 +10,7 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ClientGone, DiskFull, Received
-from paxos.core.ids import NodeId, Voter
+from paxos.core.ids import NodeId
 from paxos.core.messages import (
     OpenSession,
     Reconfigure,
@@ -141,17 +141,6 @@ def test_take_over_message_that_is_stale_or_not_from_the_leader_is_dropped() -> 
     assert cluster.leaders() == [target]
 
 
-def test_transfer_is_rejected_below_feature_level_2() -> None:
-    voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
-    cluster, leader = started(
-        initial_configuration=Configuration(1, Quorums.majority(voters), feature=1)
-    )
-    cluster.send_admin(leader, TransferLeader(1, 0))
-    (answer,) = cluster.admin_responses()
-    assert answer.status == Status.REFUSED
-    assert "upgrade" in answer.text
-
-
 # --- priorities -----------------------------------------------------------------------------------
 
 
@@ -197,19 +186,6 @@ def test_leadership_moves_to_a_higher_priority_node_once_it_is_stable() -> None:
     ballot = cluster.replicas[3].proposer.ballot
     cluster.run(6.0)
     assert cluster.replicas[3].proposer.ballot == ballot
-
-
-def test_priority_does_not_move_leadership_below_feature_level_2() -> None:
-    """An older release does not know the message."""
-    cluster = SteppedCluster(
-        initial_configuration=dataclasses.replace(with_priorities(0, 0, 2), feature=1)
-    )
-    cluster.stop(3)
-    cluster.run(2.0)
-    (leader,) = cluster.leaders()
-    cluster.start(3)
-    cluster.run(5.0)
-    assert cluster.leaders() == [leader]
 
 
 def test_priority_does_not_move_leadership_to_a_lagging_or_unhealthy_node() -> None:

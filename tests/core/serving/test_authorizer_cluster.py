@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import Configuration
-from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.events import ReadsRequested, WatchRequested
-from paxos.core.ids import NodeId, Voter
+from paxos.core.ids import NodeId
 from paxos.core.messages import (
     Accept,
     AdminAnswer,
     Level,
-    Overloaded,
     Proved,
     Read,
     ReadAnswer,
@@ -65,16 +62,6 @@ def test_results_go_only_to_the_session_owner() -> None:
     (to_bob,), (to_eve,) = ([a for a in world.answers(c) if type(a) is Results] for c in (BOB, EVE))
     assert (to_bob.session, to_bob.results[0].status) == (bobs, Status.DONE)
     assert (to_eve.session, to_eve.results[0].status) == (bobs, Status.EXPIRED)
-
-
-def test_acl_changes_are_rejected_below_feature_level_3() -> None:
-    voters = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
-    world = AclCluster(initial_configuration=Configuration(1, voters, feature=2))
-    grants = change("grant", [Grant("anna", ADMINISTER)])
-    assert world.submit(ANNA, Submit(world.annas, 1, 0, ACCESS, (grants,))) == []
-    refused = world.answers(ANNA)[-1]
-    assert isinstance(refused, Overloaded)
-    assert "paxos upgrade" in refused.reason
 
 
 def read(cluster: SteppedCluster, node: NodeId, client: int, machine: str = "r") -> ReadAnswer:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 import pytest
 
 from paxos import CommandFailed, typed
-from paxos.core.config import FEATURE_EFFECTS
 from paxos.core.errors import StatesDiffer
 from paxos.core.messages import Status, Submit
 from paxos.core.serving.results import Applied
@@ -75,14 +74,6 @@ def test_timer_with_another_change_is_not_blamed_on_a_command():
     found = first_difference(fleet, lambda: fleet.write(buy(8)))
     assert found["request"] is None
     assert found["here"].startswith("'m' with changes")
-
-
-def test_effects_are_not_compared_while_a_member_may_run_release_0_8():
-    fleet = Fleet(shop(), shop(), shop(price=950), feature=FEATURE_EFFECTS - 1)
-    fleet.write(buy(7))
-    assert len({each.executor.results_digest for each in fleet.replicas.values()}) == 1
-    with pytest.raises(StatesDiffer):  # the snapshots at the switch cover the earlier commands
-        fleet.raise_feature_level()
 
 
 def test_replicas_agree_on_the_effect_of_a_migration_whether_rehearsed_or_replayed():

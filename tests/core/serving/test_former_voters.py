@@ -15,7 +15,8 @@ from jepsen_like.deploy_sim.cluster import (
     TimedJournal,
     make_configuration,
 )
-from paxos.core.config import FEATURE, FEATURE_CONFIRMATION
+from jepsen_like.sim.nodes.earlier_release import act_as_earlier_release
+from paxos.core.config import FEATURE_CONFIRMATION
 from paxos.core.messages import Reconfigure, Status
 from paxos.core.serving.confirmation import votes
 from paxos.core.serving.confirmation.coordinator import REPEAT_HEARTBEATS
@@ -77,7 +78,7 @@ def change_under_load(before, after, seed):
     """Wipe the removed nodes as soon as the change is reported, while messages are in flight."""
     rng = Random(seed)
     journal = rng.choice((Journal, TimedJournal))
-    cluster = Cluster(before, feature=FEATURE, seed=seed, journal=journal)
+    cluster = Cluster(before, is_default=True, seed=seed, journal=journal)
     change(cluster, after)
     for _ in range(2000):
         if is_settled(cluster):
@@ -192,7 +193,7 @@ def test_first_users_machine_serves_after_every_voter_was_replaced():
             setup = super()._confirmation_setup(node)
             return setup if self.has_app else setup._replace(machines=frozenset())
 
-    cluster = Store("vvvlll", feature=FEATURE, journal=TimedJournal)
+    cluster = Store("vvvlll", is_default=True, journal=TimedJournal)
     cluster.ask(machine=STORE)
     change(cluster, "---vvv")
     cluster.wait(15)
@@ -210,18 +211,6 @@ def test_change_that_removes_no_voter_takes_no_snapshot(parts):
     cluster.wait(15)
     assert is_settled(cluster)
     assert not cluster.snapshots
-
-
-def test_voters_from_before_the_feature_level_are_not_needed():
-    old = FEATURE_CONFIRMATION - 1
-    cluster = Cluster("vvvlll", feature=old)
-    cluster.ask()
-    change(cluster, "---vvv", feature=old)
-    cluster.wait(15)
-    wipe_removed(cluster, "---")
-    change(cluster, "---vvv")
-    cluster.wait(5)
-    assert_serves(cluster)
 
 
 # --- a change that loses its former voters ---
@@ -326,3 +315,24 @@ def test_fallback_with_majority_quorums_deviates_from_the_specification(monkeypa
     monkeypatch.setattr(votes, "allows_fallback", lambda _: True)
     stop_former_majority(cluster)
     assert cluster.traces.deviation.rule == "majorities_have_no_fallback"
+
+
+def test_voters_from_before_the_feature_level_are_not_needed():
+    class Upgraded(Cluster):
+        is_upgraded = False
+
+        def start(self, node):
+            replica = super().start(node)
+            if not self.is_upgraded:
+                act_as_earlier_release(replica)
+            return replica
+
+    old = FEATURE_CONFIRMATION - 1
+    cluster = Upgraded("vvvlll", feature=old)
+    cluster.ask()
+    change(cluster, "---vvv", feature=old)
+    cluster.wait(15)
+    wipe_removed(cluster, "---")
+    cluster.is_upgraded = True
+    restart_all(cluster)
+    assert_serves(cluster)

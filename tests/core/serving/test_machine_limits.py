@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_MACHINE_LIMITS
 from paxos.core.errors import MachineIncompatible
-from paxos.core.serving import roster
 from statemachines.common.quota import quota_command
 from statemachines.edge_config import requests as config
 from statemachines.edge_config.format import EdgeConfigLimits
@@ -83,21 +81,6 @@ def test_member_that_is_down_delays_new_limits():
 def test_new_cluster_whose_members_disagree_uses_the_limits_of_its_leader():
     fleet = RosterFleet(LOW, HIGH, LOW)
     assert accepts(fleet) == (fleet.code[fleet.leader] is HIGH)
-    assert_converged(fleet)
-
-
-def test_limits_enter_the_log_only_with_the_feature_level():
-    fleet = RosterFleet(LOW, LOW, LOW, feature=FEATURE_MACHINE_LIMITS - 1)
-    assert not accepts(fleet)
-    for replica in fleet.replicas.values():
-        assert replica.executor.versions.active[roster.ROSTER_NAME].entry.schema == b"m"
-        assert replica.activation._build_report(False).machines[0].schema == b"m"
-        assert not replica.activation.is_needed
-    fleet.raise_feature_level()
-    fleet.deploy(HIGH, 1, 2)
-    assert not accepts(fleet)
-    fleet.deploy(HIGH, 3)
-    assert accepts(fleet)
     assert_converged(fleet)
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from paxos import codec
-from paxos.core.config import FEATURE, FEATURE_MACHINE_ROSTER, Configuration, Governing
+from paxos.core.config import FEATURE, Configuration, Governing
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
@@ -109,16 +109,6 @@ def test_new_cluster_starts_with_the_state_machines_common_to_all_members(code):
     assert fleet.audit(b"a") == REFUSED
     fleet.deploy(NEW, code.index(OLD) + 1)
     assert fleet.audit(b"b") == b"b v1"
-
-
-def test_upgraded_cluster_records_its_state_machines_and_can_then_add_one():
-    fleet = running(feature=FEATURE_MACHINE_ROSTER - 1)
-    assert fleet.audit(b"early") == REFUSED
-    assert not fleet.replicas[1].executor.versions.active
-    fleet.raise_feature_level()
-    fleet.deploy(NEW)
-    fleet.audit(b"b")
-    assert fleet.audited() == (b"b v1",)
 
 
 @pytest.mark.parametrize(

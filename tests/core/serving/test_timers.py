@@ -63,16 +63,6 @@ def test_timer_fires_after_failover() -> None:
     assert due <= alarms[left[0]].rang[0].time <= due + 0.2 * SECOND
 
 
-def test_timers_do_not_fire_below_feature_level_3() -> None:
-    stepped, alarms = cluster(feature=2)
-    leader = set_alarm(stepped, SECOND)
-    slot = stepped.replicas[leader].learner.decided_through
-    stepped.run(3)
-    assert stepped.replicas[leader].learner.decided_through == slot
-    set_alarm(stepped, SECOND)
-    assert not alarms[leader].rang
-
-
 class ExecutorDriver:
     """An executor with state machines, fed with one batch after another."""
 

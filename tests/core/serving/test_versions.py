@@ -7,15 +7,14 @@ from functools import partial
 import pytest
 
 from paxos import codec
-from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
-from paxos.core.effects import Send
+from paxos.core.config import FEATURE, Part
 from paxos.core.errors import (
     ConfigurationInvalid,
     InvariantBroken,
     MachineIncompatible,
     StatesDiffer,
 )
-from paxos.core.events import PeerConnected, Received, SnapshotFetched
+from paxos.core.events import Received, SnapshotFetched
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     Accept,
@@ -152,15 +151,6 @@ def test_new_cluster_with_mixed_code_starts_at_the_common_version():
     assert Fleet(Notes3, Notes2, Notes3).write(b"a") == b"a v2"
 
 
-def test_version_stays_at_1_until_the_feature_level_is_raised():
-    fleet = running(Notes2, Notes2, Notes2, feature=FEATURE_VERSIONS - 1)
-    assert fleet.write(b"crash") == b"KeyError"
-    assert fleet.versions() == [1, 1, 1]
-    fleet.raise_feature_level()
-    assert fleet.write(b"b") == b"b v2"
-    assert fleet.write(b"crash") == CRASH_PREFIX.encode() + b"KeyError"
-
-
 def test_command_right_after_an_upgrade_runs_under_the_schema_of_the_new_level():
     class Leveled(Letters):
         known = b"ab"
@@ -174,12 +164,6 @@ def test_command_right_after_an_upgrade_runs_under_the_schema_of_the_new_level()
     fleet.settle()  # no time passes, so no heartbeat is due
     assert [a.status for _, _, a in fleet.replies if isinstance(a, AdminAnswer)] == [Status.DONE]
     assert fleet.write(b"b") == b"b v1"
-
-
-def test_version_report_is_not_sent_to_a_release_that_cannot_decode_it():
-    fleet = running(Notes2, Notes2, Notes2)
-    effects = fleet.replicas[1].handle(PeerConnected(fleet.identity[2], 5), fleet.now)
-    assert not [e for e in effects if isinstance(e, Send) and isinstance(e.message, Supports)]
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
@@ -305,17 +289,6 @@ def test_incompatible_node_that_stops_during_catch_up_does_not_disable_commands(
     fleet.stop(node)
     fleet.run(1.0)
     assert fleet.write(b"b") == b"b v1"
-
-
-def test_first_schema_of_an_upgraded_cluster_waits_for_every_member():
-    fleet = running(letters(b"ab"), letters(b"ab"), Letters, feature=FEATURE_VERSIONS - 1)
-    fleet.stop(3)
-    fleet.run(2.0)
-    fleet.raise_feature_level()
-    assert fleet.configuration(1).feature == FEATURE
-    assert fleet.status(1).activated_at == 0
-    fleet.deploy(Letters, 3)
-    assert fleet.status(1).disabled == ["b"]
 
 
 def test_conflicting_schemas_block_activation():
@@ -492,17 +465,6 @@ def test_changed_error_text_in_snapshots_is_not_treated_as_divergence():
     fleet.deploy(Reworded)
     assert not any(replica.snapshots.diverged_peers for replica in replicas)
     assert fleet.write(b"refuse", number=2).decode() in (Notes.wording, Reworded.wording)
-
-
-def test_reworded_error_is_still_compared_below_feature_level_6():
-    fleet = running(Notes, Notes, Reworded, feature=FEATURE_VERSIONS - 1)
-    fleet.snapshot_all()
-    assert fleet.replicas[1].snapshots.digest.digest == fleet.replicas[1].snapshots.latest.digest
-    fleet.deploy(Notes, 1)
-    assert len({replica.digest() for replica in fleet.replicas.values()}) == 1
-    with pytest.raises(StatesDiffer):
-        for _ in range(20):
-            fleet.write(b"refuse")
 
 
 @pytest.mark.parametrize("outcome", [b"", KeyError()], ids=["success", "crash"])

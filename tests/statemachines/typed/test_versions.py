@@ -9,7 +9,6 @@ from itertools import count
 import pytest
 
 from paxos import typed
-from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.errors import MachineIncompatible
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from statemachines.typed.values.encoding import from_bytes, to_bytes
@@ -313,12 +312,12 @@ def test_new_cluster_starts_at_the_newest_version_without_a_migration(release):
     assert states(fleet) == [{"shelves": {"a": 10}, "sold": 0}] * 3
 
 
-def test_hooks_that_older_releases_ignore_wait_for_feature_level_6(release):
-    fleet = running(release(WITH_TIMER, WITH_NEEDS), feature=FEATURE_VERSIONS - 1)
-    assert states(fleet)[0]["sold"] == 0
-    assert list(fleet.machine[1].command_needs(command())) == [RequiredPermission("write")]
-    fleet.raise_feature_level()
-    assert [state["sold"] for state in states(fleet)] == [1, 1, 1]
+def test_hooks_that_older_releases_ignore_wait_for_a_schema(release):
+    machine = release(WITH_TIMER, WITH_NEEDS)()
+    assert machine.due() is not None
+    machine.adopt(1, b"")
+    assert machine.due() is None
+    assert list(machine.command_needs(command())) == [RequiredPermission("write")]
 
 
 # --- without a node -------------------------------------------------------------------------------

@@ -274,27 +274,6 @@ def test_witness_redirects_bounded_staleness_reads() -> None:
 # --- below the feature level ---
 
 
-def test_follower_redirects_reads_below_the_feature_level() -> None:
-    cluster, leader, follower, _ = cluster_with_value(feature=FEATURE_FOLLOWER_READS - 1)
-    cluster.messages.clear()
-    cluster.handle(follower, ReadsRequested([(5, fresh_read(1)), (5, fresh_read(2, 10**6))]))
-    assert [m for _, c, m in cluster.replies if c == 5] == [Redirect(leader)]
-    cluster.handle(leader, ReadsRequested([(6, fresh_read(1)), (6, fresh_read(2, 10**6))]))
-    cluster.settle()
-    assert [m.data for _, _, m in answers(cluster, FreshAnswer)] == [b"x", b"x"]
-    assert not [t for t in cluster.messages if is_barrier_message(t)]
-
-
-def test_deposed_leader_redirects_pending_reads_below_the_feature_level() -> None:
-    cluster, leader, follower, _ = cluster_with_value(feature=FEATURE_FOLLOWER_READS - 1)
-    cluster.handle(leader, ReadsRequested([(6, fresh_read(1))]))
-    cluster.messages.clear()  # nobody confirms
-    higher = Ballot(99, follower)
-    claim = Heartbeat(10**9, higher, True, 0)
-    cluster.handle(leader, Received(cluster.identity[follower], claim))
-    assert [m for _, c, m in cluster.replies if c == 6] == [Redirect(follower)]
-
-
 # --- the staleness tracker ---
 
 

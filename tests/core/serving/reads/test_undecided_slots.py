@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_DISK_REPORTS, Configuration
 from paxos.core.consensus.acceptor import Acceptor
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, replay
 from paxos.core.consensus.value import NOOP
 from paxos.core.events import DiskFull, ReadsRequested
-from paxos.core.ids import Voter
 from paxos.core.messages import (
     Accept,
     Accepted,
@@ -244,17 +241,6 @@ BALLOT = Ballot(2, 1)
 )
 def test_acceptor_denies_a_vote_only_if_it_is_certain(recovered, may_have_voted):
     assert Acceptor(recovered, 1000).may_have_voted(BALLOT, 5) is may_have_voted
-
-
-def test_cluster_below_the_feature_level_sends_no_report_and_refuses_the_read():
-    quorums = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
-    configuration = Configuration(1, quorums, feature=FEATURE_DISK_REPORTS - 1)
-    cluster = Cluster(initial_configuration=configuration)
-    write_that_only_the_leader_accepts(cluster)
-    fill(cluster)
-    start_read(cluster, cluster.leader, read(1))
-    cluster.run_with_delay(1.0)
-    assert_refused_for_full_disks(cluster)
 
 
 def test_full_follower_refuses_a_read_for_a_slot_that_it_cannot_learn():

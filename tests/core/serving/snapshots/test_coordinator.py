@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.acl import ADMINISTER, Grant
-from paxos.core.config import FEATURE_BASELINE, Configuration, Governing, Member, Part
+from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, WatermarkRecord
@@ -251,20 +251,6 @@ def test_requested_snapshot_is_taken_once_on_that_node() -> None:
     assert [len(world.run_effects(node, SaveSnapshot)) for node in (1, 2, 3)] == [0, 1, 0]
     assert coordinator.latest is not None
     assert coordinator.latest.through == world.replicas[2].executor.applied_through
-
-
-def test_no_snapshots_are_taken_at_feature_level_1() -> None:
-    voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
-    world = SnapshotCluster(
-        founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_BASELINE)
-    )
-    world.put(25)
-    world.replicas[world.leader].snapshots.request_snapshot()
-    world.send_admin(world.leader, TakeSnapshot(5))
-    assert not world.seen
-    (answer,) = world.admin_responses()
-    assert (answer.status, "upgrade" in answer.text) == (Status.REFUSED, True)
-    assert world.replicas[1].snapshots.results(None).slot == 0
 
 
 def test_heartbeats_confirm_the_results_of_every_replica() -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.core.config import FEATURE, FEATURE_SNAPSHOT_MARK, Configuration
+from paxos.core.config import FEATURE, Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
@@ -68,12 +68,6 @@ def test_slow_capture_raises_the_budget_to_ten_times_its_duration():
     cluster.work(400)
     (second,) = cluster.latest_snapshots()
     assert second.through > first.through
-
-
-def test_no_mark_is_written_while_an_earlier_release_may_be_a_member():
-    cluster = Cluster(FEATURE_SNAPSHOT_MARK - 1)
-    cluster.work(500)
-    assert cluster.latest_snapshots() == {None}
 
 
 def test_new_leader_counts_the_work_that_it_did_as_a_follower():
