@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from paxos.core.machine_hooks import MachineHooks, find_hook
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.state_machine import Stamp, StateMachine
@@ -27,6 +28,6 @@ def apply_purge(
     if command == PURGE_COMMAND:
         sessions.purge(at.slot)
         for machine in machines:
-            if (purge := getattr(machine, "_paxos_purge", None)) is not None:
+            if (purge := find_hook(machine, MachineHooks._paxos_purge)) is not None:
                 purge()
     return b""

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from paxos.core.machine_hooks import read_hook
 from paxos.core.serving.hooks import raise_if_fatal, validate_due_time
 from paxos.core.state_machine import Stamp, StateMachine, Timed
 
@@ -62,9 +63,7 @@ class TimerScheduler:
             try:
                 if (due := machine.due()) is not None:
                     due = validate_due_time(due)
-                is_due_time_stale = calendar_jumped and getattr(
-                    machine, "has_calendar_timers", False
-                )
+                is_due_time_stale = calendar_jumped and read_hook(machine, "has_calendar_timers")
                 if due is None or (due > time and not is_due_time_stale):
                     if self._failures:
                         self._failures.pop(name, None)

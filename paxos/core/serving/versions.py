@@ -25,6 +25,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.ids import Slot
+from paxos.core.machine_hooks import read_hook
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.serving.hooks import as_exception, compared_chunks, raise_if_fatal, read_snapshot
 from paxos.core.serving.roster import ROSTER_NAME, decode_roster, decode_roster_limits
@@ -201,7 +202,7 @@ class VersionRegistry:
 
     def skipped_migrations(self, machine: str) -> Sequence[int]:
         """Return the versions that took effect without the migration that this code has."""
-        return getattr(self._typed_machines.get(machine), "_skipped_migrations", ())
+        return list(read_hook(self._typed_machines.get(machine), "_skipped_migrations"))
 
     def outdated_machines(self) -> list[str]:
         """Return the typed state machines whose schema selects rules below ``FEATURE_MIN``."""
