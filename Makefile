@@ -13,7 +13,7 @@ PYTHON ?= $(shell for each in $(CANDIDATES); do \
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 # Python compiles what it imports, which is a small part of what is installed.
 INSTALL := $(PIP) install --no-compile
-CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard spec docs/*.py benchmarks examples)
+CODE := paxos transports statemachines jepsen_like tests $(wildcard spec docs/*.py benchmarks examples)
 # The source is type-checked strictly; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like $(wildcard spec)
 # The examples are checked like a user's program: with default settings, importing their neighbors.

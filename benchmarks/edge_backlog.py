@@ -32,7 +32,7 @@ from examples.sales import RecordSale
 from paxos import typed
 from paxos.core.client.events import Done
 from statemachines.common.send_format import EDGE_MACHINE, Kind, decode_status, encode_request
-from statemachines.typed.requests import Encoding, encode
+from statemachines.typed.requests.base import Encoding, encode
 
 DELAY_S = 0.1
 """The link's delay in each direction."""

@@ -149,7 +149,7 @@ def urls_of(cluster: Cluster) -> list[str]:
 async def put(urls: Sequence[str]) -> float:
     """Change a key that all edges follow, and return the start time."""
     async with service.open_client(urls) as client:
-        await client.barrier()  # the connection is there
+        await client.read_barrier()  # the connection is there
         began = time.monotonic()
         await client.config.put("global/setting", began)
         return began

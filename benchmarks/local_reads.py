@@ -41,7 +41,7 @@ async def _in_loop(
     run_tasks: RunTasks, config: Path, count: int, rounds: int, seconds: float
 ) -> list[float]:
     async with paxos.open_node(config, EMBEDDED_NODE) as node:
-        await node.client.barrier()
+        await node.client.read_barrier()
         return await read_rates(node.client, count, rounds, seconds, run_tasks)
 
 
@@ -55,7 +55,7 @@ def _in_threads(config: Path, count: int, rounds: int, seconds: float) -> list[f
                 reads += 1
             return reads / seconds
 
-        node.client.barrier()
+        node.client.read_barrier()
         return [sum(pool.map(read, [max_age] * count)) for max_age in MAX_AGES * rounds]
 
 

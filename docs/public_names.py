@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 PATH = Path(__file__).with_name("public-names.toml")
 PACKAGES = ("paxos", "statemachines", "transports", "jepsen_like")
-PUBLIC = ("supported", "kept")
+PUBLIC = ("supported", "reexported")
 STATUSES = (*PUBLIC, "private")
 
 LINK = re.compile(r'\]\((?P<file>[\w./]+\.py) "(?P<name>[\w.]+)"\)')
@@ -60,7 +60,7 @@ def parse(text: str) -> Iterator[Entry]:
                 if not (is_valid and isinstance(names, str)):
                     raise ValueError(
                         f"{PATH.name}: {key} in [{module!r}] is invalid; assign a string of names"
-                        " to supported.SECTION, kept, private or CLASS.STATUS"
+                        " to supported.SECTION, reexported, private or CLASS.STATUS"
                     )
                 yield from (Entry(module, cls, name, status, section) for name in names.split())
 
@@ -73,7 +73,7 @@ def _statuses() -> dict[tuple[ModuleType | type, str], str]:
 def status_of(owner: ModuleType | type, name: str) -> str | None:
     """Return the status of a name in a module or a class, or None if the list lacks it.
 
-    The lookup is by object, so it covers old import paths, aliases of a class, and subclasses.
+    The lookup is by object, so it covers re-exported classes and subclasses.
     """
     owners = owner.__mro__ if inspect.isclass(owner) else [owner]
     keys = [(each, name) for each in owners]

@@ -10,7 +10,7 @@ from posixpath import basename, dirname
 
 from tests import selection
 
-SOURCE = ("paxos", "transports", "statemachines", "jepsen_like", "pyproject.toml", "hatch_build.py")
+SOURCE = ("paxos", "transports", "statemachines", "jepsen_like", "pyproject.toml")
 
 CORE = ("paxos/core",)
 MORE_SUBJECTS = {

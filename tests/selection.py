@@ -69,7 +69,7 @@ OTHER_SUBJECTS = {
     "tests/tasks": TASKS,
     "tests/terminal": ("paxos/cli",),
     "tests/transports": ("paxos/transport.py",),
-    "tests/upgrade": ("paxos/codec", "paxos/net", "paxos/_compat.py", "paxos/__init__.py"),
+    "tests/upgrade": ("paxos/codec", "paxos/net", "paxos/__init__.py"),
 }
 """What the tests in a folder are about, besides the source folder of the same name."""
 

@@ -34,7 +34,8 @@ from benchmarks.support.machine import rss_mib
 from examples.conduit import conduit
 from paxos import typed
 from paxos.service import GC_THRESHOLDS
-from statemachines.typed.requests import Encoding, encode
+from statemachines.typed.codec.serialization import from_bytes
+from statemachines.typed.requests.base import Encoding, encode
 
 REQUESTS = 20
 """The requests of each kind in one turn."""
@@ -139,7 +140,7 @@ def check_same_pages(ours: Ours, sqlite: Sqlite, articles: int) -> None:
         *(("newest", 1, 0), ("newest", 1, articles - 20), ("feed", 1)),
         *(("by_tag", 1, TAG), ("by_author", 1, "user2")),
     ):
-        page = typed.from_bytes(getattr(ours, name)(*arguments))
+        page = from_bytes(getattr(ours, name)(*arguments))
         rows, total = getattr(sqlite, name)(*arguments)
         found = [each["slug"] for each in page["items"]], page["total"]
         assert rows and found == ([row[0] for row in rows], total), name

@@ -5,7 +5,7 @@
 # The image has no secret, and its replica refuses to listen without one. Mount the secret's file,
 # and name it in PAXOS_SECRET_FILE, as compose.yaml and kubernetes.yaml do.
 FROM python:3.15-slim AS build
-COPY pyproject.toml hatch_build.py README.md LICENSE /source/
+COPY pyproject.toml README.md LICENSE /source/
 COPY paxos /source/paxos
 COPY transports /source/transports
 COPY statemachines /source/statemachines

@@ -24,7 +24,7 @@ from paxos.edge.follower import Follower
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestRefused, decode_request_error
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import Item, changes_since_query, decode_changes_part

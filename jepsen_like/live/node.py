@@ -59,8 +59,10 @@ async def _serve(
         )
     )
     async with (
-        service.open_node(
-            cluster, node, storage=storage, wall_clock_us=controller.clock.wall_us
+        service.run_from_file(
+            cluster,
+            node,
+            service.StartOptions(storage=storage, wall_clock_us=controller.clock.wall_us),
         ) as running,
         trio.open_nursery() as nursery,
     ):

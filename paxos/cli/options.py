@@ -351,7 +351,7 @@ def configure_endpoint_tls(endpoints: Iterable[str]) -> None:
 
 def _apply_tls_env_vars(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
     from paxos.connect import with_tls_options
-    from paxos.security.settings import CredentialsInvalid
+    from paxos.security.errors import CredentialsInvalid
 
     try:
         return with_tls_options(target, {})

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import transports
 from paxos.security.credentials import Credentials
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.options import read_certificate_variables
-from paxos.security.settings import CredentialsInvalid
 from paxos.security.token_credentials import TokenCredentials, TokenOnlyCredentials
 from paxos.security.tokens import read_token
 from transports.tls_only import enforce_tls

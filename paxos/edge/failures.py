@@ -12,7 +12,7 @@ from paxos.core.client.events import Done, Failed
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestForbidden, RequestRefused
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 from statemachines.common.client import MachineClient
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import AnswerInvalid, RequestInvalid

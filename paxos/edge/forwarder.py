@@ -57,7 +57,7 @@ from paxos.edge.send_gate import SendGate
 from paxos.edge.upstream_view import MEMBERS_QUERY, UpstreamView
 from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 
 PROBE_TIMEOUT_S = 1.0
 """The timeout of the upstream liveness check.

@@ -15,7 +15,7 @@ from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.cluster.model import NodeEntry
 from paxos.edge.relay_proxy import ANY_MEMBER_ADDRESS, LOCAL_COPY_ADDRESS
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 from paxos.transport import TransportError
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy

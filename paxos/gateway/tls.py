@@ -20,7 +20,8 @@ from paxos.cluster.secret_use import with_secret
 from paxos.connect import with_tls_options
 from paxos.net.peer_identity import Identity, Role
 from paxos.security.credentials import Credentials
-from paxos.security.settings import CredentialFiles, CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
+from paxos.security.settings import CredentialFiles
 from paxos.transport import AuthenticationFailed
 from transports.address import remote_address
 from transports.rejection_log import log_rejection

@@ -26,8 +26,8 @@ from paxos.replay.record import RESULTS_FILE_NAME, NodeRun
 from paxos.replay.scratch import scratch_machines
 from paxos.replay.startup import python_version_hint
 from paxos.storage.base import StorageError
-from statemachines.typed import NOT_KNOWN, Machine
-from statemachines.typed.interface import find_unfilled_fields
+from statemachines.typed import Machine
+from statemachines.typed.interface import NOT_KNOWN, find_unfilled_fields
 
 FIX_HINT = (
     "Restore the previous code, or make the change in a new version of the state machine"

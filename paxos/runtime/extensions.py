@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, cast
+from typing import Any, Protocol
 
 from paxos.core.config import Configuration
 from paxos.core.ids import ClientId, Voter
@@ -81,19 +81,3 @@ class Extensions:
     answer_probe: Callable[[], bytes | None] = lambda: None
     edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
     get_succession: Callable[[], str] = str
-
-
-class ExtensionAlias[T]:
-    """A released attribute of ``Node`` that stands for the same field of its ``extensions``."""
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, node: Any, owner: type | None = None) -> T:
-        return cast("T", self if node is None else getattr(node.extensions, self._name))
-
-    def __set__(self, node: Any, value: T) -> None:
-        setattr(node.extensions, self._name, value)
-
-    def __delete__(self, node: Any) -> None:  # ``mock.patch.object`` deletes before it restores
-        delattr(node.extensions, self._name)

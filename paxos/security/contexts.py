@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from paxos.security.chain import parse_pem_certificates, peer_certificate
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.secret import derive_authority, own_certificate
 from paxos.security.server_proof import ALPN_PROTOCOL
-from paxos.security.settings import CredentialFiles, CredentialsInvalid
+from paxos.security.settings import CredentialFiles
 
 _X509_ERR_EXPIRED = 10
 """OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""

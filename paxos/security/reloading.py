@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 
 
 class ReloadableValue[T]:

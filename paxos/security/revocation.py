@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos.input.text import InputInvalid, read_text
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 
 Issuer = frozenset[str]
 """Attribute values that an issuer's name must contain. The empty set matches every issuer.

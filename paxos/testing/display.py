@@ -14,6 +14,7 @@ from typing import Any
 from paxos.core.state_machine import StateMachine
 from paxos.testing.typed_requests import decode_request, decode_result
 from statemachines import typed
+from statemachines.typed.interface import CHUNK_BYTES_MAX
 
 VALUE_BYTES_MAX = 4096
 """Longer values are truncated."""
@@ -129,7 +130,7 @@ def make_formatter(*factories: Callable[[], StateMachine]) -> BytesFormatter:
 
 
 def _restore_state(machine: typed.Machine[Any], snapshot: bytes) -> object:
-    size = typed.CHUNK_BYTES_MAX  # the size of every chunk but the last
+    size = CHUNK_BYTES_MAX  # the size of every chunk but the last
     machine.restore(snapshot[start : start + size] for start in range(0, len(snapshot), size))
     return machine.state
 

@@ -3,14 +3,9 @@
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from statemachines.edge_config.machine import (
-        EdgeConfig,
-        evaluate_condition,
-        holds,
-        summary_fields,
-    )
+    from statemachines.edge_config.machine import EdgeConfig
 
-__all__ = ["EdgeConfig", "evaluate_condition", "holds", "summary_fields"]
+__all__ = ["EdgeConfig"]
 
 
 def __getattr__(name: str) -> Any:

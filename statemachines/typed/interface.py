@@ -1,8 +1,7 @@
 """What the rest of the library may use of typed machines, besides their public API.
 
 It has three parts: the names that it imports ``as`` themselves, the hooks that a node calls on a
-machine, and functions that look inside one. None of it is public. That is why there is no
-``__all__``, whose names would have to stay in every later release.
+machine, and functions that look inside one. None of it is public.
 """
 
 from __future__ import annotations
@@ -59,6 +58,7 @@ from statemachines.typed.sending import decode_rejections as decode_rejections
 from statemachines.typed.sending import describe_command as describe_command
 from statemachines.typed.sending import describe_outcome as describe_outcome
 from statemachines.typed.sending import queue_errors as queue_errors
+from statemachines.typed.store.layout import CHUNK_BYTES_MAX as CHUNK_BYTES_MAX
 from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
 from statemachines.typed.values.access import allow_long_reads
 from statemachines.typed.values.access import fail_call as fail_call

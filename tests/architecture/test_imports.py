@@ -79,7 +79,6 @@ BOUNDARIES = (
     ImportBoundary(
         "statemachines",
         ours=(
-            "paxos._compat",
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
             "paxos.core.config.FEATURE_COMPACTED_DELETIONS",

@@ -58,7 +58,7 @@ async def add(node, account: str, amount: int) -> int:
 
 
 def status(node) -> dict:
-    return node.archiver.status(trio.current_time())
+    return node.extensions.archiver.status(trio.current_time())
 
 
 async def archived(node) -> None:
@@ -66,7 +66,7 @@ async def archived(node) -> None:
     slot = node.applied_through  # it enters the backlog only once it is confirmed to this node
     await until(lambda: node.replica.confirmation.released_through >= slot)
     # The status rounds the lag, so a command that was just applied would not count.
-    backlog = node.archiver.writer.backlog
+    backlog = node.extensions.archiver.writer.backlog
     await until(lambda: not backlog.lag(trio.current_time() + 1) and not status(node)["error"])
 
 

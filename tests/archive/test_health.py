@@ -118,7 +118,7 @@ async def assert_check_fails_until_moved_away(made, archive, other):
     async with running(made, archive) as (node,):
         await until(lambda: gauge(node, "paxos_archive_failing"))
         slot = (await node.client.config.put("key", "still archived")).slot
-        await until(lambda: node.archiver.expedite(slot))
+        await until(lambda: node.extensions.archiver.expedite(slot))
         checked = await command(made, "status", "--check")
         assert checked.exit_code == 1 and other.cluster in checked.stderr
         (archive / other.cluster).rename(archive.parent / "away")

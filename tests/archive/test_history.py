@@ -48,7 +48,7 @@ def recorded(tmp_path_factory):
             slots = await add_files(node, [1, 2, 3])
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(snapshot_uploads, "REPLAY_BYTES_MIN", 1)
-                node.archiver.writer.checks.request_check()
+                node.extensions.archiver.writer.checks.request_check()
                 await until(files_of(made, archive).list_snapshots)
             await node.client.submit_many("bank", [typed.request_bytes(each) for each in BATCH])
             await typed.Client(node.client, "bank").submit(Add("cy", 1), key="once")

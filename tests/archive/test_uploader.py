@@ -271,7 +271,7 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(
         for _ in range(writes):
             await add(node, "ann", 100)
         # The fence refuses the node, unless its listing has shown the conflict even sooner.
-        await until(lambda: status(node)["next_key"] or node.archiver.writer.conflict)
+        await until(lambda: status(node)["next_key"] or node.extensions.archiver.writer.conflict)
         if key := status(node)["next_key"]:
             admin.take_over(files_of(made, archive), int(key))  # an operator's mistake
         cause = "another history" if writes else "slots that this leader lacks"
@@ -343,7 +343,7 @@ async def test_slots_that_a_diverged_peer_may_have_uploaded_get_a_snapshot(tmp_p
         (slot,) = await add_files(node, [1])
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(node.replica.snapshots), "diverged_peers", {3: slot})
-            node.archiver.capture(trio.current_time())
+            node.extensions.archiver.capture(trio.current_time())
         await snapshot_archived(made, archive, slot)
 
 
@@ -376,7 +376,7 @@ async def test_gap_behind_pending_slots_still_counts_as_lag(tmp_path, monkeypatc
         await add_files(node, [1])
         monkeypatch.setattr(intervals, "LEADER_DELAY_S", 1000)
         await add(node, "ann", 1)
-        archiver, node.archiver = node.archiver, None
+        archiver, node.extensions.archiver = node.extensions.archiver, None
         slot = await add(node, "ann", 1)
         installed = SimpleNamespace(compacted_through=slot)  # as by a snapshot from a peer
         replica = SimpleNamespace(
@@ -413,7 +413,7 @@ async def test_full_archive_still_expires_files_and_forgets_expired_gaps(tmp_pat
         await until(lambda: status(node)["gaps"])
         monkeypatch.setattr(store, "FREE_BYTES_MIN", 2**80)
         await add(node, "ann", 1)
-        node.archiver.writer._upkeep._retention_us = 1
+        node.extensions.archiver.writer._upkeep._retention_us = 1
         await until(lambda: not files.list_log())
         assert not status(node)["gaps"]
     assert money(archive) == {"ann": 3}
@@ -454,12 +454,12 @@ async def test_status_and_metrics_show_the_lag_and_unequal_settings(tmp_path):
         running(made, "", nodes=(3,)) as (three,),
     ):
         await add_files(one, [1])
-        await until(lambda: three.archiver)  # the policy supplies the setting
+        await until(lambda: three.extensions.archiver)  # the policy supplies the setting
         texts = [each.text for each in findings(one, two, three)]
         assert any(each.startswith("node 3: it has no archive setting") for each in texts)
         for node in (one, three):
             assert b"paxos_archive_lag_seconds" in PrometheusCollector(None).text(node.metrics())
-        one.archiver.writer.backlog.missed_since = trio.current_time() - 100
+        one.extensions.archiver.writer.backlog.missed_since = trio.current_time() - 100
         assert any(each.is_urgent and "archive lacks" in each.text for each in findings(one))
 
 

@@ -36,7 +36,7 @@ def write(client: Any) -> int:
 async def in_asyncio(config: str) -> None:
     async with paxos.open_client(config) as client:
         print((await client.config.put("site-7/fps", 25)).revision, flush=True)
-        coroutine = client.barrier()
+        coroutine = client.read_barrier()
         in_child(lambda: coroutine.send(None), in_loop=True)
         print((await client.config.put("site-7/fps", 25)).revision, flush=True)
         coroutine.close()

@@ -99,7 +99,7 @@ async def test_backup_through_a_balancing_service_stays_with_one_member(autojump
     async with pods(domain, network) as (_, client):
         await client.counter("writes").add()
         await client.backup(chunks.append)
-        found = await LiveCluster([SERVICE], "", 10, network.transport_for).survey()
+        found = await LiveCluster([SERVICE], "", 10, network.transport_for).discover_members()
     assert chunks
     assert SERVICE not in map(found.url_of, found.governing.configuration.members)
 

@@ -28,7 +28,7 @@ def test_concurrent_threads_mixing_direct_and_event_loop_calls_all_complete(serv
         for count in range(15):
             revisions.append(client.config.put(f"alone/{number}", count).revision)
             if count % 5 == 0:  # a task in the client's loop
-                assert client.barrier() > 0
+                assert client.read_barrier() > 0
                 assert len(client.read_many("config", [b""] * 3)) == 3
 
     with paxos.blocking.open_client(served) as client:
@@ -48,7 +48,7 @@ def test_event_loop_call_is_not_delayed_by_the_socket_wait(
     monkeypatch.setattr(client_module, "SOCKET_WAIT_S", 2 * HANG_GUARD_S)
     with paxos.blocking.open_client(served) as client, ThreadPoolExecutor(1) as thread:
         client.config.put("patient", 1)
-        assert thread.submit(client.barrier).result(HANG_GUARD_S) > 0
+        assert thread.submit(client.read_barrier).result(HANG_GUARD_S) > 0
 
 
 def test_canceling_some_asyncio_calls_does_not_affect_the_others(served: Path) -> None:
@@ -66,7 +66,7 @@ def test_canceling_some_asyncio_calls_does_not_affect_the_others(served: Path) -
 
 @pytest.mark.parametrize(
     "call",
-    [lambda client: client.config.put("broken", 2), lambda client: client.barrier()],
+    [lambda client: client.config.put("broken", 2), lambda client: client.read_barrier()],
     ids=["single", "with a task"],
 )
 def test_pending_calls_fail_when_the_client_crashes(

@@ -55,7 +55,7 @@ HOLD_NOTHING = {
     "lock": lambda client, _: hold(client.lock("it")),
     "election": lambda client, _: hold(client.elected("it")),
     "semaphore": lambda client, _: hold(client.semaphore("it", 1)),
-    "barrier": lambda client, _: client.meet("it", 1),
+    "barrier": lambda client, _: client.barrier("it", 1),
     "registry": lambda client, _: hold(client.registry("it").entry("here")),
     "leased key": leased_key,
     "get": lambda client, _: client.config.get("key"),

@@ -89,10 +89,8 @@ def test_request_outcomes_are_the_same_in_trio_asyncio_and_blocking_clients(run:
         with pytest.raises(paxos.RequestRefused):
             await client.watch_once("counter", b"", timeout=0.01)
         assert await client.read_barrier() >= answer.slot
-        assert await client.barrier() >= answer.slot
-        for read_barrier in (client.read_barrier, client.barrier):
-            with pytest.raises(paxos.RequestRefused):
-                await read_barrier(timeout=-1)
+        with pytest.raises(paxos.RequestRefused):
+            await client.read_barrier(timeout=-1)
         assert [each["reachable"] for each in (await client.status()).values()] == [True]
 
     run(scenario)
@@ -221,7 +219,7 @@ def test_asyncio_callbacks_are_called_in_the_loop_in_order() -> None:
 def test_asyncio_client_used_from_another_loop_raises() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
-            elsewhere = asyncio.to_thread(asyncio.run, client.barrier())
+            elsewhere = asyncio.to_thread(asyncio.run, client.read_barrier())
             with pytest.raises(RuntimeError, match="belongs to the asyncio loop"):
                 await elsewhere
 
@@ -300,7 +298,7 @@ def test_blocking_call_in_a_callback_raises_instead_of_hanging() -> None:
 
         def ask_again(position: int, outcome: object) -> None:
             try:
-                client.barrier()
+                client.read_barrier()
             except RuntimeError as error:
                 told.put(error)
 

@@ -34,7 +34,7 @@ async def test_preferred_follower_serves_reads_with_read_your_writes(
                     answer = await client.read(ledger_name, b"", **fresh)
                     assert (answer.data, answer.slot) == (b"%d" % count, done.slot)
             assert client.seen_through == done.slot
-            assert await client.barrier() >= done.slot
+            assert await client.read_barrier() >= done.slot
             many = await client.read_many(ledger_name, [b"", b""], max_age=60)
             assert [each.data for each in many if isinstance(each, paxos.Done)] == [b"3", b"3"]
             assert (await client.watch_once(ledger_name, b"2")).data == b"3"

@@ -46,7 +46,7 @@ CALLS: dict[str, Callable[[paxos.Client], Awaitable[object]]] = {
     "read": lambda client: client.read("counter", b""),
     "read_many": lambda client: client.read_many("counter", [b""]),
     "watch_once": lambda client: client.watch_once("counter", b""),
-    "barrier": lambda client: client.barrier(),
+    "barrier": lambda client: client.read_barrier(),
     "execute": lambda client: client.execute("counter", b"x"),
 }
 

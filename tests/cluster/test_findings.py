@@ -119,7 +119,7 @@ def test_findings_of_another_python_version_are_not_compared(file, load):
 @pytest.mark.slow
 def test_restored_node_accepts_its_first_code_and_no_later_finding(file, load):
     with paxos.blocking.open_node(file, 1, machines=load()) as node:
-        node.client.barrier()
+        node.client.read_barrier()
     record_path(file).unlink()
     start(file, load("uuid4()"))
     with pytest.raises(MachineInvalid):

@@ -52,7 +52,6 @@ def test_dockerfile_copies_every_build_input(tmp_path: Path) -> None:
     packages = re.search(r"^packages = \[(.+)\]", project, re.M)
     assert packages is not None
     assert set(re.findall(r'"(\w+)"', packages[1])) <= set(sources)
-    assert "hatch_build.py" in sources
     for name in ("readme", "license-files"):
         assert re.search(rf'^{name} = \[?"(.+?)"', project, re.M)[1] in sources
 

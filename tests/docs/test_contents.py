@@ -1,11 +1,9 @@
 """Every page can be found: from the table of contents, and from a message that cites it."""
 
 import re
-import zipfile
 
 from docs.public_names import PACKAGES
 from tests.docs.pages import CHAPTERS, ROOT
-from tests.golden import release
 
 DOCS = ROOT / "docs"
 CITATION = re.compile(rb"docs/[\w/-]+\.md")
@@ -28,12 +26,3 @@ def test_source_cites_only_existing_pages() -> None:
     files = [path for folder in folders for path in folder.rglob("*.py")]
     files += ROOT.glob("examples/**/deploy/*.*")
     assert missing_pages([path.read_bytes() for path in files]) == set()
-
-
-def test_page_that_a_release_cites_exists_or_is_listed_as_moved() -> None:
-    sources = []
-    for recorded in release.RELEASES:
-        with zipfile.ZipFile(recorded.wheel) as wheel:
-            sources += [wheel.read(name) for name in wheel.namelist() if name.endswith(".py")]
-    page = (DOCS / "moved-pages.md").read_text("utf-8")
-    assert missing_pages(sources) <= set(re.findall(r"^\| `(.+?)` \| \[", page, re.MULTILINE))

@@ -1,4 +1,4 @@
-"""The list of public names agrees with the code, the releases, the reference and the manual."""
+"""The list of public names agrees with the code, the reference and the manual."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from docs import public_names
 from docs.public_names import PUBLIC, entries, is_ours, status_of, visible_names
 from paxos.embedding import interface
 from tests.docs.pages import ROOT, pages
-from tests.golden.names import released_names
 
 LIST = public_names.PATH.relative_to(ROOT)
 
@@ -48,9 +47,8 @@ def unlisted_names():
 def test_every_name_that_looks_public_is_listed():
     unlisted = unlisted_names()
     assert not unlisted, (
-        f"{LIST} lacks {', '.join(unlisted)}. If users need a name, list it as supported: it must"
-        " then work in every later release. Otherwise give it a leading underscore, remove it from"
-        " __all__, or list it as private."
+        f"{LIST} lacks {', '.join(unlisted)}. If users need a name, list it as supported. Otherwise"
+        " give it a leading underscore, remove it from __all__, or list it as private."
     )
 
 
@@ -68,9 +66,7 @@ def test_unlisted_export_and_member_are_detected(monkeypatch):
 
 def test_every_listed_name_exists_and_is_listed_once():
     gone = [e.path for e in entries() if e.name != "*" and not exists(e.owner, e.name)]
-    assert not gone, (
-        f"Restore {', '.join(gone)}. Only a private or unreleased name may leave {LIST}."
-    )
+    assert not gone, f"Restore {', '.join(gone)}, or remove them from {LIST}."
     counts = Counter((each.owner, each.name) for each in entries())
     assert [each.path for each in entries() if counts[each.owner, each.name] > 1] == []
 
@@ -78,13 +74,6 @@ def test_every_listed_name_exists_and_is_listed_once():
 def test_paxos_exports_exactly_its_public_names():
     listed = {each.name for each in entries() if each.owner is paxos and each.status in PUBLIC}
     assert listed == set(paxos.__all__)
-
-
-def test_every_released_name_still_resolves_and_is_public():
-    assert len(released_names("0.9.0-reference")) == 1073
-    names = {path: split(path) for path in released_names()}
-    lost = [p for p, name in names.items() if not (exists(*name) and status_of(*name) in PUBLIC)]
-    assert not lost, f"Old programs use {', '.join(lost)}. Keep an alias, marked as kept in {LIST}."
 
 
 def test_node_supports_exactly_its_declared_interface():
@@ -103,7 +92,7 @@ def test_manual_and_examples_use_only_supported_names():
     package = f"(?:{'|'.join(public_names.PACKAGES)})"
     used = set()
     for file in [*pages(), *(ROOT / "examples").rglob("*.py")]:
-        text = file.read_text("utf-8").partition("\n## Old names")[0]
+        text = file.read_text("utf-8")
         for module, names in re.findall(rf"from ({package}[\w.]*) import (\([^)]*|[\w, ]+)", text):
             used |= {f"{module}.{name}" for name in re.findall(r"(\w+)(?: as \w+)?", names)}
         # Only a class or a call, because other dotted words may be file or host names.
@@ -134,7 +123,8 @@ def test_links_to_the_reference_name_a_supported_entry_and_its_source():
 
 
 @pytest.mark.parametrize(
-    "line", ['supported = "a"', 'kept.nodes = "a"', 'Node.public = "a"', 'Node = "a"', "kept = []"]
+    "line",
+    ['supported = "a"', 'private.nodes = "a"', 'Node.public = "a"', 'Node = "a"', "private = []"],
 )
 def test_invalid_key_in_the_list_is_rejected(line):
     with pytest.raises(ValueError, match=r"in \['paxos'\] is invalid"):

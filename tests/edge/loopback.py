@@ -27,7 +27,9 @@ class Cluster:
 
     @asynccontextmanager
     async def up(self, **options: Any) -> AsyncIterator[paxos.Client]:
-        async with service.open_node(self.file, 1, url=self.url, **options) as node:
+        async with service.run_from_file(
+            self.file, 1, service.StartOptions(**options), url=self.url
+        ) as node:
             self.url = node.url
             async with service.open_client([self.url]) as client:
                 yield client

@@ -224,27 +224,19 @@ async def test_edge_runs_inside_an_asyncio_program(tmp_path: Path) -> None:
         assert await trio.to_thread.run_sync(asyncio.run, read_and_write()) == 25
 
 
-@pytest.mark.parametrize("keyword", ["on_result", "tell"])
 @trio_test
-async def test_upload_results_reach_the_callback(keyword: str, tmp_path: Path) -> None:
+async def test_upload_results_reach_the_callback(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     send, results = trio.open_memory_channel[UploadResult](1)
-    callback: dict[str, Any] = {keyword: send.send_nowait}
     async with (
         main.up(),
-        open_edge([main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, **callback) as edge,
+        open_edge(
+            [main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, on_result=send.send_nowait
+        ) as edge,
     ):
         await edge.client.config.put("site-7/fps", 25)
         with trio.fail_after(HANG_GUARD_S):
             assert isinstance(await results.receive(), UploadResult)
-
-
-@trio_test
-async def test_passing_both_on_result_and_its_old_alias_raises_type_error(tmp_path: Path) -> None:
-    with pytest.raises(TypeError, match="both on_result"):
-        async with open_edge([ANY_PORT], tmp_path / "e", scope=SCOPE, on_result=print, tell=print):
-            pass
-    assert not (tmp_path / "e").exists()
 
 
 @trio_test
@@ -370,7 +362,7 @@ async def test_cli_lists_and_deletes_write_conflicts(tmp_path: Path) -> None:
         said: trio.MemorySendChannel[UploadResult]
         said, judged = trio.open_memory_channel(1)
         async with open_edge(
-            [main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, tell=said.send_nowait
+            [main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, on_result=said.send_nowait
         ):
             kept_as = (await judged.receive()).kept_as
 

@@ -16,7 +16,7 @@ from paxos import cluster, service
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 from paxos.storage import segment_file
 from paxos.storage.base import StorageError
 from paxos.testing.processes import free_base_port
@@ -108,7 +108,7 @@ async def test_edge_with_a_missing_certificate_serves_locally_and_defers_uploads
     def edge_in(name):
         return open_edge(secure.path, tmp_path / name, scope=SCOPE, listen=ANY_PORT)
 
-    async with service.open_node(secure, 1), service.open_client(secure) as client:
+    async with service.run_from_file(secure, 1), service.open_client(secure) as client:
         await client.config.put("site-7/fps", 25)
         async with edge_in("edge"):
             pass
@@ -180,7 +180,7 @@ async def test_embedded_client_forwards_its_first_command_after_the_disk_fills(
     machines = dict.fromkeys(("config", "alerts"), "statemachines.edge_config:EdgeConfig")
     made = cluster.bootstrap_cluster(tmp_path / "cluster", replicas=1, machines=machines)
     async with (
-        service.open_node(made, 1, url=ANY_PORT) as node,
+        service.run_from_file(made, 1, url=ANY_PORT) as node,
         service.open_client([node.url]) as client,
     ):
         async with edge_client(node.url, data):

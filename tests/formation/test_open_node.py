@@ -280,7 +280,7 @@ async def test_tls_probe_is_answered_for_a_node_and_for_the_administrator(tmp_pa
     file = cluster_file.bootstrap_cluster(
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )
-    async with service.open_node(file, 1) as node:
+    async with service.run_from_file(file, 1) as node:
         answer = await probes.probe(node.url, transports_of(file, 2), Probe())
         assert isinstance(answer, ProbeResponse)
         answer = await probes.probe(node.url, transports_of(file), Probe())

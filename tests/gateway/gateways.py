@@ -155,7 +155,9 @@ class Cluster:
         self.file = service.memory_cluster(1)
 
     def up(self):
-        return service.open_node(self.file, 1, machines={"config": EdgeConfig()})
+        return service.run_from_file(
+            self.file, 1, service.StartOptions(machines={"config": EdgeConfig()})
+        )
 
 
 @asynccontextmanager

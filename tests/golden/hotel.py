@@ -224,7 +224,7 @@ async def run_round(client: paxos.Client, number: int) -> dict[str, str]:
 
 async def count_enqueued(client: paxos.Client) -> dict[str, int]:
     """Return the number of tasks in the outbox of a single node, by kind."""
-    await client.barrier()
+    await client.read_barrier()
     (status,) = (await client.status()).values()
     return {kind: each["tasks"] for kind, each in status["enqueued"].get("hotel", {}).items()}
 

@@ -14,6 +14,7 @@ import trio
 
 from paxos.archive import snapshot_uploads, uploader
 from tests.archive.clusters import add_files, create, files_of, running
+from tests.golden.any_release import archiver_of
 from tests.waiting import until
 
 
@@ -24,7 +25,7 @@ async def write(directory: Path, archive: Path) -> None:
         await node.client.config.put("site/fps", 25)
         await add_files(node, [1, 2])
         default, snapshot_uploads.REPLAY_BYTES_MIN = snapshot_uploads.REPLAY_BYTES_MIN, 1
-        node.archiver.writer.checks.request_check()
+        archiver_of(node).writer.checks.request_check()
         await until(files_of(made, archive).list_snapshots)
         snapshot_uploads.REPLAY_BYTES_MIN = default
         await add_files(node, [4])

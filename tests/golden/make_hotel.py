@@ -35,6 +35,7 @@ from paxos.tasks import TaskFunction, relay
 from paxos.testing.processes import free_base_port
 from paxos.testing.replay import check_replay
 from tests.golden import hotel
+from tests.golden.any_release import archiver_of
 from tests.golden.hotel import SITE
 
 MACHINES = {
@@ -84,7 +85,7 @@ async def archive_snapshot(node: paxos.Node, files: ClusterArchive) -> None:
     """Take a snapshot, and wait until the archive has it."""
 
     async def is_archived() -> bool:
-        node.archiver.writer.checks.request_check()
+        archiver_of(node).writer.checks.request_check()
         return any(each.last >= through for each in files.list_snapshots())
 
     through = node.applied_through

@@ -38,7 +38,7 @@ RECORDING = release.GOLDEN / f"upgraded-archive-{WRITERS[0].version}-{WRITERS[-1
 async def run_round(node: paxos.Node, rounds: list[dict[str, Any]]) -> None:
     results = await hotel.run_round(node.client, len(rounds) + 1)
     state = await typed.Client(node.client, "hotel").read(hotel.Dump())
-    feature = (await node.client.governing()).configuration.feature
+    feature = (await node.client.latest_configuration()).configuration.feature
     slot = node.applied_through
     rounds.append({"slot": slot, "feature": feature, "results": results, "state": state})
 

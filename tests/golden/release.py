@@ -58,6 +58,11 @@ class Release:
         return wheels.get_wheel(self.version, self.commit, self.digest)
 
     @property
+    def source(self) -> Path:
+        """The files of its commit, such as its manual. Like ``wheel``, they need the history."""
+        return wheels.get_source(self.version, self.commit)
+
+    @property
     def examples(self) -> Path:
         return GOLDEN / f"examples-{self.version}.tar.gz"
 

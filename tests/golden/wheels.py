@@ -1,4 +1,4 @@
-"""The wheels of releases, built from their commits on first use and cached in ``build/wheels``.
+"""The wheels and sources of releases, made from their commits and cached in ``build/wheels``.
 
 The build runs the installed hatchling, so it needs no network. This module does not import
 ``paxos``, because ``tests/tiers.py`` loads it before coverage starts.
@@ -54,6 +54,23 @@ def get_wheel(version: str, commit: str, digest: str, cache: Path = CACHE) -> Pa
                 file.flush()
                 os.fsync(file.fileno())
             os.replace(file.name, cached)
+    return cached
+
+
+def get_source(version: str, commit: str, cache: Path = CACHE) -> Path:
+    """Return a directory with the files of ``commit``. It is shared, so do not write to it."""
+    cached = cache / commit
+    if not cached.exists():
+        cache.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache) as staging:
+            source = Path(staging, "source")
+            source.mkdir()
+            _export(version, commit, source)
+            try:
+                source.rename(cached)
+            except OSError:
+                if not cached.exists():  # otherwise a parallel caller was first
+                    raise
     return cached
 
 

@@ -59,7 +59,10 @@ def bootstrap(directory: Path, replicas: int = 1, setting: str = "") -> tuple[Cl
 @asynccontextmanager
 async def with_secrets(file: ClusterFile) -> AsyncIterator[paxos.Client]:
     machines = {"config": EdgeConfig(), "tasks": TaskLog()}
-    async with service.open_node(file, 1, machines=machines), paxos.open_client(file) as client:
+    async with (
+        service.run_from_file(file, 1, service.StartOptions(machines=machines)),
+        paxos.open_client(file) as client,
+    ):
         await client.config.put("site-1/password", f"new {SECRET}")
         runs = {"password": f"old {SECRET}", "other": {"nested": SECRET}}
         await client.fleet.report("site-1", runs=runs, detail=f"cannot log in with {SECRET}")
@@ -125,7 +128,9 @@ async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> Non
     file, port = bootstrap(tmp_path, replicas=2)
     async with AsyncExitStack() as stack:
         for node in (1, 2):
-            opening = service.open_node(file, node, machines={"ledger": DivergentLedger(node)})
+            opening = service.run_from_file(
+                file, node, service.StartOptions(machines={"ledger": DivergentLedger(node)})
+            )
             await stack.enter_async_context(opening)
         async with paxos.open_client(file) as client:
             with pytest.raises(paxos.OutcomeUnknown, match="disagree"):
@@ -153,7 +158,7 @@ async def test_snapshot_error_text_is_shown_only_to_administrators(tmp_path: Pat
         return status["snapshot_trouble"]
 
     async with (
-        service.open_node(file, 1, machines={"config": Unsavable()}),
+        service.run_from_file(file, 1, service.StartOptions(machines={"config": Unsavable()})),
         paxos.open_client(file) as client,
     ):
         await client.config.put("key", 1)

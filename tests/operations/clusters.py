@@ -88,7 +88,7 @@ class FakeCluster:
         }
         return status
 
-    async def survey(self) -> DiscoveryResult:
+    async def discover_members(self) -> DiscoveryResult:
         fields = {"configuration": configuration_fields(Governing(1, self.latest))}
         return DiscoveryResult(
             Governing(1, self.latest),

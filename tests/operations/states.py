@@ -58,5 +58,5 @@ async def running(file: ClusterFile, *nodes: int) -> AsyncIterator[Client]:
     """Run nodes of a cluster in this process, with a client as the value."""
     async with AsyncExitStack() as stack:
         for node in nodes or tuple(file.urls):
-            await stack.enter_async_context(service.open_node(file, node))
+            await stack.enter_async_context(service.run_from_file(file, node))
         yield await stack.enter_async_context(service.open_client(file))

@@ -198,7 +198,7 @@ def test_restored_cluster_adds_a_state_machine_that_is_deployed_later(old: Clust
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
 
     async def start() -> None:
-        async with service.open_node(wider, 1), service.open_client(wider) as client:
+        async with service.run_from_file(wider, 1), service.open_client(wider) as client:
             await TaskLogClient(client).submit([task_spec("t", "work")])
             assert await TaskLogClient(client).get("t") is not None
 

@@ -193,7 +193,7 @@ class Site:
             urls = [node.url for node in secure]
             async with paxos.open_client(urls, tls_cert=self.bundle, timeout=60) as client:
                 slot = (await client.config.put("key", "value")).slot
-            await until(lambda: sum(node.archiver.expedite(slot) for node in secure))
+            await until(lambda: sum(node.extensions.archiver.expedite(slot) for node in secure))
 
     def lost_guards(self, node) -> list[str]:
         """Return the protection that only this node's own settings give it, and that is gone."""

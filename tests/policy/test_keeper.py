@@ -115,7 +115,7 @@ async def test_command_moves_shortens_and_ends_the_archive_despite_a_stale_setti
         assert "correct PAXOS_ARCHIVE" in await command(made, "policy", "--archive", new)
         await until(lambda: archive_of(node) == (new, 30))
         slot = (await node.client.config.put("key", "value")).slot
-        await until(lambda: node.archiver.expedite(slot))
+        await until(lambda: node.extensions.archiver.expedite(slot))
         assert not urgent(node)
         await command(made, "policy", "--retention", "2d")
     (made.data_directory(1) / POLICY_FILE).unlink()  # as on a node that was replaced
@@ -263,8 +263,8 @@ async def test_list_that_revokes_the_node_itself_can_be_corrected(tmp_path):
     made, _ = create_secure(tmp_path)
     async with running(made) as (node,):
         Authority(made.path.parent, made.cluster).revoke(Role.NODE, "1")
-        await until(lambda: node.policy.check() or not local_acl_name(node.id, node.url))
-        node.policy.check()
+        await until(lambda: node.extensions.policy.check() or not local_acl_name(node.id, node.url))
+        node.extensions.policy.check()
         (made.path.parent / made.tls.revoked).write_text("")
         await until(lambda: local_acl_name(node.id, node.url))
 

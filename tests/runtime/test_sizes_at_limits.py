@@ -61,7 +61,9 @@ async def clients_of_cluster_and_edge(machines, directory):
     async with AsyncExitStack() as stack:
         for node, machine in zip(urls, machines, strict=True):
             hosted = {"sized": machine, "config": EdgeConfig()}
-            await stack.enter_async_context(service.open_node(file, node, machines=hosted))
+            await stack.enter_async_context(
+                service.run_from_file(file, node, service.StartOptions(machines=hosted))
+            )
         edge = await stack.enter_async_context(
             open_edge(
                 list(urls.values()), directory / "e", scope=["s/"], listen="tcp://127.0.0.1:0"

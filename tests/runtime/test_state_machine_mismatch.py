@@ -33,7 +33,7 @@ def test_node_with_an_extra_state_machine_is_rejected_by_its_peers(
         async with AsyncExitStack() as stack:
             # First the odd one out, so that it would lead if it were let in.
             for node, its_file in ((1, wider), (2, file), (3, file)):
-                await stack.enter_async_context(service.open_node(its_file, node))
+                await stack.enter_async_context(service.run_from_file(its_file, node))
             client = await stack.enter_async_context(service.open_client(file))
             for number in range(3):
                 with pytest.raises(CommandFailed, match="no state machine is named 'tasks'"):

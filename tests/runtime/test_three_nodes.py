@@ -103,7 +103,7 @@ async def test_read_barrier_covers_writes_acknowledged_to_other_clients(
         async with cluster.client() as writer, cluster.client() as other:
             for number in range(3):
                 done = await writer.submit(ledger_name, b"%d" % number)
-                assert await other.barrier() >= done.slot
+                assert await other.read_barrier() >= done.slot
 
 
 @pytest.mark.slow
@@ -114,7 +114,7 @@ async def test_barrier_without_a_quorum_is_refused(any_cluster: Any) -> None:
         await cluster.kill(*(node for node in (1, 2, 3) if node != leader))
         async with cluster.client() as client:
             with pytest.raises(paxos.RequestRefused):
-                await client.barrier(timeout=1.0)
+                await client.read_barrier(timeout=1.0)
 
 
 @pytest.mark.slow

@@ -10,8 +10,9 @@ import pytest
 from paxos.security import credentials as module
 from paxos.security import revocation
 from paxos.security.credentials import Credentials, expiry_warning
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.revocation import read_revocation_list
-from paxos.security.settings import CredentialsInvalid, TlsSettings
+from paxos.security.settings import TlsSettings
 from paxos.security.token_credentials import TokenCredentials
 from paxos.transport import AuthenticationFailed, ChannelClosed
 from tests.security.external_ca import issue

@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 from paxos.net.peer_identity import Identity, Role
 from paxos.security import credentials as module
 from paxos.security.credentials import EXPIRY_WARNING_S, Credentials, expiry_warning
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.revocation import read_revocation_list
-from paxos.security.settings import CredentialsInvalid
 from paxos.security.token_credentials import TokenCredentials
 from tests.security.certificates import Certificates
 

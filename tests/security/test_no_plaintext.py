@@ -67,7 +67,7 @@ async def test_node_dials_a_member_with_a_tcp_url_over_tls(tmp_path: Path) -> No
     file = with_plain_urls(bootstrap(tmp_path, 2))
     where = address.parse(file.node(1).url, "tcp")
     with trio.socket.from_stdlib_socket(socket.create_server(where)) as impostor:
-        async with paxos.service.open_node(file, 2):
+        async with paxos.service.run_from_file(file, 2):
             connection, _ = await impostor.accept()
             with connection:
                 assert await connection.recv(2) == b"\x16\x03"
@@ -78,7 +78,9 @@ async def upgraded_cluster(directory: Path) -> AsyncIterator[tuple[ClusterFile, 
     """Run two nodes whose member URLs are still tcp://; yield the file and the follower's URL."""
     file = with_plain_urls(bootstrap(directory, 2))
     async with AsyncExitStack() as stack:
-        nodes = [await stack.enter_async_context(paxos.service.open_node(file, n)) for n in (1, 2)]
+        nodes = [
+            await stack.enter_async_context(paxos.service.run_from_file(file, n)) for n in (1, 2)
+        ]
         with trio.fail_after(HANG_GUARD_S):
             leader = await nodes[0].wait_leader()
         yield file, file.urls[3 - leader]

@@ -94,7 +94,9 @@ async def test_existing_member_is_refused_too(tmp_path):
 async def test_node_with_a_public_url_may_listen_on_loopback_but_not_on_a_wildcard(tmp_path):
     file = paxos.memory_cluster(1)
     file = replace(file, nodes=(replace(file.nodes[0], url="tcp://a.invalid:7001"),))
-    node = partial(service.open_node, file, 1, machines={"config": paxos.EdgeConfig})
+    node = partial(
+        service.run_from_file, file, 1, service.StartOptions(machines={"config": paxos.EdgeConfig})
+    )
     async with node(url="tcp://127.0.0.1:0") as running:
         assert await running.wait_leader() == 1
     with pytest.raises(TransportError, match=REFUSAL):

@@ -15,8 +15,8 @@ from paxos.gateway.tls import load_gateway_tls
 from paxos.net.peer_identity import Role
 from paxos.runtime.network.direct_reads import local_acl_name
 from paxos.security.authority import Authority
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.options import read_options
-from paxos.security.settings import CredentialsInvalid
 from tests.security.external_ca import issue
 from tests.security.peer_nodes import nodes, peer_urls
 
@@ -29,7 +29,7 @@ def paxos_cert(*arguments, status=0):
 
 @pytest.fixture
 def ca(tmp_path):
-    paxos_cert("found", "--shared", tmp_path / "ca")
+    paxos_cert("init", "--shared", tmp_path / "ca")
     return tmp_path / "ca" / "tls"
 
 
@@ -84,7 +84,7 @@ def test_connections_require_the_same_ca_and_probes_require_a_node_or_an_adminis
     tmp_path, ca, monkeypatch
 ):
     urls = peer_urls(count=1)
-    paxos_cert("found", "--shared", tmp_path / "other")
+    paxos_cert("init", "--shared", tmp_path / "other")
     paxos_cert("issue", "worker", "w", ca.parent, "--shared", ca.parent)
 
     async def probe_with(bundle):
@@ -142,7 +142,7 @@ def test_shared_ca_issues_renews_and_revokes_bundles(tmp_path, ca):
 
 def test_existing_ca_is_not_overwritten(ca):
     key = (ca / "authority.key").read_bytes()
-    assert CliRunner().invoke(cert, ["found", "--shared", str(ca.parent)]).exit_code
+    assert CliRunner().invoke(cert, ["init", "--shared", str(ca.parent)]).exit_code
     assert (ca / "authority.key").read_bytes() == key
 
 

@@ -14,9 +14,9 @@ from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.connect import with_tls_options
 from paxos.formation.settings import read_settings
 from paxos.peer_node import run_from_peers
+from paxos.security.errors import CredentialsInvalid
 from paxos.security.options import read_options
 from paxos.security.secret import derive_authority, fingerprint, read_secrets
-from paxos.security.settings import CredentialsInvalid
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
 from tests.security.peer_nodes import nodes, peer_urls

@@ -11,7 +11,8 @@ import paxos
 from paxos import cluster
 from paxos.cluster import ClusterFile, ClusterFileInvalid
 from paxos.security.authority import INITIAL_SETTINGS, joining_node_settings
-from paxos.security.settings import KEY_DESCRIPTIONS, CredentialsInvalid, TlsSettings
+from paxos.security.errors import CredentialsInvalid
+from paxos.security.settings import KEY_DESCRIPTIONS, TlsSettings
 from tests.docs.pages import ROOT
 
 PATH = Path("somewhere/cluster.toml")

@@ -15,6 +15,7 @@ from paxos.blocking import Client
 from paxos.client.sync.wrappers import SyncIterator, run_sync
 from paxos.tasks import TaskLog, task
 from statemachines.task_log import requests, responses
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.requests import idempotency, outbox
 from tests.statemachines.task_log.driver import Driver
 from tests.waiting import HANG_GUARD_S
@@ -88,8 +89,8 @@ def client() -> Iterator[Client]:
 
 
 def waiting(shop: typed.Machine[Any]) -> list[int]:
-    rows = typed.from_bytes(shop.watch(outbox.watch_query(("mail",))) or b"\x90")
-    return [typed.from_bytes(entry[1])["order"] for _, _, entries in rows for entry in entries]
+    rows = from_bytes(shop.watch(outbox.watch_query(("mail",))) or b"\x90")
+    return [from_bytes(entry[1])["order"] for _, _, entries in rows for entry in entries]
 
 
 def apply(
@@ -98,7 +99,7 @@ def apply(
     command, stamp = typed.request_bytes(order), Stamp(1, 0, at)
     stamp.caller = caller
     wrap = idempotency.make_key_wrapper(order, key, 1) if key else bytes
-    return typed.from_bytes(shop.apply(wrap(command), stamp))
+    return from_bytes(shop.apply(wrap(command), stamp))
 
 
 def test_only_committed_commands_and_timers_create_tasks(client: Client) -> None:
@@ -200,7 +201,7 @@ def test_kind_stays_with_one_task_log_until_its_tasks_are_relayed() -> None:
     def assign(number: int, task_log: str) -> str | None:
         shop.restore(shop.snapshot())
         command = outbox.assignment_command("mail", number, task_log)
-        return typed.from_bytes(shop.apply(command, Stamp(1, 0, 1)))
+        return from_bytes(shop.apply(command, Stamp(1, 0, 1)))
 
     shop = machine()
     for _ in range(2):

@@ -16,6 +16,7 @@ from paxos.tasks import TaskLog, task
 from paxos.tasks.relay import DISCOVERY_INTERVAL_S, PAUSE_S, Relay
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskSpec
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.requests import outbox
 from tests.statemachines.task_log.fake_replica import EPOCH, pass_time
 from tests.statemachines.worker.testbed import on_virtual_time
@@ -145,7 +146,7 @@ def test_paused_kind_delays_no_other_kind_and_resumes() -> None:
     async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
         shop = cluster.machines["shop"]
         await cluster.execute("shop", typed.request_bytes(Upload()))
-        ((_, _, ((number, _, _),)),) = typed.from_bytes(shop.watch(outbox.watch_query(("resize",))))
+        ((_, _, ((number, _, _),)),) = from_bytes(shop.watch(outbox.watch_query(("resize",))))
         await cluster.execute("shop", outbox.assignment_command("resize", number, "other"))
         nursery.start_soon(Relay(cluster, "tasks", [mail, resize]).run)
         for order in range(3):
@@ -165,5 +166,5 @@ def test_backlog_of_large_tasks_leaves_room_in_the_response_for_other_kinds() ->
     shop = Cluster().machines["shop"]
     for command in [Upload("x" * 60_000)] * 8 + [Order(1)] * 8:
         shop.apply(typed.request_bytes(command), Stamp(1, 0, 1))
-    rows = typed.from_bytes(shop.watch(outbox.watch_query(("mail", "resize"))))
+    rows = from_bytes(shop.watch(outbox.watch_query(("mail", "resize"))))
     assert {kind: len(entries) for kind, _, entries in rows}["mail"] == 8

@@ -112,7 +112,7 @@ async def _cluster(
     )
     if url:
         file = replace(file, nodes=(replace(file.nodes[0], url=url),))
-    async with service.open_node(file, 1) as node:
+    async with service.run_from_file(file, 1) as node:
         await node.wait_leader()
         yield file, node
 

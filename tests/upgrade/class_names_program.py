@@ -3,9 +3,12 @@
 import pickle
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
+from pkgutil import resolve_name
 
 import paxos
 from paxos import typed
+
+Mismatch = resolve_name("statemachines.typed.serialization:Mismatch")
 
 
 @dataclass
@@ -26,7 +29,7 @@ class Describe(typed.Command[Shop, None]):
         values = shop.stock, shop.carts, shop.groups, shop.visits, shop.tags, shop.log
         for each in (*values, shop.stock.items(), shop.by_stock, shop.log.page(limit=1)):
             print(type(each), each.__class__)
-        print(typed.StateError, typed.Mismatch, typed.KeyReused)
+        print(typed.StateError, Mismatch, typed.KeyReused)
         print(pickle.dumps((shop, shop.log.page(limit=1)), 0))
 
 

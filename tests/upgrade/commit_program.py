@@ -13,14 +13,16 @@ from itertools import chain, islice
 from benchmarks.tpcc import company
 from benchmarks.tpcc.workload import Workload
 from paxos import Stamp, typed
-from statemachines.typed.requests import Encoding, encode
+from tests.golden.any_release import find
 from tests.statemachines.typed.programs import GRAMMAR, PROGRAMS_PER_STATE, Run, Theater, outcome
+
+requests = find("statemachines.typed.requests.base:", "statemachines.typed.requests:")
 
 
 def run(machine, requests, snapshot_interval):
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, 10))
     for slot, request in enumerate(requests, 1):
-        data = encode(request, Encoding.EXACT)
+        data = requests.encode(request, requests.Encoding.EXACT)
         if isinstance(request, typed.Query):
             result = outcome(machine.query, data)
         else:

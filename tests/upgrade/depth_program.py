@@ -9,6 +9,9 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
 
 from paxos import Stamp, typed
+from tests.golden.any_release import find
+
+from_bytes = find("statemachines.typed.codec.serialization:from_bytes", "paxos.typed:from_bytes")
 
 FRAMES = 60
 
@@ -73,7 +76,7 @@ def measure(level, shape, make):
         sys.setrecursionlimit(FRAMES)
         result = machine.apply(data, Stamp(1, 0, 0))
         sys.setrecursionlimit(limit)
-        print(level, shape, name, typed.from_bytes(result))
+        print(level, shape, name, from_bytes(result))
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ import asyncio
 import dataclasses
 import inspect
 import json
+import re
 import sys
 from contextlib import suppress
 from pkgutil import resolve_name
@@ -20,16 +21,6 @@ import trio
 import paxos
 
 PROTOCOLS = ["aenter", "aexit", "aiter", "await", "enter", "exit", "iter", "len", "getitem"]
-
-CLIENT_INTERNALS = """begin_commands begin_queries cancelled_with end_leases give_up move read_from
-    read_here read_through rest ring run saw serve waits"""
-"""Undocumented members of the clients, for the client thread, the recipes and the edge."""
-
-
-def is_public(path, name):
-    if path.endswith(" client"):
-        return not name.startswith("_") and name not in CLIENT_INTERNALS.split()
-    return not name.startswith("_")
 
 
 def arguments(function):
@@ -57,7 +48,7 @@ def members(path, cls):
     for name in (*fields, *dir(cls)):
         if name.strip("_") in PROTOCOLS and name.startswith("__"):
             yield f"{path}.{name}", None
-        elif is_public(path, name):
+        elif not name.startswith("_"):
             yield f"{path}.{name}", signature(getattr(cls, name, None))
 
 
@@ -85,7 +76,7 @@ def is_standard(cls):
     return cls.__module__.partition(".")[0] in sys.stdlib_module_names
 
 
-async def returned(kind, client):
+async def returned(kind, client, client_members):
     """Return the members of a client, of what it offers, and of the results of common calls."""
 
     async def result(value):
@@ -93,7 +84,6 @@ async def returned(kind, client):
 
     config = client.config
     objects = {
-        "": client,
         ".lease()": client.lease(),
         ".semaphore()": client.semaphore("name", 2),
         ".queue().take()": client.queue("name").take(),
@@ -110,27 +100,32 @@ async def returned(kind, client):
         objects[f".{name}"] = getattr(client, name)
     for name in ("lock", "elected", "counter", "queue", "registry"):
         objects[f".{name}()"] = getattr(client, name)("name")
-    found = {}
+    # The list has the members of the client itself, but not of the classes that wrap these.
+    found = {
+        f"{kind} client.{name}": signature(getattr(type(client), name, None))
+        for name in client_members
+    }
     for path, value in objects.items():
         found.update(members(f"{kind} client{path}", type(value)))
         for name in getattr(value, "__dict__", ()):
-            if is_public(f"{kind} client{path}", name):
+            if not name.startswith("_"):
                 found[f"{kind} client{path}.{name}"] = None
     return found
 
 
 def main():
+    names = set(json.load(sys.stdin))
+    client_members = re.findall(r"\bpaxos:Client\.([a-z]\w*)", " ".join(names))
     machines = {"config": resolve_name("statemachines.edge_config:EdgeConfig")}
 
     async def of_async_client(kind):
         async with paxos.open_local(machines, replicas=1) as client:
-            return await returned(kind, client)
+            return await returned(kind, client, client_members)
 
-    found = dict(imported(set(json.load(sys.stdin))))
-    if "blocking" in paxos.__all__:  # from 0.3.0 on
-        found |= trio.run(of_async_client, "trio") | asyncio.run(of_async_client("asyncio"))
-        with paxos.blocking.open_local(machines, replicas=1) as client:
-            found |= trio.run(returned, "blocking", client)
+    found = dict(imported(names))
+    found |= trio.run(of_async_client, "trio") | asyncio.run(of_async_client("asyncio"))
+    with paxos.blocking.open_local(machines, replicas=1) as client:
+        found |= trio.run(returned, "blocking", client, client_members)
     print(json.dumps(found))
 
 

@@ -51,7 +51,7 @@ import sys
 import trio
 
 from paxos import service
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 
 
 async def write(config, key):

@@ -25,7 +25,7 @@ def words(name, command):
                 yield f"{option.envvar}= {name}"
     if isinstance(command, click.Group):
         context = click.Context(command)
-        for below in [*command.list_commands(context), *getattr(command, "aliases", ())]:
+        for below in command.list_commands(context):
             yield from words(f"{name} {below}", command.resolve_command(context, [below])[1])
 
 

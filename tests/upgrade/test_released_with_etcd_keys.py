@@ -185,7 +185,7 @@ def test_released_clients_and_edges_keep_working_with_etcd_keys(
         assert [released.edges.exit_status(edge) for edge in (FOLLOWING, LATE)] == [None, None]
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.meet, "together", 2)
+            nursery.start_soon(client.barrier, "together", 2)
             await released.ask(barrier="together", size=2)
 
     async def main() -> None:

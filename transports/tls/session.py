@@ -229,7 +229,7 @@ class Session:
         identity = self.who
         if identity.fault:
             channel.close()
-            # Not Unproven: a new connection succeeds if the peer has renewed its certificate.
+            # Not ``AuthenticationFailed``: the peer may reconnect with a renewed certificate.
             raise ChannelClosed(f"{channel.remote}: {identity}: {identity.fault}")
 
     @property

@@ -9,7 +9,7 @@ from jepsen_like.workload.registers import COMMAND_ID_BYTES, ORDERS_MACHINE
 from paxos.core.config import FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import Stamp
 from statemachines.task_log import TaskLog, requests, responses
-from statemachines.typed import from_bytes
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.requests import outbox
 from statemachines.typed.requests.idempotency import KEYED_COMMAND
 

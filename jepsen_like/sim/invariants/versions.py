@@ -31,7 +31,7 @@ from paxos.core.messages import Activate, Submit
 from paxos.core.serving.policy import POLICY_MACHINE
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.typed import NOT_KNOWN
+from statemachines.typed.requests.base import NOT_KNOWN
 
 
 class VersionedWorkloadModel:

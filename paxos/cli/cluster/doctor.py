@@ -58,7 +58,7 @@ from paxos.operations.slow_nodes import check_slow_nodes
 from paxos.operations.stalls import check_inline_calls, check_stalls
 from paxos.operations.status import NodeResponse, cluster_document, describe_archive
 from paxos.operations.stuck_commands import check_commands
-from paxos.security.settings import CredentialsInvalid
+from paxos.security.errors import CredentialsInvalid
 from paxos.storage.lock import read_holder_pid
 from paxos.support.url_secrets import without_url_secrets
 

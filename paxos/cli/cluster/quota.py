@@ -16,8 +16,7 @@ from paxos.core.config import FEATURE_KEY_QUOTA, FEATURE_QUOTAS
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestForbidden
 from statemachines.common.quota import Usage, decode_usage, quota_command, quota_query
-from statemachines.typed import NOT_KNOWN
-from statemachines.typed.interface import KeyUsage, decode_key_usage, quota_request
+from statemachines.typed.interface import NOT_KNOWN, KeyUsage, decode_key_usage, quota_request
 
 EXAMPLES = [
     ("show the usage of the configuration store", "paxos quota"),

@@ -16,7 +16,7 @@ from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Limits
-from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
+from paxos.core.messages import Accept, Prepare, Promise, Report
 
 ME, SECOND, THIRD = VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 LATER = DEFAULT_TIMING.resend_interval_s
@@ -258,7 +258,7 @@ def test_promise_clocks_from_before_a_system_suspend_are_ignored() -> None:
     for voter in (SECOND, THIRD):
         proposer.handle_promise(voter, promise(proposer), 0, slept)
     assert proposer.start_leading(0)
-    proposer.start_clock(0, slept)
+    proposer.batches.start_clock(proposer.ballot, 0, slept)
     proposer.submit(1, b"v")
     (accept,) = proposer.propose(0, 0, slept)
     assert accept.value.calendar == 61_100_000
@@ -273,7 +273,7 @@ def test_stale_promise_clocks_are_ignored_even_after_a_prepare_retry() -> None:
     for voter in (SECOND, THIRD):
         proposer.handle_promise(voter, promise(proposer), 0, later)
     assert proposer.start_leading(0)
-    proposer.start_clock(0, later)
+    proposer.batches.start_clock(proposer.ballot, 0, later)
     proposer.submit(1, b"v")
     (accept,) = proposer.propose(0, 0, later)
     assert accept.value.calendar == 61_000_000
@@ -281,11 +281,9 @@ def test_stale_promise_clocks_are_ignored_even_after_a_prepare_retry() -> None:
 
 def test_proposed_value_gets_its_calendar_time_from_the_voter_clocks() -> None:
     proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
-    proposer.record_applied_time(Moment(7, 7), at(0.0))
-    proposer.start_clock(0, at(0.0))
-    proposer.read_clock(
-        THIRD, HeartbeatAnswer(1, proposer.ballot, OLD, True, 0, 3_000_000), at(0.0)
-    )
+    proposer.batches.clock.on_applied(Moment(7, 7), at(0.0))
+    proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
+    proposer.batches.clock.record_reading(THIRD, 3_000_000, at(0.0))
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(0, 7, at(0.5))
     assert (accept.value.stamp, accept.value.calendar) == (500_007, 1_500_000)
@@ -293,7 +291,7 @@ def test_proposed_value_gets_its_calendar_time_from_the_voter_clocks() -> None:
 
 def test_value_has_no_calendar_time_below_the_feature_level() -> None:
     proposer = leading(make_proposer(feature=FEATURE_CALENDAR - 1))
-    proposer.start_clock(0, at(0.0))
+    proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(0, 7, at(0.5))
     assert accept.value == Value(500_000, b"a")
@@ -612,7 +610,7 @@ def test_reports_of_slots_that_were_decided_elsewhere_are_dropped() -> None:
 
 def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> None:
     proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
-    proposer.start_clock(0, at(0.0))
+    proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
     # Slot 1 was only reported, and a snapshot covers it. Slot 2 is decided, but not yet applied.
     proposer._merge_report(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))
     proposer.handle_decided(2, Value(5_000_000, b"decided", None, 0))
@@ -620,17 +618,6 @@ def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> 
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(2, 0, at(31.0))
     assert accept.value.stamp == 6_000_000
-
-
-def test_released_timer_and_activation_methods_still_control_the_batches() -> None:
-    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
-    proposer.set_preamble(b"first", False)
-    assert proposer.is_activating
-    proposer.pass_time(0, 0, at(0.0))
-    assert proposer.set_pause((9, b""))
-    assert propose(proposer) == []
-    assert proposer.set_pause(None)
-    assert propose(proposer) == [(1, b"first")]
 
 
 def test_decision_after_a_pause_is_announced_at_once_and_the_next_one_is_delayed() -> None:

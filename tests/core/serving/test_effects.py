@@ -12,6 +12,7 @@ from paxos.core.messages import Status, Submit
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import RetryLater
 from paxos.runtime.user_code.command_errors import difference_fields
+from statemachines.typed.codec.serialization import to_bytes
 from tests.core.serving.deployments import Fleet
 from tests.core.serving.versioned_machines import executor_of
 
@@ -42,7 +43,7 @@ def shop(price=900, fee=1, cls=typed.Machine, **versions):
 
 
 def buy(order):
-    return typed.to_bytes(("Buy", {"order": order}))
+    return to_bytes(("Buy", {"order": order}))
 
 
 def first_difference(fleet, action):

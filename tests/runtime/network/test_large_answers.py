@@ -39,7 +39,9 @@ async def replica(directory: Path, machine: Sized, **options: float) -> AsyncIte
         cluster_file.load(directory / "c" / "cluster.toml"), serving=NodeOptions(**options)
     )
     machines = {"sized": machine, "config": EdgeConfig()}
-    async with service.open_node(file, 1, url=ANY_PORT, machines=machines) as node:
+    async with service.run_from_file(
+        file, 1, service.StartOptions(machines=machines), url=ANY_PORT
+    ) as node:
         await node.wait_leader()
         yield node
 
@@ -209,7 +211,9 @@ async def test_frame_over_the_limit_of_a_custom_transport_closes_only_that_conne
         return network.transport("here", frame_bytes_max=1000)
 
     async with (
-        service.open_node(file, 1, machines={"sized": Sized()}, transport_for=small_frames),
+        service.run_from_file(
+            file, 1, service.StartOptions(machines={"sized": Sized()}, transport_for=small_frames)
+        ),
         paxos.open_client(file, transport_for=small_frames) as client,
     ):
         with pytest.raises(paxos.RequestRefused):

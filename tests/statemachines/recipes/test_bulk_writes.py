@@ -16,7 +16,7 @@ BACKLOG = [put_command("big", bytes(10**6))] * 40
 async def test_lock_is_taken_renewed_and_released_ahead_of_queued_writes():
     file = service.memory_cluster(1)
     async with (
-        service.open_node(file, 1, machines={"config": EdgeConfig()}),
+        service.run_from_file(file, 1, service.StartOptions(machines={"config": EdgeConfig()})),
         service.open_client(file, timeout=60) as client,
         trio.open_nursery() as nursery,
     ):

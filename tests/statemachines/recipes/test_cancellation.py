@@ -176,7 +176,7 @@ RECIPES = {
     "lock": lambda client: hold(client.lock("it", wait=0)),
     "election": lambda client: hold(client.elected("it", wait=0)),
     "semaphore": lambda client: hold(client.semaphore("it", 1, wait=0)),
-    "barrier": lambda client: client.meet("it", 1),
+    "barrier": lambda client: client.barrier("it", 1),
     "registry": lambda client: hold(client.registry("it").entry("here")),
     "lease": lambda client: hold(client.lease()),
 }

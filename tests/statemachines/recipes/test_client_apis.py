@@ -136,12 +136,12 @@ def test_election_leader_is_visible_to_observers(run: Any) -> None:
 
 def test_barrier_waits_for_its_party_size_and_rejects_invalid_sizes(run: Any) -> None:
     async def scenario(client: Any) -> None:
-        await client.meet("start", 1)
+        await client.barrier("start", 1)
         with pytest.raises(TimeoutError):
-            await client.meet("start", 2, wait=0.05)
+            await client.barrier("start", 2, wait=0.05)
         for size in (0, 129):
             with pytest.raises(RequestInvalid):
-                await client.meet("start", size)
+                await client.barrier("start", size)
 
     run(scenario)
 
@@ -153,17 +153,6 @@ def test_named_barrier_waits_for_the_given_number_of_callers(run: Any) -> None:
             await client.barrier(name="start", count=2, wait=0.05)
         with pytest.raises(RequestInvalid):
             await client.barrier("start", 129)
-
-    run(scenario)
-
-
-def test_barrier_rejects_incomplete_or_mixed_arguments(run: Any) -> None:
-    async def scenario(client: Any) -> None:
-        for arguments in ({"name": "start"}, {"count": 2}, {"wait": 1}, {"seconds": 1}):
-            with pytest.raises(TypeError, match="a name and a count"):
-                await client.barrier(**arguments)
-        with pytest.raises(TypeError, match="wait=1"):
-            await client.barrier("start", 1, timeout=1)
 
     run(scenario)
 

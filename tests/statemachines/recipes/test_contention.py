@@ -237,7 +237,7 @@ def test_semaphore_admits_no_more_holders_than_its_permits() -> None:
                 if inside == 3:
                     full.set()
                 await full.wait()
-                await client.barrier()
+                await client.read_barrier()
                 inside -= 1
                 done += 1
 
@@ -256,7 +256,7 @@ def test_barrier_releases_callers_only_in_full_groups() -> None:
 
         async def come() -> None:
             nonlocal gone
-            await client.meet("start", 4)
+            await client.barrier("start", 4)
             gone += 1
 
         async with trio.open_nursery() as nursery:
@@ -335,9 +335,9 @@ def test_barrier_shared_with_older_clients_and_nodes_releases_only_whole_groups(
 def test_barrier_does_not_count_a_caller_that_timed_out() -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(TimeoutError):
-            await client.meet("start", 2, wait=0.05)
+            await client.barrier("start", 2, wait=0.05)
         with pytest.raises(TimeoutError):
-            await client.meet("start", 2, wait=0.05)
+            await client.barrier("start", 2, wait=0.05)
 
     run(scenario)
 

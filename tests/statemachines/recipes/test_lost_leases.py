@@ -48,7 +48,7 @@ def test_losing_a_lock_cancels_its_with_block_under_asyncio() -> None:
                 async with client.lock("it", seconds=SECONDS) as lock:
                     await end_lease(client, lock)
                     await asyncio.sleep(60)
-            await client.barrier()  # nothing is cancelled any more
+            await client.read_barrier()  # nothing is cancelled any more
             with pytest.raises(TimeoutError):
                 # If this lock leaks, expiry does not hide that.
                 async with asyncio.timeout(0.3), client.lock("it", seconds=3600):

@@ -18,6 +18,7 @@ from zoneinfo import ZoneInfo
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.typed import SortedMap
+from statemachines.typed.codec.serialization import from_bytes
 from tests.statemachines.typed.programs import (
     BLOCKS,
     PROGRAMS_PER_STATE,
@@ -415,7 +416,7 @@ def observe(function, *arguments):
     """Return the outcome of a call, and the ``unspecified`` results on its way."""
     unspecified.clear()
     result = outcome(function, *arguments)
-    return typed.from_bytes(result) if isinstance(result, bytes) else result, unspecified[:]
+    return from_bytes(result) if isinstance(result, bytes) else result, unspecified[:]
 
 
 def is_same(result, expected):

@@ -28,6 +28,7 @@ import yaml
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
 from statemachines.common import key_index
+from statemachines.typed.codec.serialization import from_bytes
 
 PROGRAMS_PER_STATE = 25
 
@@ -360,9 +361,7 @@ def check_state(seed, counts, digest):
             assert type(result) is type(expected), f"{result!r}, not {expected!r}, for {context}"
             counts["raised"] += 1
         else:
-            assert typed.from_bytes(result) == expected, (
-                f"{result}, not {expected!r}, for {context}"
-            )
+            assert from_bytes(result) == expected, f"{result}, not {expected!r}, for {context}"
             assert is_storable(trial), context
             model = trial
             counts["applied"] += 1

@@ -19,6 +19,7 @@ from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.typed.client import FALLBACK_ENCODING_CALLS
 from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.codec.serialization import form_of
 from statemachines.typed.requests.base import Encoding, encode
 from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR
 
@@ -169,7 +170,7 @@ Nested = tuple[
 @pytest.mark.slow
 @given(value_strategy(Nested))
 def test_adding_and_resolving_defaults_round_trips(value):
-    form = typed.form_of(Nested)
+    form = form_of(Nested)
     plain = form.pack(value)
     assert make_default_resolver(form.schema)(make_default_adder(form.schema)(plain)) == plain
     assert form.unpack(make_default_adder(form.schema, "")(plain)) == value
@@ -316,7 +317,7 @@ def test_replica_validates_a_request_but_not_a_stored_value():
     lax = make_dataclass("Positive", [("cents", int)], frozen=True)
     with pytest.raises(CommandFailed, match="not positive"):
         client_of(echo(typed.Command, Positive)).submit(echo(typed.Command, lax)(lax(0)))
-    assert typed.form_of(Positive).unpack({"cents": 0}).cents == 0
+    assert form_of(Positive).unpack({"cents": 0}).cents == 0
 
 
 @pytest.mark.parametrize("base", [object, typed.State])
@@ -351,7 +352,7 @@ def test_pydantic_model_that_could_lose_data_is_refused():
         (Root, "Root"),
     ):
         with pytest.raises(TypeError, match=why):
-            typed.form_of(made)
+            form_of(made)
 
 
 # --- rejections -----------------------------------------------------------------------------------

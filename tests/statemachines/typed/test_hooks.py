@@ -17,6 +17,7 @@ import statemachines.typed
 from paxos import typed
 from paxos.core.state_machine import Ownership, RequiredPermission, pass_time
 from statemachines.typed.codec.serialization import to_bytes
+from statemachines.typed.requests.base import NOT_KNOWN
 
 AT = paxos.Stamp(1, 0, 0)
 
@@ -202,7 +203,7 @@ class MinimalConnection:
     """A third-party connection, with only the methods that release 0.3.0 required."""
 
     def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-        raise paxos.RequestFailed(f"{typed.NOT_KNOWN}: Hold has no field 'row'", 7)
+        raise paxos.RequestFailed(f"{NOT_KNOWN}: Hold has no field 'row'", 7)
 
     def query(self, machine: str, query: bytes, level: str = "linearizable") -> tuple[int, bytes]:
         return 1, to_bytes(3)
@@ -213,7 +214,7 @@ def test_unknown_request_error_names_the_field_and_possible_causes() -> None:
         typed.BlockingClient(MinimalConnection(), "seats").submit(Hold("a"))
     error = copy.copy(caught.value)
     assert (type(error), error.slot) == (typed.RequestNotKnown, 7)
-    assert error.reason.startswith(typed.NOT_KNOWN)
+    assert error.reason.startswith(NOT_KNOWN)
     assert str(error) == (
         "state machine 'seats' does not know Hold: Hold has no field 'row'. Nothing was applied."
         " Either Hold is not listed in typed.Machine(...), or not every member runs code that knows"

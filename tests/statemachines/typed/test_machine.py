@@ -20,6 +20,7 @@ from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.typed.codec.serialization import Mismatch, form_of, from_bytes, to_bytes
+from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.schema import defaults_used, schema_of
 from tests.statemachines.typed.typed_stock import Add, Find, Item, Place, Remove, Stock, machine
 
@@ -185,7 +186,7 @@ def test_unknown_or_malformed_request_is_rejected_with_a_fixed_message(command: 
     stocked = machine()
     with pytest.raises(paxos.CommandFailed) as caught:
         stocked.apply(command, AT)
-    assert str(caught.value) == typed.NOT_KNOWN
+    assert str(caught.value) == NOT_KNOWN
     assert stocked.state == Stock()
 
 

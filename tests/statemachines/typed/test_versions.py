@@ -8,9 +8,9 @@ from itertools import count
 
 import pytest
 
-from paxos import typed
 from paxos.core.errors import MachineIncompatible
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
+from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.values.encoding import from_bytes, to_bytes
 from tests.core.serving.deployments import Fleet
 
@@ -63,7 +63,7 @@ WITH_TIMER = (
 )
 WITH_NEEDS = (
     "= Unit.PIECE\n",
-    "= Unit.PIECE\n    def needs(self, shop): return paxos.Need('write', self.sku)\n",
+    "= Unit.PIECE\n    def needs(self, shop): return paxos.RequiredPermission('write', self.sku)\n",
 )
 VERSION_2 = ("Shop, Add", "Shop, Add, version=2")
 RENAMED_STOCK = ("stock", "shelves")
@@ -95,7 +95,7 @@ def command(name="Add", **fields):
 
 def add(fleet, **fields):
     data = fleet.write(command(**fields))
-    return data.decode() if data.startswith(typed.NOT_KNOWN.encode()) else from_bytes(data)
+    return data.decode() if data.startswith(NOT_KNOWN.encode()) else from_bytes(data)
 
 
 def running(code, **options):
@@ -127,13 +127,13 @@ def test_schema_addition_is_rejected_until_every_member_supports_it(
     fleet = running(release())
     fleet.deploy(release(edit), 1, 2)
     refusal = fleet.write(request_).decode()
-    assert refusal.startswith(typed.NOT_KNOWN)
+    assert refusal.startswith(NOT_KNOWN)
     assert detail in refusal
     assert states(fleet) == [{"stock": {"a": 10}, "sold": 0}] * 3
     assert fleet.status(1).disabled == [disabled]
     assert add(fleet)["count"] == 11
     fleet.deploy(release(edit), 3)
-    assert typed.NOT_KNOWN.encode() not in fleet.write(request_)
+    assert NOT_KNOWN.encode() not in fleet.write(request_)
     assert not fleet.status(1).disabled
 
 
@@ -149,7 +149,7 @@ def test_schema_addition_is_rejected_until_every_member_supports_it(
 def test_rollback_works_unless_the_log_uses_the_schema_addition(release, edit, request_, why):
     fleet = running(release(edit))
     fleet.deploy(release(), 3)
-    assert fleet.write(request_).startswith(typed.NOT_KNOWN.encode())
+    assert fleet.write(request_).startswith(NOT_KNOWN.encode())
     fleet.deploy(release(edit), 3)
     fleet.write(request_)
     with pytest.raises(MachineIncompatible, match=why):
@@ -157,14 +157,14 @@ def test_rollback_works_unless_the_log_uses_the_schema_addition(release, edit, r
     fleet.deploy(release(edit), 3)
     fleet.snapshot_all()
     fleet.deploy(release())
-    assert fleet.write(request_).startswith(typed.NOT_KNOWN.encode())
+    assert fleet.write(request_).startswith(NOT_KNOWN.encode())
 
 
 @pytest.mark.parametrize("junk", [b"", b"\xc1", to_bytes(((), ())), to_bytes(({}, {})), b"\x01"])
 def test_malformed_command_is_rejected_during_a_rolling_upgrade(release, junk):
     fleet = running(release())
     fleet.deploy(release(WITH_CLEAR), 1)
-    assert fleet.write(junk) == typed.NOT_KNOWN.encode()
+    assert fleet.write(junk) == NOT_KNOWN.encode()
 
 
 def test_renames_that_keep_wire_names_are_compatible(release):
@@ -295,7 +295,7 @@ def test_commands_of_the_next_version_stay_disabled_while_its_migration_fails(re
     declared = ("Shop, Add", "Shop, Add, Clear, version=2, migrate=lambda shop, at: 1 / 0")
     fleet = running(release())
     fleet.deploy(release(declared))
-    assert fleet.write(command("Clear")) == typed.NOT_KNOWN.encode()
+    assert fleet.write(command("Clear")) == NOT_KNOWN.encode()
 
 
 def test_members_that_disagree_about_the_next_version_do_not_activate_it(release):

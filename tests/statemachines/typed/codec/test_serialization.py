@@ -320,5 +320,5 @@ def test_mutable_value_that_violates_its_annotation_fails_the_snapshot() -> None
 
 @given(st.datetimes(timezones=st.sampled_from([None, UTC, timezone(timedelta(hours=2))])))
 def test_stored_time_comes_back_exactly(value):
-    (stored,) = from_stored([data := typed.to_bytes(value)])
-    assert repr(stored) == repr(typed.from_bytes(data)) == repr(value)
+    (stored,) = from_stored([data := to_bytes(value)])
+    assert repr(stored) == repr(from_bytes(data)) == repr(value)

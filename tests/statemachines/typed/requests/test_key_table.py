@@ -9,8 +9,9 @@ import pytest
 import paxos
 from paxos import Stamp, typed
 from paxos.core.config import FEATURE, FEATURE_KEY_QUOTA
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.requests import key_table
-from statemachines.typed.requests.base import Encoding, encode
+from statemachines.typed.requests.base import NOT_KNOWN, Encoding, encode
 from statemachines.typed.requests.idempotency import (
     KEY_REUSED_PREFIX,
     KeyedCommand,
@@ -45,7 +46,7 @@ def submit(machine, command, key="k", caller="", time=1):
     at = Stamp(1, 0, time)
     at.caller, at.feature = caller, FEATURE
     keyed = make_key_wrapper(command, key, 1)(encode(command, Encoding.EXACT))
-    return typed.from_bytes(machine.apply(keyed, at))
+    return from_bytes(machine.apply(keyed, at))
 
 
 def test_retry_succeeds_after_a_nested_record_was_renamed_and_extended():
@@ -102,7 +103,7 @@ def test_only_an_administrator_sets_the_quota_and_only_from_level_10():
     keyed = make_key_wrapper(0, "k", 1)(quota_request(1))
     old, _ = release("Item", level=FEATURE_KEY_QUOTA - 1)
     for each, command in ((machine, keyed), (old, quota_request(1))):
-        with pytest.raises(paxos.CommandFailed, match=typed.NOT_KNOWN):
+        with pytest.raises(paxos.CommandFailed, match=NOT_KNOWN):
             each.apply(command, Stamp(1, 0, 1))
 
 

@@ -14,6 +14,7 @@ from paxos.replay.descriptions import decode_command
 from paxos.replay.record import chunks_digest
 from statemachines.common.send_format import Verdict
 from statemachines.typed.requests import marks, outbox
+from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.requests.outbox import removal_command
 from statemachines.typed.values.encoding import from_bytes, to_bytes
 from tests.edge.shop import Refund, Sell, Shop, without_refunds
@@ -122,8 +123,8 @@ def test_results_beyond_the_budget_and_purged_ones_keep_their_verdict(monkeypatc
 def test_sent_commands_are_unknown_below_feature_level_10():
     machine = without_refunds()
     machine._set_level(9)
-    assert try_apply(machine, sent(1, Sell("a"))) == typed.NOT_KNOWN
-    with pytest.raises(CommandFailed, match=typed.NOT_KNOWN):
+    assert try_apply(machine, sent(1, Sell("a"))) == NOT_KNOWN
+    with pytest.raises(CommandFailed, match=NOT_KNOWN):
         read_mark(machine)
 
 

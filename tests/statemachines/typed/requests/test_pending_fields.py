@@ -12,6 +12,7 @@ import pytest
 from paxos import RequiredPermission, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater
+from statemachines.typed.codec.serialization import from_bytes
 
 
 @dataclass
@@ -80,7 +81,7 @@ def query_of(answer, base=typed.Query, **members):
 
 
 def ask(machine, query):
-    return typed.from_bytes(machine.query(typed.request_bytes(query())))
+    return from_bytes(machine.query(typed.request_bytes(query())))
 
 
 def swallow(self, blog):
@@ -161,7 +162,7 @@ def test_watch_waits_for_the_switch():
     machine, request = before_the_switch(watch), typed.request_bytes(watch())
     assert machine.watch(request) is None
     switch(machine)
-    assert typed.from_bytes(machine.watch(request)) == "1"
+    assert from_bytes(machine.watch(request)) == "1"
 
 
 def test_permissions_that_depend_on_a_new_field_are_not_decided_by_its_default():

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos import Stamp, typed
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.store import index_entries
 from tests.statemachines.typed.indexes.test_index import Address, Order, Shop, shop_with
 from tests.statemachines.typed.store.test_objects import Replica
@@ -129,7 +130,7 @@ def run_command(function):
             return function(site)
 
     machine = typed.Machine(Site, Do, check_determinism=False)
-    return typed.from_bytes(machine.apply(typed.request_bytes(Do()), Stamp(1, 0, 0)))
+    return from_bytes(machine.apply(typed.request_bytes(Do()), Stamp(1, 0, 0)))
 
 
 def test_import_of_immutable_records_reads_each_twice_at_most(monkeypatch):

@@ -27,6 +27,7 @@ import pytest
 import paxos
 from paxos import CommandFailed, Stamp, typed
 from paxos.core.config import FEATURE_OBJECT_STATE
+from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.store import cells
 from tests.core.serving.deployments import Fleet
 
@@ -102,11 +103,11 @@ class Replica:
 
     def write(self, function):
         self.function = function
-        return typed.from_bytes(self.machine.apply(typed.request_bytes(self._do), AT))
+        return from_bytes(self.machine.apply(typed.request_bytes(self._do), AT))
 
     def read(self, function):
         self.function = function
-        return typed.from_bytes(self.machine.query(typed.request_bytes(self._ask)))
+        return from_bytes(self.machine.query(typed.request_bytes(self._ask)))
 
     def restart(self):
         self.machine.restore(list(self.machine.snapshot()))
@@ -461,7 +462,7 @@ def auction():
 
 
 def award(fleet):
-    return typed.from_bytes(fleet.write(typed.request_bytes(Award())))
+    return from_bytes(fleet.write(typed.request_bytes(Award())))
 
 
 def test_old_results_hold_until_the_feature_level_is_raised_and_in_every_replay():
@@ -521,7 +522,7 @@ def test_recursion_depth_of_a_command_is_fixed_for_each_feature_level(feature, f
     fleet = Fleet(lambda: typed.Machine(Auction, Recurse), feature=feature)
     # The interpreter optimizes the store's code after a few calls.
     results = {fleet.write(typed.request_bytes(Recurse())) for _ in range(30)}
-    assert list(map(typed.from_bytes, results)) == [frames]
+    assert list(map(from_bytes, results)) == [frames]
 
 
 def test_mutable_records_are_refused_below_feature_level_9():
@@ -573,7 +574,7 @@ def test_pydantic_model_arrives_and_returns_with_its_set_fields(fields):
         seen, returned = typed.BlockingClient(client, "m").submit(command)
     assert seen == sorted(returned.model_fields_set) == sorted(fields)
     result = typed.Machine(Auction, Patch).apply(typed.request_bytes(command), AT)
-    assert typed.from_bytes(result)[0] == tuple(fields)
+    assert from_bytes(result)[0] == tuple(fields)
 
 
 def test_set_fields_are_derived_as_before_below_feature_level_9():
@@ -581,7 +582,7 @@ def test_set_fields_are_derived_as_before_below_feature_level_9():
         return typed.Machine(Auction, Patch)
 
     fleet = Fleet(patches, patches, patches, feature=FEATURE_OBJECT_STATE - 1)
-    result = typed.from_bytes(fleet.write(typed.request_bytes(Patch(User(is_admin=False)))))
+    result = from_bytes(fleet.write(typed.request_bytes(Patch(User(is_admin=False)))))
     assert result == (("tags",), {"\0is_admin": False, "\0tags": ()})
 
 

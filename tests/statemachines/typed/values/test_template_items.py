@@ -7,6 +7,7 @@ import pytest
 from jinja2.sandbox import SandboxedEnvironment
 
 from paxos import Stamp, typed
+from statemachines.typed.codec.serialization import from_bytes
 
 
 @pytest.mark.parametrize("environment", [jinja2.Environment, SandboxedEnvironment])
@@ -44,4 +45,4 @@ class Render(typed.Command[Site, str]):
 def test_command_renders_what_the_release_of_its_level_does(level, text):
     machine = typed.Machine(Site, Render)
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
-    assert typed.from_bytes(machine.apply(typed.request_bytes(Render()), Stamp(1, 0, 0))) == text
+    assert from_bytes(machine.apply(typed.request_bytes(Render()), Stamp(1, 0, 0))) == text

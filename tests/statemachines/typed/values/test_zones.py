@@ -10,6 +10,7 @@ import pytest
 import paxos
 from paxos import Stamp, typed
 from paxos.tasks import task
+from statemachines.common.requests import RequestInvalid
 from statemachines.typed.requests.base import Encoding, decode_request_result, encode
 from statemachines.typed.values import zones
 from statemachines.typed.values.encoding import from_bytes, to_bytes
@@ -134,7 +135,7 @@ def test_every_standard_kind_of_zone_comes_back_exactly(zone):
 
 
 def test_zone_without_a_key_is_refused_with_the_fix():
-    with pytest.raises(typed.RequestInvalid, match=r"Seasonal without a key.*ZoneInfo"):
+    with pytest.raises(RequestInvalid, match=r"Seasonal without a key.*ZoneInfo"):
         encode(Note(FRIDAY.replace(tzinfo=Seasonal())), Encoding.EXACT)
     with pytest.raises(typed.StateError, match=r"Diary.last: .*Seasonal without a key"):
         make_machine().state = Diary(FRIDAY.replace(tzinfo=Seasonal()))
