@@ -29,6 +29,8 @@ class MachineHooks(Protocol):
     """Whether no command can be slow; see ``WorkWindow.fast_machines``."""
     _skipped_migrations: Sequence[int] = ()
     """The versions that took effect without the migration that this code has."""
+    _has_old_rules: bool = False
+    """Whether the schema in force selects rules below ``FEATURE_MIN``, so requests must wait."""
 
     # --- commands ---
 
@@ -115,6 +117,7 @@ type HookAttribute = Literal[
     "_has_timers",
     "_has_fast_commands",
     "_skipped_migrations",
+    "_has_old_rules",
 ]
 
 

@@ -207,7 +207,7 @@ class VersionRegistry:
     def outdated_machines(self) -> list[str]:
         """Return the typed state machines whose schema selects rules below ``FEATURE_MIN``."""
         machines = self._typed_machines.items()
-        return [name for name, each in machines if getattr(each, "_has_old_rules", False)]
+        return [name for name, each in machines if read_hook(each, "_has_old_rules")]
 
     # --- applying the log ---
 
