@@ -40,10 +40,11 @@ OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
 find_tests = $(sort $(foreach name,$(2),$(shell find $(1) -name 'test_$(name)*.py')))
 INTERPRETER_TESTS = \
 	$(call find_tests,tests/statemachines/typed,code_walk constants decimal_context definitions \
-		determinism freezegun handlers index_updates legacy objects operators pending_fields \
+		determinism freezegun handlers index_updates objects operators pending_fields \
 		read_without_memory reports rows schema sets sharing stopping table_texts types) \
 	$(call find_tests,tests/embedding,bad_requests host_ process_lifetime shared_objects slow_code) \
 	$(call find_tests,tests/runtime,background code_fingerprint stalls standby) \
+	$(call find_tests,tests/upgrade/typed,level_8 old_constants old_sets proxy_store) \
 	tests/cluster/test_findings.py tests/core/serving/test_recursion.py tests/tasks/test_origin.py
 # A third environment for `make bench`, with the distribution's interpreter if it is new enough.
 # Most users have that one, and an interpreter built without optimization is slower.

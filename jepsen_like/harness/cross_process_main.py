@@ -24,6 +24,7 @@ from typing import Any, BinaryIO
 
 from paxos.core.state_machine import HasSchema, StateMachine, migrate, supported_versions
 from paxos.testing.state_machine_suite import at_newest, fire_timers, run, run_all, stamps, state_of
+from statemachines.typed.interface import own_schema
 
 
 def shift_clocks(offset_s: float) -> None:
@@ -138,7 +139,7 @@ def _migrated_snapshot(machine: StateMachine, version: int, commands: list[bytes
     at = stamps()
     try:
         if isinstance(machine, HasSchema):
-            machine.adopt(version, b"")
+            machine.adopt(version, own_schema(machine, version))
         else:
             migrate(machine, oldest, version, next(at))
         for command in commands:

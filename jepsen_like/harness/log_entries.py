@@ -8,6 +8,7 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.machine_calls import Answer, Factory, call
 from jepsen_like.harness.properties import PropertyViolation, RequestText
 from paxos.core.state_machine import HasSchema, Stamp, StateMachine, migrate, pass_time
+from paxos.upgrade.machines import add_old_rules
 
 NO_RESULT = Answer(b"", False)
 
@@ -93,6 +94,7 @@ class Adoption(NamedTuple):
 
     def _switch(self, machine: StateMachine) -> None:
         assert isinstance(machine, HasSchema)
+        add_old_rules(machine)  # the schema is empty if the members have no common one
         machine.adopt(self.at.version, self.schema)
         if self.initial_data is not None:
             source = self.initial_data()

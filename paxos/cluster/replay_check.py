@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 from paxos import codec
 from paxos.codec.snapshot import SnapshotInvalid
@@ -39,6 +39,8 @@ from paxos.core.state_machine import StateMachine
 from paxos.storage.base import StorageError
 from paxos.storage.disk import write_atomically
 from paxos.storage.read_only import open_snapshot, read_directory
+from paxos.upgrade.typed_replay_check import find_replay_error
+from statemachines.typed import Machine
 
 SCHEMAS_FILE_NAME = "machines.json"
 
@@ -53,20 +55,6 @@ FindingCounts = dict[str, int]
 
 CommandSchemas = dict[str, dict[str, Any] | None]
 """The command schema of each state machine; None for a machine that has none."""
-
-
-@runtime_checkable
-class HasCommandSchema(Protocol):
-    """A state machine that can describe the commands that it decodes."""
-
-    def command_schema(self) -> dict[str, Any]:
-        """Return a JSON description of all commands."""
-
-    def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
-        """Return why ``command`` no longer decodes as it did with the ``previous`` schema.
-
-        Return an empty string if the command can be replayed.
-        """
 
 
 def check_log_replayable(directory: Path, machines: Mapping[str, StateMachine]) -> None:
@@ -171,9 +159,7 @@ def check_values_replayable(
         StorageError: The recorded schemas cannot be read.
     """
     previous = _read_schemas(directory)
-    typed_machines = {
-        name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)
-    }
+    typed_machines = {name: each for name, each in machines.items() if isinstance(each, Machine)}
     activations = _read_activations(snapshot)
     typed_machines = {
         n: m for n, m in typed_machines.items() if n not in activations or not activations[n].schema
@@ -208,7 +194,7 @@ def check_values_replayable(
             if name in typed_machines:
                 schema = None if previous is None else previous[name]
                 for command in submit.commands:
-                    if reason := typed_machines[name].replay_error(command, schema):
+                    if reason := find_replay_error(typed_machines[name], command, schema):
                         raise _replay_error(
                             directory, name, slot, reason, is_known_incompatible=schema is not None
                         )
@@ -228,7 +214,7 @@ def _read_activations(snapshot: Snapshot | None) -> dict[str, Activate]:
 
 def _command_schemas(machines: Mapping[str, StateMachine]) -> CommandSchemas:
     return {
-        name: machine.command_schema() if isinstance(machine, HasCommandSchema) else None
+        name: machine.command_schema() if isinstance(machine, Machine) else None
         for name, machine in machines.items()
     }
 

@@ -249,7 +249,7 @@ def _migrate(
             continue
         schema = b""
         if (typed := executor.versions.typed_machine(name)) is not None:
-            schema = typed.common_schema(newest, [typed.describe()], b"", True, feature) or b""
+            schema = typed.common_schema(newest, [typed.describe()], b"", True) or b""
         entry = encode_batch_item(
             Activate(name, executor.versions.next_epoch(name), newest, schema)
         )

@@ -1,4 +1,4 @@
-"""The details of a task and of its result: JSON that accompanies the payload from feature level 9.
+"""The details of a task and of its result: JSON that accompanies the payload.
 
 Payloads and results keep the format of earlier releases, which omits the fields of a record that
 equal their defaults. The details hold the sender's schemas, from which the receiver restores those

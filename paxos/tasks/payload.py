@@ -11,11 +11,10 @@ from typing import Any
 
 from msgpack import Packer, Unpacker
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.interface import (
     from_bytes,
     join_zones,
-    level_in_force,
+    old_values,
     split_zones,
     to_bytes,
 )
@@ -23,7 +22,7 @@ from statemachines.typed.interface import (
 
 def encode_with_zones(arguments: dict[str, Any]) -> bytes:
     """Encode plain arguments, or raise ValueError if a zone cannot be stored."""
-    if level_in_force() < FEATURE_TYPED_RULES:
+    if old_values():
         return to_bytes(arguments)
     arguments, zones = split_zones(arguments)
     if not zones:

@@ -20,6 +20,8 @@ LRU_TIEBREAK = 7
 """Session eviction breaks ties between owners by recency of use, instead of by name."""
 STRICT_BATCHES = 8
 """``apply_all`` may not return extra results, a mapping or a set."""
+REQUEST_FORMAT_2 = 8
+"""Typed commands may be in request format 2."""
 MACHINE_ROSTER = 8
 """The log names the state machines."""
 SESSION_CLEANUP = 9

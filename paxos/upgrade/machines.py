@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from paxos.core.state_machine import StateMachine
+from paxos.upgrade.typed_rules import accept_old_schemas
+from statemachines.typed.machine import Machine
 
 
 def add_old_rules(machine: StateMachine) -> None:
@@ -11,3 +13,5 @@ def add_old_rules(machine: StateMachine) -> None:
     It is changed in place, because the node and the application already refer to it. A machine may
     be passed more than once.
     """
+    if isinstance(machine, Machine):
+        accept_old_schemas(machine)

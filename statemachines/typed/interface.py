@@ -7,14 +7,16 @@ machine, and functions that look inside one. None of it is public.
 from __future__ import annotations
 
 import copy
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from paxos.core.state_machine import Placement, Stamp
+from paxos.core.state_machine import HasSchema, Placement, Stamp
 from statemachines.typed import active_schema as active_schema
+from statemachines.typed import reads
 from statemachines.typed.checks.determinism import scan_code as scan_code
 from statemachines.typed.checks.findings import EXEMPTION_COMMENT as EXEMPTION_COMMENT
 from statemachines.typed.codec.arms import Schema as Schema
@@ -30,7 +32,6 @@ from statemachines.typed.codec.serialization import form_of as form_of
 from statemachines.typed.codec.serializers import Convert as Convert
 from statemachines.typed.conversion import convert_snapshot as convert_snapshot
 from statemachines.typed.machine import Machine
-from statemachines.typed.older_formats.plain_store import PlainStore
 from statemachines.typed.requests import marks as marks
 from statemachines.typed.requests import outbox as outbox
 from statemachines.typed.requests.base import NOT_KNOWN as NOT_KNOWN
@@ -59,6 +60,7 @@ from statemachines.typed.sending import describe_command as describe_command
 from statemachines.typed.sending import describe_outcome as describe_outcome
 from statemachines.typed.sending import queue_errors as queue_errors
 from statemachines.typed.store.layout import CHUNK_BYTES_MAX as CHUNK_BYTES_MAX
+from statemachines.typed.store.plain_store import PlainStore
 from statemachines.typed.values.access import CURRENT_CALL as CURRENT_CALL
 from statemachines.typed.values.access import allow_long_reads
 from statemachines.typed.values.access import fail_call as fail_call
@@ -69,13 +71,13 @@ from statemachines.typed.values.encoding import Mismatch as Mismatch
 from statemachines.typed.values.encoding import from_bytes as from_bytes
 from statemachines.typed.values.encoding import may_have_aware_datetime as may_have_aware_datetime
 from statemachines.typed.values.encoding import to_bytes as to_bytes
-from statemachines.typed.values.level import level_in_force as level_in_force
 from statemachines.typed.values.names import declared_fields as declared_fields
 from statemachines.typed.values.names import is_record as is_record
 from statemachines.typed.values.names import is_typed_dict as is_typed_dict
 from statemachines.typed.values.nesting import call_with_stack as call_with_stack
 from statemachines.typed.values.records import Decoding as Decoding
 from statemachines.typed.values.state import StateError as StateError
+from statemachines.typed.values.switches import old_values as old_values
 from statemachines.typed.values.zones import join_zones as join_zones
 from statemachines.typed.values.zones import split_zones as split_zones
 from statemachines.typed.values.zones import without_zones as without_zones
@@ -88,15 +90,14 @@ class NodeHooks(Protocol):
     them out of the public API, and apart from the methods of a user's own state machine.
     """
 
-    _has_timers: bool
-    _skipped_migrations: list[int]
-
     # Commands
     def _repeats_key(self, command: bytes, at: Stamp) -> bool: ...
     def _is_administration(self, command: bytes) -> bool: ...
     def _paxos_take_effect(self) -> int: ...
     @property
     def _records_effects(self) -> bool: ...
+    @property
+    def _has_timers(self) -> bool: ...
     def _paxos_purge(self) -> None: ...
     def _repeat_commands(self) -> None: ...
 
@@ -124,6 +125,10 @@ class NodeHooks(Protocol):
 
     # Startup and status
     def _take_decimal_settings(self, other: Machine[Any]) -> None: ...
+    @property
+    def _skipped_migrations(self) -> list[int]: ...
+    @property
+    def _has_old_rules(self) -> bool: ...
     def _replicated_code(self) -> Iterator[object]: ...
     def _key_usage(self) -> KeyUsage: ...
     def _dictionary_sizes(self) -> dict[str, int]: ...
@@ -139,32 +144,44 @@ if TYPE_CHECKING:
 
 def command_classes(machine: Machine[Any]) -> Mapping[str, type]:
     """Return the classes of a machine's commands, by wire name."""
-    return machine._commands
+    return machine._active.commands
 
 
 def request_classes(machine: Machine[Any]) -> dict[str, type]:
     """Return the classes of a machine's commands, queries and watches, by wire name."""
-    return {**machine._commands, **machine._queries, **machine._watches}
+    active = machine._active
+    return {**active.commands, **active.queries, **active.watches}
 
 
 def command_schemas(machine: Machine[Any]) -> Mapping[str, object]:
     """Return a description of each command's fields, by wire name."""
-    return machine._generation.commands
+    return machine._active.generation.commands
 
 
 @contextmanager
 def pretend_version(machine: Machine[Any], version: int) -> Iterator[None]:
     """Pass ``version`` to the queries that take one, without migrating the state."""
-    in_force, machine._version = machine._version, version
+    in_force = machine._active
+    machine._active = copy.copy(in_force)
+    machine._active.number = version
     try:
         yield
     finally:
-        machine._version = in_force
+        machine._active = in_force
+
+
+def own_schema(machine: HasSchema, version: int) -> bytes:
+    """Return the schema under which the code would run ``version`` if that were its newest."""
+    generations = json.loads(machine.describe())
+    described = [{**each, "last": min(each["last"], version)} for each in generations]
+    schema = machine.common_schema(version, [active_schema.encode(described)], b"", True)
+    assert schema is not None  # it has only itself to agree with
+    return schema
 
 
 def defines_timers(machine: Machine[Any]) -> bool:
     """Return whether the state class has timers, even if the cluster has not enabled them."""
-    return machine._generation.hooks.has_timers
+    return machine._active.generation.hooks.has_timers
 
 
 # --- the state ---
@@ -192,7 +209,8 @@ def drop_enqueued_tasks(machine: Machine[Any]) -> None:
 
 def answer_as_query(machine: Machine[Any], request: bytes) -> bytes | None:
     """Answer a query or watch. Unlike ``machine.watch``, raise if a field is not in force."""
-    return machine._read(request, machine._queries | machine._watches)
+    active = machine._active
+    return reads.answer(active, machine._store, active.queries | active.watches, *parse(request))
 
 
 def copy_machine(machine: Machine[Any]) -> Machine[Any]:

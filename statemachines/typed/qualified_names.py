@@ -18,7 +18,6 @@ SOURCE_MODULES = {
     "idempotency": "statemachines.typed.requests.idempotency",
     "index": "statemachines.typed.indexes.index",
     "lazy_state": "statemachines.typed.store.lazy_state",
-    "legacy": "statemachines.typed.older_formats.legacy",
     "ordered_sets": "statemachines.typed.codec.ordered_sets",
     "ranges": "statemachines.typed.values.ranges",
     "record_serializers": "statemachines.typed.codec.record_serializers",
@@ -35,10 +34,15 @@ SOURCE_MODULES = {
 def keep_qualified_names() -> None:
     """Give the classes and functions of ``SOURCE_MODULES`` the ``__module__`` that logs contain."""
     for name, source in SOURCE_MODULES.items():
-        reported = f"{_PACKAGE}.{name}"
-        # ``pickle``, ``typing`` and ``inspect`` expect a class's module to be imported.
-        sys.modules[reported] = module = import_module(source)
-        setattr(sys.modules[_PACKAGE], name, module)
-        for value in vars(module).values():
-            if isinstance(value, type | FunctionType) and value.__module__ == source:
-                value.__module__ = reported
+        report_as(source, name)
+
+
+def report_as(source: str, name: str) -> None:
+    """Give what the module ``source`` defines the ``__module__`` ``name``, below this package."""
+    reported = f"{_PACKAGE}.{name}"
+    # ``pickle``, ``typing`` and ``inspect`` expect a class's module to be imported.
+    sys.modules[reported] = module = import_module(source)
+    setattr(sys.modules[_PACKAGE], name, module)
+    for value in vars(module).values():
+        if isinstance(value, type | FunctionType) and value.__module__ == source:
+            value.__module__ = reported

@@ -15,11 +15,10 @@ from decimal import getcontext
 from itertools import compress, repeat
 from operator import is_not
 from types import FunctionType
-from typing import Any, NamedTuple, NoReturn, TypeVar, cast, get_args
+from typing import Any, NamedTuple, NoReturn, cast, get_args
 
 from statemachines.typed.codec.stored import StoredForm
-from statemachines.typed.older_formats.legacy import LegacyStore
-from statemachines.typed.older_formats.plain_store import PlainStore
+from statemachines.typed.store.base import Store
 from statemachines.typed.store.index_entries import IndexEntries, Trees
 from statemachines.typed.store.layout import StateField, StateLayout
 from statemachines.typed.store.object_store import ObjectStore
@@ -28,11 +27,9 @@ from statemachines.typed.values import stepwise
 from statemachines.typed.values.decimal_context import settings_of
 from statemachines.typed.values.encoding import Mismatch
 from statemachines.typed.values.identity import identity
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.sorted_map import SortedMap
 from statemachines.typed.values.state import StateError
-
-S = TypeVar("S", bound=PlainStore | LegacyStore | ObjectStore)
+from statemachines.typed.values.switches import old_lookups, switch_positions
 
 _MISSING = object()
 _UNASSIGNED: ContextVar[list[_Conversion]] = ContextVar("unassigned_conversions")
@@ -147,8 +144,8 @@ class ConversionCache:
             self.results.pop(key, None)
 
     def make_store(
-        self, kind: type[S], layout: StateLayout, migrate: Callable[[], Any], version: int
-    ) -> S:
+        self, kind: type[Store], layout: StateLayout, migrate: Callable[[], Any], version: int
+    ) -> Store:
         """Run the migration to ``version``, and return a store of this kind for its result."""
         unassigned: list[_Conversion] = []
         token = _UNASSIGNED.set(unassigned)
@@ -190,12 +187,12 @@ class ConversionCache:
                 f"{target.path}: {conversion!r} keeps the keys, but their type differs. Use the"
                 " old key class itself, not a copy of it, or a dictionary comprehension"
             )
-        rules = level_in_force(), repr(settings_of(getcontext()))
+        rules = switch_positions(), repr(settings_of(getcontext()))
         name = version, (target.attribute, source._path, conversion._function.__code__, rules)
         known = self.results.get(name)
         if known is None:
             new = stepwise.join(_convert_part(target, conversion, p) for p in stepwise.split(items))
-            entries = IndexEntries(target.indexes, new, {}, level_in_force())
+            entries = IndexEntries(target.indexes, new, {}, old_lookups())
         else:
             differs = map(is_not, items.values(), map(known.old.get, items, repeat(_MISSING)))
             changed = dict(compress(items.items(), differs))
@@ -206,7 +203,7 @@ class ConversionCache:
                 changed = {key: items[key] for key in (*changed, *_other_objects(items, known.old))}
             changes = dict(_convert_part(target, conversion, changed))
             trees = _copy_trees(known.trees)
-            entries = IndexEntries(target.indexes, known.new, trees, level_in_force())
+            entries = IndexEntries(target.indexes, known.new, trees, old_lookups())
             entries.commit(known.new, changes, removed)
             new = stepwise.join(
                 zip(part, map(known.new.get, part), strict=True) for part in stepwise.split(items)

@@ -25,7 +25,7 @@ from statemachines.typed.codec.arms import (
 )
 from statemachines.typed.collection_sizes import StateSizes
 from statemachines.typed.conversion import decode_fields, find_arm
-from statemachines.typed.generation import Store
+from statemachines.typed.store.base import Store
 from statemachines.typed.values.encoding import to_bytes
 
 REHEARSED_ITEMS_MAX = 2_000

@@ -57,7 +57,7 @@ def test_paxos_uses_only_the_declared_hooks():
     [
         "machine._generations[-1]",
         "self._machine._store.read(f)",
-        "getattr(machine, '_commands', None)",
+        "getattr(machine, '_active', None)",
         "'_fork' in vars(type(machine))",
     ],
 )

@@ -24,7 +24,7 @@ def run_table(*arguments):
 
 
 def test_migration_of_the_blog_is_rehearsed_in_the_background():
-    generation = machines.migrated()._generation
+    generation = machines.migrated()._active.generation
     assert generation.place_migration(2, generation).allows_thread
 
 

@@ -32,8 +32,8 @@ def convert(old, value, new, factories=(dict, dict), bases=(typed.State, typed.S
         )
         for each, factory, base in zip((old, new), factories, bases, strict=True)
     )
-    before.state = before._generation.layout.cls(value)
-    schemas = (each._generation.describe() for each in (before, after))
+    before.state = before._active.generation.layout.cls(value)
+    schemas = (each._active.generation.describe() for each in (before, after))
     after.restore(convert_snapshot(list(before.snapshot()), *schemas))
     return after.state.data
 

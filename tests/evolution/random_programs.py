@@ -232,7 +232,7 @@ def first_difference(edit: Edit, requests: list[Request], start: int) -> int | s
     not depend on the checksums that are under test.
     """
     old, new = edit.old.machine(), edit.new.machine()
-    new.adopt(1, old.common_schema(1, [old.describe()], b"", True, 10))
+    new.adopt(1, old.common_schema(1, [old.describe()], b"", True))
     for position, request in enumerate(requests):
         if position == start:
             new.restore(old.snapshot())

@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple, NewType
 from uuid import UUID
 
 from paxos import RequiredPermission, typed
+from tests.upgrade.old_schemas import with_old_rules
 
 STORED = Path(__file__).with_name("typed-schema-6.json")
 
@@ -88,9 +89,8 @@ class Put(typed.Command[State, dict[str, list[int]]], name="Store"):
 
 def test_golden_schema_is_accepted_and_matches_the_derived_schema():
     machine, stored = typed.Machine(State, Put), STORED.read_bytes().strip()
-    machine.adopt(1, stored)
+    with_old_rules(machine).adopt(1, stored)
     assert not machine.disabled()
+    raised = stored.replace(b',"commands":', b',"objects":true,"level":12,"commands":')
     for active in (b"", stored):
-        assert machine.common_schema(1, [machine.describe()], active, True, 8) == stored
-        at_level_9 = stored.replace(b',"commands":', b',"objects":true,"commands":')
-        assert machine.common_schema(1, [machine.describe()], active, True, 9) == at_level_9
+        assert machine.common_schema(1, [machine.describe()], active, True) == raised

@@ -1,7 +1,6 @@
 """``paxos doctor`` warns of a dictionary that is too large for the election timeout."""
 
 from dataclasses import dataclass, field
-from typing import get_args
 
 import pytest
 
@@ -11,7 +10,10 @@ from paxos.core.config import Configuration, Governing
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.operations.dictionaries import check_dictionaries
-from statemachines.typed.generation import Store, convert_store
+from paxos.upgrade.proxy_store import ProxyStore
+from statemachines.typed.generation import convert_store
+from statemachines.typed.store.object_store import ObjectStore
+from statemachines.typed.store.plain_store import PlainStore
 
 
 @pytest.mark.parametrize(
@@ -59,7 +61,7 @@ class Order(typed.Command[Shop, None]):
         state.orders[len(state.orders)] = 1
 
 
-@pytest.mark.parametrize("store_class", get_args(Store))
+@pytest.mark.parametrize("store_class", [ObjectStore, PlainStore, ProxyStore])
 def test_every_store_counts_the_items_of_its_dictionaries(store_class):
     machine = typed.Machine(Shop, Order)
     machine._store = convert_store(machine._store, store_class)

@@ -15,7 +15,6 @@ import paxos
 from paxos import typed
 from paxos.blocking import Client
 from paxos.client.sync.wrappers import SyncIterator, run_sync
-from paxos.core.config import FEATURE
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import TaskLog
 from paxos.tasks.attempt import logger
@@ -246,7 +245,7 @@ def test_node_refuses_code_that_renames_an_enqueued_task(
 def test_refactored_task_is_enqueued_with_the_same_bytes(
     deploy: Deploy, task: str, call: str
 ) -> None:
-    deploy("sessions", MAIL)
+    deploy("sessions", MAIL.replace("7", "7, kind='mail'"))
     redeploy_shop(deploy, task, call)
 
 
@@ -262,12 +261,12 @@ def test_node_refuses_code_that_enqueues_another_modules_function_of_the_same_na
         ).machine()
 
     old = shop("emails")
-    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    schema = old.common_schema(1, [old.describe()], b"", True)
     with pytest.raises(MachineIncompatible, match=r"sms\.mail, .* emails\.mail.*kind='mail'"):
         shop("sms").adopt(1, schema)
     moved = shop("messages", MAIL.replace("7", "7, kind='mail'"))
     moved.adopt(1, schema)
-    assert moved.common_schema(1, [moved.describe()], schema, True, FEATURE) == schema
+    assert moved.common_schema(1, [moved.describe()], schema, True) == schema
 
 
 def test_enqueued_task_may_move_together_with_the_state_class(deploy: Deploy) -> None:
@@ -275,9 +274,9 @@ def test_enqueued_task_may_move_together_with_the_state_class(deploy: Deploy) ->
         deploy(module, SHOP % (MAIL, "pass", "mail.enqueue('a')")).machine()
         for module in ("deployed", "shop")
     )
-    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    schema = old.common_schema(1, [old.describe()], b"", True)
     new.adopt(1, schema)
-    assert new.common_schema(1, [old.describe(), new.describe()], schema, True, FEATURE) == schema
+    assert new.common_schema(1, [old.describe(), new.describe()], schema, True) == schema
 
 
 def test_enqueued_task_is_left_to_its_own_function(

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from paxos import Stamp, typed
-from paxos.core.config import FEATURE_TYPED_RULES
+from paxos.core.config import FEATURE
 from paxos.tasks import task
-from statemachines.typed.values.level import LoweredLevel
+from tests.upgrade.old_schemas import at_level
 
 charges: list[int] = []
 
@@ -81,7 +81,7 @@ def machine(**options: Any) -> typed.Machine[Shop]:
     return typed.Machine(Shop, Buy, Preview, check_determinism=False, **options)
 
 
-def stamp(feature: int = FEATURE_TYPED_RULES) -> Stamp:
+def stamp(feature: int = FEATURE) -> Stamp:
     at = Stamp(1, 0, 1)
     at.feature = feature
     return at
@@ -104,9 +104,8 @@ def test_timer_and_migration_that_call_a_task_fail_before_the_task_runs() -> Non
 
 
 def test_command_of_an_earlier_feature_level_still_calls_the_task() -> None:
-    shop, level = machine(), FEATURE_TYPED_RULES - 1
-    with LoweredLevel(level):
-        shop.apply(typed.request_bytes(Buy("plain")), stamp(level))
+    shop = at_level(machine(), 9)
+    shop.apply(typed.request_bytes(Buy("plain")), stamp(9))
     assert (charges, shop.state.orders) == ([1], 1)
 
 

@@ -160,7 +160,7 @@ def test_full_outbox_rejects_the_whole_command(monkeypatch: pytest.MonkeyPatch) 
 def test_outbox_and_keys_survive_a_snapshot_and_a_migration() -> None:
     def upgraded() -> typed.Machine[Shop]:
         new = typed.Machine(Shop, Order, version=2, previous=machine(), migrate=lambda s, at: s)
-        new._generation, new._store = old._generation, old._store
+        new._store = old._store
         new._switch_version(1)
         return new
 

@@ -15,12 +15,13 @@ from benchmarks.tpcc.workload import Workload
 from paxos import Stamp, typed
 from tests.golden.any_release import find
 from tests.statemachines.typed.programs import GRAMMAR, PROGRAMS_PER_STATE, Run, Theater, outcome
+from tests.upgrade.old_schemas import at_level
 
 requests = find("statemachines.typed.requests.base:", "statemachines.typed.requests:")
 
 
 def run(machine, requests, snapshot_interval):
-    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, 10))
+    at_level(machine, 10)
     for slot, request in enumerate(requests, 1):
         data = requests.encode(request, requests.Encoding.EXACT)
         if isinstance(request, typed.Query):

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 from paxos import Stamp, typed
 from tests.golden.any_release import find
+from tests.upgrade.old_schemas import at_level
 
 from_bytes = find("statemachines.typed.codec.serialization:from_bytes", "paxos.typed:from_bytes")
 
@@ -68,7 +69,7 @@ def measure(level, shape, make):
             return descend(state, uses[self.use])
 
     machine = typed.Machine(Tree, Descend, check_determinism=False)
-    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
+    at_level(machine, level)
     numbers = range(FRAMES)
     machine.state = Tree({Part(n): node(n, make()) for n in numbers}, {n: make() for n in numbers})
     for name in uses:

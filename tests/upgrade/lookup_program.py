@@ -12,6 +12,7 @@ import zlib
 from paxos import Stamp, typed
 from tests.statemachines.typed.index_programs import GRAMMAR, Ask, Indexed, Run, observe
 from tests.statemachines.typed.programs import PROGRAMS_PER_STATE
+from tests.upgrade.old_schemas import at_level
 
 SET_ORDER = "s.periods |= {<period>, <period>, <period>}; out += [*s.periods], s.periods.pop()"
 
@@ -21,7 +22,7 @@ def main(seeds):
     for seed in range(seeds):
         rng = random.Random(seed)
         machine = typed.Machine(Indexed, Run, Ask, check_determinism=False)
-        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, 10))
+        at_level(machine, 10)
         for slot in range(1, PROGRAMS_PER_STATE + 1):
             source = GRAMMAR.generate(rng) if slot % 10 else GRAMMAR.expand(rng, SET_ORDER)
             result = observe(machine.apply, typed.request_bytes(Run(source)), Stamp(slot, 0, 0))

@@ -27,6 +27,7 @@ import pydantic
 from paxos import CommandFailed, Stamp, typed
 from statemachines.typed.store import long_reads, table
 from tests.statemachines.typed.programs import Grammar, outcome
+from tests.upgrade.old_schemas import at_level
 
 PROGRAMS_PER_STATE = 100
 AT = Stamp(1, 0, 0)
@@ -313,7 +314,7 @@ class Programs:
         self._initial = typed.Machine(
             state, Do, Ask, version=2, previous=first, migrate=migrate, check_determinism=False
         )
-        self._adopt(self._initial, 1)
+        at_level(self._initial, level)
         if level > 8:
             earlier = typed.Machine(Earlier)
             earlier.state = Earlier(
@@ -322,12 +323,6 @@ class Programs:
             self._initial.restore(earlier.snapshot())
         fill = "for k in range(4): " + "; ".join(self._grammar.expressions["fill"])
         self._initial.apply(typed.request_bytes(Do(fill)), AT)
-
-    def _adopt(self, machine, version):
-        machine.adopt(
-            version, machine.common_schema(version, [machine.describe()], b"", True, self._level)
-        )
-        assert machine._level == self._level
 
     def _generate(self, write_weight):
         parts = self._rng.choices(("read", "write"), (1, write_weight), k=self._rng.randint(1, 3))
@@ -352,7 +347,7 @@ class Programs:
             installs[0]()
         else:
             machine.migrate(AT.at_version(2))
-        self._adopt(machine, 2)
+        at_level(machine, self._level, 2)
 
     def _run_request(self):
         kind = self._rng.choice(["command"] * 4 + ["query", "changing query"])

@@ -59,3 +59,15 @@ def test_changes_of_records_and_migrations_match_the_release_at_each_level(unpac
 @pytest.mark.gate
 def test_loads_and_lookups_overflow_the_stack_at_the_depth_of_the_release(unpacked):
     assert compare(unpacked(release.V0_10), "depth_program", 9, 10, 11)
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(60, marks=[pytest.mark.slow, pytest.mark.gate]),
+        pytest.param(2000, marks=pytest.mark.nightly),
+    ],
+)
+def test_each_level_and_each_raise_match_the_release(unpacked, seeds):
+    lines = compare(unpacked(release.V1_1), "level_program", seeds, 12)
+    assert {int(line.split()[0]) for line in lines} == {5, 7, 8, 9, 10, 11, 12}

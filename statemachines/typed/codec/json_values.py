@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, get_args, get_origin
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.codec.arms import (
     ANY_SCHEMA,
     OPTIONAL_KEY,
@@ -33,9 +32,9 @@ from statemachines.typed.codec.validation import extract_tag
 from statemachines.typed.values.annotations import NESTING_MAX, alternatives
 from statemachines.typed.values.dates import real_class, real_value
 from statemachines.typed.values.encoding import SCALARS, Mismatch
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.names import is_typed_dict
 from statemachines.typed.values.nesting import call_with_stack, pack_within_limit
+from statemachines.typed.values.switches import old_values
 
 
 def is_json(annotation: Any, within: tuple[Any, ...] = ()) -> bool:
@@ -50,8 +49,8 @@ def is_json(annotation: Any, within: tuple[Any, ...] = ()) -> bool:
 
 
 def _class_of(value: Any) -> Any:
-    # A dictionary of the state only claims to be a ``dict``. Release 0.8.0 refused to enqueue it.
-    return value.__class__ if level_in_force() >= FEATURE_TYPED_RULES else type(value)
+    # A dictionary of the state only claims to be a ``dict``. The old rules refuse to enqueue it.
+    return type(value) if old_values() else value.__class__
 
 
 def _check_object(value: Any) -> None:
@@ -250,8 +249,8 @@ class _JsonUnion:
         raise self._no_match_error(errors, value)
 
     def _comes_back(self, arm: Alternative, plain: Any) -> bool:
-        if level_in_force() < FEATURE_TYPED_RULES:
-            return True  # an enqueued task must have the bytes that release 0.8.0 gives it
+        if old_values():
+            return True  # an enqueued task must have the bytes that it had in its log
         with suppress(Mismatch):
             values = self.unpack(plain), arm.serializer.unpack(plain)
             return call_with_stack(repr, values[0]) == call_with_stack(repr, values[1])

@@ -15,15 +15,14 @@ from heapq import heappop, heappush
 from typing import Any
 from uuid import UUID
 
-from paxos.core.config import FEATURE_RECORD_LOOKUPS, FEATURE_TYPED_RULES
 from statemachines.typed.codec.text_values import as_plain
-from statemachines.typed.values.access import visible_level
+from statemachines.typed.values.access import sees_old_lookups
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.dates import Real, real_class
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.names import declared_fields, is_ordered, is_record, wire_name
 from statemachines.typed.values.reports import short_in_reports
 from statemachines.typed.values.sort_keys import sort_key
+from statemachines.typed.values.switches import old_values
 
 _SELF_ORDERING_TYPES = (str, int, bytes, UUID, Real.DATE, timedelta)
 
@@ -72,7 +71,7 @@ def _order_key(item: Any) -> tuple[Any, ...]:
         return "frozenset", sorted(map(_order_key, frozenset.__iter__(item)))
     if is_record(kind):
         fields = [(wire, _order_key(getattr(item, name))) for wire, name in _sorted_fields(kind)]
-        if _is_ordered(kind) and visible_level() >= FEATURE_RECORD_LOOKUPS:
+        if _is_ordered(kind) and not sees_old_lookups():
             return "record in order", sort_key(item), fields
         return "record", fields, wire_name(kind)
     if (plain := as_plain(item)) is not item:  # the ``repr`` of every secret is the same
@@ -173,7 +172,7 @@ def _restore(kind: type, items: list[Any]) -> Any:
 def make_ordered(value: Any) -> Any:
     """Return an ordered copy of a built-in set, and any other value as it is."""
     cls = ORDERED_CLASSES.get(type(value))
-    return value if cls is None or level_in_force() < FEATURE_TYPED_RULES else cls(value)
+    return value if cls is None or old_values() else cls(value)
 
 
 def _derive_ordered(kind: type, name: str) -> Callable[..., Any]:

@@ -38,10 +38,10 @@ class MaintainedEntries(Protocol):
         ...
 
 
-def distinct_indexes(indexes: Sequence[StoredIndex], level: int) -> list[StoredIndex]:
-    """Return the first index with each signature, in the order of a feature level."""
-    at_level = [each._replace(spec=each.spec.at_level(level)) for each in indexes]
-    return list({each.spec.signature: each for each in reversed(at_level)}.values())
+def distinct_indexes(indexes: Sequence[StoredIndex], old_lookups: bool) -> list[StoredIndex]:
+    """Return the first index with each signature, in today's order or the old one."""
+    ordered = [each._replace(spec=each.spec.in_order(old_lookups)) for each in indexes]
+    return list({each.spec.signature: each for each in reversed(ordered)}.values())
 
 
 def order_of(entry: bytes) -> bytes:

@@ -12,7 +12,6 @@ from operator import attrgetter, methodcaller
 from types import FunctionType, MemberDescriptorType, NoneType
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 
-from paxos.core.config import FEATURE_RECORD_LOOKUPS
 from statemachines.typed.codec.arms import kinds_in
 from statemachines.typed.codec.serialization import (
     classes_in,
@@ -235,9 +234,9 @@ class IndexSpec:
         old.has_own_order = False
         old.signature = (False, declared.wire_name, *signatures)
 
-    def at_level(self, level: int) -> IndexSpec:
-        """Return this declared index with the order of a feature level."""
-        return self if level >= FEATURE_RECORD_LOOKUPS else self._level_10
+    def in_order(self, old_lookups: bool) -> IndexSpec:
+        """Return this declared index with today's order, or with that below feature level 11."""
+        return self._level_10 if old_lookups else self
 
     def make_entries(
         self, records: Sequence[Any], ends: Sequence[bytes], columns: dict[Any, list[Any]]

@@ -5,7 +5,7 @@ value. In format 1, both omit the fields that equal their defaults, and the repl
 convert the fields again. Format 2 adds the key ``DEFAULT_VALUE_MARKER`` to the map, and delivers
 exactly what was sent: the request and its result include the sender's defaults (see ``defaults``),
 constructors cannot change a field (see ``records``), and a rejection includes its class (see
-``rejections``). Commands need feature level 8 for format 2.
+``rejections``).
 
 A client does not know the cluster's level, so its fields have UTC offsets, which every release can
 decode. If a request or its result can hold a ``datetime``, the marker's value is the text of
@@ -21,7 +21,6 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.codec.defaults import (
@@ -36,7 +35,6 @@ from statemachines.typed.values.annotations import generic_bases, resolve
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.dates import Real
 from statemachines.typed.values.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.names import (
     declared_fields,
     is_pydantic_model,
@@ -47,6 +45,7 @@ from statemachines.typed.values.names import (
 from statemachines.typed.values.nesting import is_request_too_deep
 from statemachines.typed.values.records import Decoding
 from statemachines.typed.values.state import State
+from statemachines.typed.values.switches import old_values
 from statemachines.typed.values.zones import ZoneError, join_zones, split_zones, without_zones
 
 S = TypeVar("S")
@@ -265,13 +264,13 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
         raise CommandFailed(NOT_KNOWN) from None
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
-    if is_request_too_deep(data, plain) and level_in_force() >= FEATURE_TYPED_RULES:
+    if is_request_too_deep(data, plain) and not old_values():
         raise CommandFailed(f"{NOT_KNOWN}: it is nested too deeply")
     name, fields = plain
     if type(fields) is not dict or DEFAULT_VALUE_MARKER not in fields:
         return name, fields, False
     zones = fields[DEFAULT_VALUE_MARKER]
-    if zones and type(zones) is str and level_in_force() >= FEATURE_TYPED_RULES:
+    if zones and type(zones) is str and not old_values():
         try:
             fields = join_zones(fields, zones)
         except ValueError, RecursionError:

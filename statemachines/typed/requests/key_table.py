@@ -3,8 +3,8 @@
 It stores the result of the first command that succeeds with a key, and returns it for every later
 one with that key. A rejected command has changed nothing, so it does not use up its key.
 
-Below feature level 10, an entry has its key in full and is charged more, and the quota is fixed.
-Such entries stay as they are until they expire.
+An entry from feature level 9 has its key in full and is charged more. It stays as it is until it
+expires.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from paxos.core.config import FEATURE_KEY_QUOTA
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.key_index import KeyIndex
@@ -33,7 +32,6 @@ KEY_QUOTA: Final = "\0key quota"
 """The name of the command that sets the quota, and of the query for the usage."""
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024**3
-LEVEL_9_QUOTA_BYTES: Final = 1024**3
 
 KEY_OVERHEAD_BYTES: Final = 176
 """What a key is charged beside its result, which is about the memory that it takes.
@@ -75,7 +73,7 @@ class KeyTable:
         # The sum of ``_charge`` over the entries. It can exceed the quota, which is checked before
         # a command's result is known.
         self._size = 0
-        # The limit in bytes that an operator has set, or None for the feature level's default.
+        # The limit in bytes that an operator has set, or None for the default.
         self._quota: int | None = None
 
     @property
@@ -83,10 +81,9 @@ class KeyTable:
         """Whether a snapshot needs no record of this table."""
         return not self._entries and self._quota is None
 
-    def usage(self, level: int) -> KeyUsage:
+    def usage(self) -> KeyUsage:
         """Return the usage, which includes the expired keys that are not yet removed."""
-        default = DEFAULT_QUOTA_BYTES if level >= FEATURE_KEY_QUOTA else LEVEL_9_QUOTA_BYTES
-        return KeyUsage(len(self._entries), self._size, self._quota or default)
+        return KeyUsage(len(self._entries), self._size, self._quota or DEFAULT_QUOTA_BYTES)
 
     def set_quota(self, bytes_max: Any) -> None:
         """Apply ``quota_request``."""
@@ -110,7 +107,6 @@ class KeyTable:
         fields_digest: bytes,
         at: Stamp,
         apply: Callable[[bytes, Stamp], bytes],
-        level: int,
     ) -> bytes:
         """Return the stored result for a key, or else apply its command and store the result.
 
@@ -120,36 +116,32 @@ class KeyTable:
                 ``idempotency.digest_fields``.
             at: The stamp of the command.
             apply: Applies the command.
-            level: The feature level in force.
         """
         full_name = _full_name(at.caller, keyed.key)
-        is_current = level >= FEATURE_KEY_QUOTA
-        digests = keyed.digest
-        if is_current:
-            digests = _shorten(digests) + fields_digest
+        digests = _shorten(keyed.digest) + fields_digest
         if (entry := self._find(full_name, at.time)) is not None:
-            if not _is_same_command(entry, digests, is_current):
-                raise CommandFailed(
-                    f"{KEY_REUSED_PREFIX}: {keyed.key}; give different commands different keys. A"
-                    " retry must have equal fields, also those that a default_factory fills"
-                )
+            if not _is_same_command(entry, digests):
+                raise _reused_key_error(keyed.key)
             return _stored_result(entry)
-        if is_current and at.caller:
+        if at.caller:
             # The first attempt may have preceded the first grant, when callers had no names.
             entry = self._find(_full_name("", keyed.key), at.time)
-            if entry is not None and _is_same_command(entry, digests, is_current):
+            if entry is not None and _is_same_command(entry, digests):
                 return _stored_result(entry)
-        self._check_quota(at.time, level)
+        self._check_quota(at.time)
         result = apply(keyed.command, at)
-        name = _hash_name(full_name) if is_current else full_name
+        self._store(_hash_name(full_name), at.time, keyed.ttl_us, digests, result)
+        return result
+
+    def _store(self, name: bytes, time: int, ttl_us: int, digests: bytes, result: bytes) -> None:
+        """Add an entry, and remove some that have expired."""
         if name in self._entries:
             self._remove(name)
         for _ in range(_EXPIRED_PER_COMMAND):
-            if (expired := self._first_expired(at.time)) is None:
+            if (expired := self._first_expired(time)) is None:
                 break
             self._remove(expired)
-        self._add(name, at.time + keyed.ttl_us, digests, result)
-        return result
+        self._add(name, time + ttl_us, digests, result)
 
     def purge(self) -> None:
         """Erase every result, and the keys that are stored in full. The keys stay in force."""
@@ -167,15 +159,10 @@ class KeyTable:
             if (hashed_name := _hash_name(name)) not in entries:  # or it was used again since
                 self._add(hashed_name, *fields)
 
-    def _check_quota(self, time: int, level: int) -> None:
-        _, size, bytes_max = self.usage(level)
+    def _check_quota(self, time: int) -> None:
+        _, size, bytes_max = self.usage()
         if size < bytes_max or self._first_expired(time) is not None:
             return
-        if level < FEATURE_KEY_QUOTA:
-            raise CommandFailed(
-                f"{QUOTA_EXCEEDED_PREFIX}the idempotency keys and their results take"
-                f" {bytes_max} bytes; retry when some have expired, and pass a shorter key_ttl"
-            )
         raise CommandFailed(
             f"{QUOTA_EXCEEDED_PREFIX}the idempotency keys and their results have reached their"
             f" limit of {bytes_max} bytes; raise it with `paxos quota --machine NAME --keys SIZE`,"
@@ -259,6 +246,13 @@ def _unpack(entry: bytes) -> tuple[int, bytes, bytes]:
     return expiry, entry[_ENTRY_HEADER.size : end], entry[end:]
 
 
+def _reused_key_error(key: str) -> CommandFailed:
+    return CommandFailed(
+        f"{KEY_REUSED_PREFIX}: {key}; give different commands different keys. A"
+        " retry must have equal fields, also those that a default_factory fills"
+    )
+
+
 def _stored_result(entry: bytes) -> bytes:
     if (result := _unpack(entry)[2]) == _PURGED_RESULT:
         raise CommandFailed(
@@ -271,10 +265,8 @@ def _shorten(digest: bytes) -> bytes:
     return digest[:DIGEST_BYTES].ljust(DIGEST_BYTES, b"\0")
 
 
-def _is_same_command(entry: bytes, digests: bytes, is_current: bool) -> bool:
+def _is_same_command(entry: bytes, digests: bytes) -> bool:
     stored = _unpack(entry)[1]
-    if not is_current:
-        return stored == digests
     client_digest = digests[:DIGEST_BYTES]
     fields_digest = digests[DIGEST_BYTES:]
     return _shorten(stored) == client_digest or bool(

@@ -12,14 +12,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestFailed
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.dates import real_class
 from statemachines.typed.values.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.state import StateError
+from statemachines.typed.values.switches import old_values
 from statemachines.typed.values.zones import ZoneError, join_zones, split_zones, without_zones
 
 ERROR_CLASS_SEPARATOR = "\x1f"
@@ -69,7 +68,7 @@ def _with_offsets(attributes: dict[str, Any]) -> Any:
     """Return attributes that a client of release 0.8.0 can decode, with their zones apart."""
     with suppress(ZoneError):  # the rejection must still arrive
         plain, zones = split_zones(attributes)
-        if zones and level_in_force() >= FEATURE_TYPED_RULES:
+        if zones and not old_values():
             return plain | {_ZONES_KEY: zones}
     return without_zones(attributes)
 

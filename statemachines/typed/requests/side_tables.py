@@ -1,7 +1,7 @@
 """The replicated state that a typed machine keeps beside the user's: outbox, keys and marks.
 
 They are independent of the state class, so migrations keep them. In a snapshot they follow the
-user's state, and only if they were used, which needs feature level 9.
+user's state, and only if they were used.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ class StateField(NamedTuple):
     checksum_seed: int = 0
     """Identifies the field in effects."""
     by_item: StateField | None = None
-    """For a ``Counter``, the field as a dictionary, which is how it is held from level 10 on."""
+    """For a ``Counter``, the field as a dictionary, which is how it is held."""
 
 
 class StateLayout:
@@ -115,14 +115,13 @@ class StateLayout:
         fields: The fields by wire name.
         attributes: The names of the fields in the source.
         needs_object_store: Whether a field has a type that only ``ObjectStore`` can hold.
-        has_sets: Whether a field can hold a ``set``, which needs feature level 10.
+        has_sets: Whether a field can hold a ``set``.
         caches_sets: Whether a key or list item can hold a set. Those stay decoded between calls.
-        depends_on_level: Whether its store is built differently from feature level 10 on.
+        depends_on_switch: Whether its store is built differently under ``old_values``.
         zoned_defaults: The fields whose default has a time zone that the initial state lacks. That
             state is not in the log, so it must be the same at every feature level.
         constants: The mutable constants that its commands may store, if the scan has found any.
-        decimal_context: The context in which it was created. Below feature level 11, each call of
-            an ``ObjectStore`` starts with a copy.
+        decimal_context: The context in which it was created.
         decimal_settings: The context that the program asks for, which a new cluster records. It
             differs if a node's thread has called the factory; see ``paxos.cluster.machines``.
 
@@ -171,7 +170,7 @@ class StateLayout:
         self.caches_sets = any(
             f.kind and frozenset in f.key_form.classes for f in self.fields.values()
         )
-        self.depends_on_level = self.caches_sets or any(f.by_item for f in self.fields.values())
+        self.depends_on_switch = self.caches_sets or any(f.by_item for f in self.fields.values())
         self.zoned_defaults = [
             each
             for each in self.fields.values()

@@ -151,8 +151,8 @@ def read_only_copy(cell: Cell) -> Any:
     copy = kind.__new__(_read_only_class(kind, cell.field.path))
     copy.__init__(*arguments)
     if isinstance(cell, DictCell) and cell.field.indexes:  # or each lookup would sort the copy
-        level = cell.table._access.level
-        copy._index_entries = IndexEntries(cell.field.indexes, {}, cell.copy_trees(), level)
+        is_old = cell.table._access.old_lookups
+        copy._index_entries = IndexEntries(cell.field.indexes, {}, cell.copy_trees(), is_old)
     return copy
 
 

@@ -6,15 +6,15 @@ from contextvars import ContextVar
 from typing import Any, NoReturn
 
 from statemachines.common.stopping import StopPoints
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.state import StateError
+from statemachines.typed.values.switches import old_lookups
 
 
 class Access:
     """The call that is running on one store.
 
     Attributes:
-        level: The feature level of the store; see ``visible_level``.
+        old_lookups: The store's position of that switch; see ``sees_old_lookups``.
         is_writing: Whether it may change the state.
         long_reads: By path, the store's ``LongRead`` for each dictionary of which it has read many
             values. None unless it is a query or a watch.
@@ -22,10 +22,10 @@ class Access:
         stop_points: Where its node may end it. None for a command.
     """
 
-    __slots__ = ("failure", "is_writing", "level", "long_reads", "stop_points")
+    __slots__ = ("failure", "is_writing", "long_reads", "old_lookups", "stop_points")
 
     def __init__(self) -> None:
-        self.level = level_in_force()
+        self.old_lookups = old_lookups()
         self.is_writing = False
         self.long_reads: dict[str, Any] | None = None
         self.failure: StateError | None = None
@@ -35,14 +35,14 @@ class Access:
 CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)
 
 
-def visible_level() -> int:
-    """Return the feature level whose orders, lookups and cursors the running call gets.
+def sees_old_lookups() -> bool:
+    """Whether the running call gets the orders, lookups and cursors below feature level 11.
 
-    Unlike ``level_in_force``, it is the store's level in a query too. During an upgrade, a client
-    may get its next page from a replica of the previous release, or pass a cursor to a command.
+    Unlike ``old_lookups``, this follows the store in a query too, because the entries of its
+    indexes are in the order of its level.
     """
     access = CURRENT_CALL.get()
-    return level_in_force() if access is None else access.level
+    return old_lookups() if access is None else access.old_lookups
 
 
 def allow_long_reads() -> None:

@@ -1,4 +1,4 @@
-"""The ``decimal`` context of a machine, as the schema records it from feature level 11 on.
+"""The ``decimal`` context of a machine, as the schema records it.
 
 Python keeps a context per thread, so a node's own depends on how the node is hosted. The one in the
 log is the same for every replica, and for every tool that replays it.

@@ -15,9 +15,8 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 from zlib import crc32
 
-from paxos.core.config import FEATURE_RECORD_LOOKUPS
 from paxos.core.state_machine import CommandFailed
-from statemachines.typed.values.access import CURRENT_CALL, visible_level
+from statemachines.typed.values.access import CURRENT_CALL, sees_old_lookups
 from statemachines.typed.values.selection import Entries, Selection
 from statemachines.typed.values.sort_keys import level_10_sort_key
 from statemachines.typed.values.state import StateError
@@ -105,7 +104,7 @@ class Ranges(ABC, Generic[K, V]):
         """Return the number of selected records for each value of the next attribute, in order."""
         entries, ((position, end),), _ = self._select(values, None, None, None)
         identify = self._identifier(len(values) + 1)
-        is_exact = visible_level() >= FEATURE_RECORD_LOOKUPS
+        is_exact = not sees_old_lookups()
         counts: dict[Any, int] = {}
         call = CURRENT_CALL.get()
         while position < end:
@@ -221,7 +220,7 @@ class Ranges(ABC, Generic[K, V]):
         They ignore ``start`` and ``stop``, which often move between two pages, as in ``stop=now``.
         """
         level_10_seed = crc32(level_10_sort_key(values), self._cursor_seed())
-        if visible_level() < FEATURE_RECORD_LOOKUPS:
+        if sees_old_lookups():
             return [level_10_seed]
         seed = crc32(level_10_sort_key((prefix, self._cursor_scope())), level_10_seed)
         return [seed, level_10_seed]  # a client may hold a cursor from before the upgrade

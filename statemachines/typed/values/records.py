@@ -33,11 +33,11 @@ class Decoding(Flag):
     CONVERTING = auto()
     """It can do both. Logged commands of request format 1 must replay this way."""
     FIELDS_SET = auto()
-    """A pydantic model keeps its ``model_fields_set``. Commands need feature level 9 for this."""
+    """A pydantic model keeps its ``model_fields_set``."""
     STRICT = auto()
     """A value is refused unless it would come back with the same class and attributes."""
     ORDERED_SETS = auto()
-    """From feature level 10 on, a set iterates in one order; see ``ordered_sets``."""
+    """A set iterates in one order; see ``ordered_sets``."""
     DECLARED_ORDER = auto()
     """A union of JSON types tries them in the order of the source, as stored tasks need."""
     STATE = STORED | FIELDS_SET | STRICT | ORDERED_SETS

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from typing import Any, TypeVar
 
-from paxos.core.config import FEATURE_RECORD_LOOKUPS, FEATURE_TYPED_RULES
 from statemachines.common.key_index import KeyIndex
-from statemachines.typed.values.access import CURRENT_CALL, visible_level
+from statemachines.typed.values.access import CURRENT_CALL, sees_old_lookups
 from statemachines.typed.values.encoding import from_bytes, to_bytes
-from statemachines.typed.values.level import level_in_force
 from statemachines.typed.values.ranges import Parts, Ranges, invalid_cursor_error
 from statemachines.typed.values.selection import Entries
 from statemachines.typed.values.state import StateError
+from statemachines.typed.values.switches import old_values
 from statemachines.typed.values.template_items import ItemFirstMethod
 
 K = TypeVar("K")
@@ -90,7 +89,7 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
 
     def _keys(self, start: Any, stop: Any, prefix: Any, reverse: bool) -> Iterator[K]:
         start, stop, prefix = self._as_bounds(start, stop, prefix)
-        if self._parts_of_any_key() and level_in_force() >= FEATURE_TYPED_RULES:
+        if self._parts_of_any_key() and not old_values():
             start, stop = (x if x is None or isinstance(x, tuple) else (x,) for x in (start, stop))
         if prefix is not None and self:
             low, high = self._bounds(self._index, (), None, None, prefix)
@@ -131,7 +130,7 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
     def _as_bounds(self, start: Any, stop: Any, *others: Any) -> Parts:
         """Return the arguments of a lookup in the form that compares correctly with the keys."""
         is_limited = start is not None or stop is not None
-        is_checked = is_limited and visible_level() >= FEATURE_RECORD_LOOKUPS
+        is_checked = is_limited and not sees_old_lookups()
         if is_checked and any(each != each for each in _flatten((start, stop))):
             raise StateError("NaN has no order, so it cannot be the start or stop of a SortedMap")
         return start, stop, *others

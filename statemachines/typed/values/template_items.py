@@ -12,9 +12,8 @@ from inspect import currentframe
 from types import MethodType
 from typing import Any
 
-from paxos.core.config import FEATURE_TYPED_RULES
 from statemachines.typed.values.caching import cache_by_class
-from statemachines.typed.values.level import level_in_force
+from statemachines.typed.values.switches import old_lookups, old_values
 
 _JINJA_MODULES = ("jinja2.environment", "jinja2.sandbox")
 
@@ -32,7 +31,7 @@ class ItemFirstMethod:
         caller: Any = getattr(currentframe(), "f_back", None)
         if caller is None or caller.f_globals.get("__name__") not in _JINJA_MODULES:
             return method
-        if level_in_force() == FEATURE_TYPED_RULES:  # commands of that level have seen the method
+        if old_lookups() and not old_values():  # commands of level 10 have seen the method
             return method
         name = self._function.__name__
         if name in mapping:

@@ -16,7 +16,6 @@ from datetime import UTC, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 from paxos import CommandFailed, Stamp, typed
-from paxos.core.config import FEATURE
 from paxos.typed import SortedMap
 from statemachines.typed.codec.serialization import from_bytes
 from tests.statemachines.typed.programs import (
@@ -396,7 +395,7 @@ def _initial_machine(first, second, migrate):
     """Return a machine at version 1, whose two versions have these state classes."""
     make = functools.partial(typed.Machine, check_determinism=False)
     original = make(first, Run, Ask)
-    schema = original.common_schema(1, [original.describe()], b"", True, FEATURE)
+    schema = original.common_schema(1, [original.describe()], b"", True)
     previous = None if first is second else original
     migration = migrate and (migrate if previous is None else _converting(second, migrate))
     machine = make(second, Run, Ask, version=2, previous=previous, migrate=migration)

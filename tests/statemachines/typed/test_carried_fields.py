@@ -88,7 +88,7 @@ def test_equal_classes_get_the_same_snapshot(is_copy):
         previous=(previous := typed.Machine(old.cls)),
         migrate=lambda state, at: typed.carry_over(state, new.cls),
     )
-    machine.adopt(1, previous.common_schema(1, [previous.describe()], b"", True, 12))
+    machine.adopt(1, previous.common_schema(1, [previous.describe()], b"", True))
     machine.state = old.state
     before = b"".join(machine.snapshot())
     assert b"".join(machine.rehearse(2, Stamp(1, 0, 0))) == before

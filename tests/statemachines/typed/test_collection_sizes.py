@@ -29,7 +29,7 @@ def losses(annotation, old, new, *, new_annotation=None, new_name="data", bases=
     )
     previous = typed.Machine(first)
     machine = typed.Machine(second, version=2, previous=previous, migrate=lambda *_: second(new))
-    machine.adopt(1, previous.common_schema(1, [previous.describe()], b"", True, 12))
+    machine.adopt(1, previous.common_schema(1, [previous.describe()], b"", True))
     machine.state = first(old)
     list(machine.rehearse(2, Stamp(1, 0, 0)))
     pattern = r"Shop\.(\S+) loses items .* from (\d+) to (\d+).*"

@@ -22,6 +22,7 @@ from statemachines.typed.codec.defaults import make_default_adder, make_default_
 from statemachines.typed.codec.serialization import form_of
 from statemachines.typed.requests.base import Encoding, encode
 from statemachines.typed.requests.rejections import ERROR_CLASS_SEPARATOR
+from tests.upgrade.old_schemas import at_level
 
 
 @dataclass
@@ -35,8 +36,7 @@ class DirectConnection:
     def __init__(self, machine, feature=FEATURE):
         self.machine, self.at, self.commands = machine, Stamp(1, 0, 0), 0
         self.at.feature = feature
-        schema = machine.common_schema(1, [machine.describe()], b"", True, feature)
-        machine.adopt(1, schema if feature >= 6 else b"")
+        at_level(machine, feature)
 
     def execute(self, name, command):
         self.commands += 1

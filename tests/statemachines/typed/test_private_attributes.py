@@ -9,7 +9,7 @@ import pytest
 from paxos import typed
 from statemachines.typed.store.layout import StateLayout
 from statemachines.typed.store.object_store import ObjectStore
-from statemachines.typed.values.level import LoweredLevel
+from statemachines.typed.values.switches import Switched
 
 
 @dataclass
@@ -44,5 +44,5 @@ def test_template_finds_the_item_from_level_10_on(store):
         return jinja2.Template("{{ counts.removed }}").render(counts=state.counts)
 
     assert store.write(render) == "3"
-    with LoweredLevel(9):
+    with Switched(old_values=True, old_lookups=True):
         assert store.write(render) == "{}"

@@ -13,6 +13,7 @@ import paxos
 from paxos import typed
 from paxos.core.state_machine import Stamp
 from paxos.testing.processes import free_base_port
+from statemachines.typed.interface import own_schema
 from statemachines.typed.values.encoding import from_bytes
 from tests.waiting import wait_until
 
@@ -96,8 +97,7 @@ class Replica:
     def __init__(self, migrate, *classes):
         classes = classes or (Blog, Edit, Lookups)
         self.machine = typed.Machine(*classes, version=2, migrate=migrate, check_determinism=False)
-        self.schema = self.machine.common_schema(1, [self.machine.describe()], b"", True, 11)
-        self.machine.adopt(1, self.schema)
+        self.machine.adopt(1, own_schema(self.machine, 1))
         self.slot = 0
 
     def stamp(self):
@@ -115,8 +115,7 @@ class Replica:
         installs = []
         list(self.machine._rehearse_and_keep(2, Stamp(1, 0, 0), installs.append))
         installs[0]()
-        schema = self.machine.common_schema(2, [self.machine.describe()], self.schema, True, 11)
-        self.machine.adopt(2, schema)
+        self.machine.adopt(2, own_schema(self.machine, 2))
 
     def observe(self):
         lookups = from_bytes(self.machine.query(typed.request_bytes(Lookups())))

@@ -13,6 +13,7 @@ from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.values.encoding import from_bytes, to_bytes
 from tests.core.serving.deployments import Fleet
+from tests.upgrade.old_schemas import with_old_rules
 
 SOURCE = """
 import enum
@@ -315,7 +316,7 @@ def test_new_cluster_starts_at_the_newest_version_without_a_migration(release):
 def test_hooks_that_older_releases_ignore_wait_for_a_schema(release):
     machine = release(WITH_TIMER, WITH_NEEDS)()
     assert machine.due() is not None
-    machine.adopt(1, b"")
+    with_old_rules(machine).adopt(1, b"")
     assert machine.due() is None
     assert list(machine.command_needs(command())) == [RequiredPermission("write")]
 

@@ -50,7 +50,7 @@ def test_copy_reuses_a_scan_with_its_own_objects_unless_it_is_patched(tmp_path, 
         real.reset_mock()
         second = make_copy()
         machine = second.typed.Machine(second.Log, second.Note)
-        assert machine._generation._command_tasks == {"Note": [second.notify]}
+        assert machine._active.generation._command_tasks == {"Note": [second.notify]}
         assert not real.called
         patched = make_copy()
         patched.read_clock = time.time

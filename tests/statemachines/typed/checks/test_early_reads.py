@@ -5,7 +5,6 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from paxos import Stamp, typed
-from paxos.core.config import FEATURE
 from statemachines.typed.checks.findings import log_once
 
 
@@ -58,6 +57,6 @@ def test_only_an_unguarded_use_of_a_filled_field_is_logged(caplog, fill, read, c
     old, _ = define(OldUser, lambda user, at: False)
     new, check = define(User, read, version=2, migrate=fill)
     for _ in range(2):
-        new.adopt(1, old.common_schema(1, [old.describe()], b"", True, FEATURE))
+        new.adopt(1, old.common_schema(1, [old.describe()], b"", True))
     assert len(caplog.messages) == caplog.text.count("Check names the field domain") == count
     assert new.apply(typed.request_bytes(check()), Stamp(1, 0, 0)) == b"\xc2"  # False

@@ -24,7 +24,7 @@ from statemachines.common.requests import RequestInvalid
 from statemachines.typed.codec.serialization import Mismatch, form_of, from_bytes, to_bytes
 from statemachines.typed.schema import find_difference, schema_of
 from statemachines.typed.values.encoding import from_stored
-from statemachines.typed.values.level import LoweredLevel
+from statemachines.typed.values.switches import Switched
 
 AT = paxos.Stamp(1, 0, 0)
 
@@ -207,7 +207,7 @@ class Zone(tzinfo):
 
 
 def test_time_zone_is_stored_as_its_offset_below_level_10() -> None:
-    with LoweredLevel(9):
+    with Switched(old_values=True, old_lookups=True):
         read = decode(datetime, encode(datetime, datetime(2000, 1, 1, 1, tzinfo=Zone())))
     assert (read, read.tzinfo) == (datetime(2000, 1, 1, tzinfo=UTC), EAST)
 

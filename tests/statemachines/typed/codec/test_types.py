@@ -2,7 +2,6 @@
 
 import copy
 import json
-import logging
 import sys
 from collections import OrderedDict
 from dataclasses import dataclass, field, make_dataclass
@@ -17,8 +16,6 @@ from pydantic import HttpUrl, SecretStr
 
 from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import CommandFailed, Stamp, typed
-from paxos.core.config import FEATURE
-from paxos.core.errors import MachineIncompatible
 from paxos.core.state_machine import RetryLater
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.tasks import task
@@ -73,7 +70,7 @@ class Service:
 
     def new_machine(self):
         machine = typed.Machine(self.state, self.put, self.get)
-        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, FEATURE))
+        machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True))
         return machine
 
     def copies(self, value):
@@ -401,7 +398,7 @@ def command_machine(annotation, version=1):
 
 def test_new_field_of_a_recursive_record_is_disabled_until_every_member_has_it():
     (old, _), (new, post) = command_machine(Comment), command_machine(Voted)
-    schema = old.common_schema(1, [old.describe(), new.describe()], b"", True, FEATURE)
+    schema = old.common_schema(1, [old.describe(), new.describe()], b"", True)
     unused, used = (post(Voted("a", [Voted("b", votes=votes)])) for votes in (0, 1))
     for machine in (old, new):
         machine.adopt(1, schema)
@@ -409,22 +406,8 @@ def test_new_field_of_a_recursive_record_is_disabled_until_every_member_has_it()
         with pytest.raises(CommandFailed, match=r"Post\.value\.replies has no field 'votes'"):
             machine.apply(encode(used, Encoding.EXACT), AT)
     assert (old.disabled(), new.disabled()) == ([], ["Post.value"])
-    new.adopt(1, new.common_schema(1, [new.describe()], schema, True, FEATURE))
+    new.adopt(1, new.common_schema(1, [new.describe()], schema, True))
     assert b"votes=1" in new.apply(encode(used, Encoding.EXACT), AT)
-
-
-@pytest.mark.parametrize(
-    ("annotation", "text"),
-    [(Comment, "recursive type"), (dict, "JSON value"), (Name, "TypedDict"), (SecretStr, "secret")],
-)
-def test_cluster_below_level_10_never_activates_a_new_type(annotation, text, caplog):
-    old = typed.Machine(make_dataclass("Empty", [], bases=(typed.State,)))
-    new, _ = command_machine(annotation)
-    with caplog.at_level(logging.WARNING):
-        assert new.common_schema(1, [new.describe()], b"", True, 9) is None
-    assert f"{text} in Post needs feature level 10" in caplog.text
-    with pytest.raises(MachineIncompatible, match=f"{text} in Post needs .* 10.*paxos upgrade"):
-        new.adopt(1, old.common_schema(1, [old.describe()], b"", True, 9))
 
 
 @pytest.mark.parametrize(
@@ -444,7 +427,7 @@ def test_query_cannot_read_a_new_field_before_its_migration(old, new, value, rea
             return read(state.items[1])
 
     machine = typed.Machine(state, Read, version=2, migrate=lambda state, at: None)
-    machine.adopt(1, before.machine.common_schema(1, [before.machine.describe()], b"", True, 10))
+    machine.adopt(1, before.machine.common_schema(1, [before.machine.describe()], b"", True))
     machine.restore(before.machine.snapshot())
     with pytest.raises(RetryLater):
         machine.query(typed.request_bytes(Read()))

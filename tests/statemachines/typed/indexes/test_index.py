@@ -12,7 +12,6 @@ from pydantic import SecretStr, TypeAdapter
 
 from benchmarks.support.call_counter import CallCounter
 from paxos import CommandFailed, Stamp, typed
-from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater
 from statemachines.typed.indexes import packed_index
 from statemachines.typed.store import index_entries
@@ -338,7 +337,7 @@ def test_copy_for_a_slow_query_shares_the_entries_and_sees_no_later_write(built)
 
 
 def serve_version_1(new, old):
-    new.adopt(1, old.common_schema(1, [old.describe()], b"", True, FEATURE))
+    new.adopt(1, old.common_schema(1, [old.describe()], b"", True))
     new.restore(old.snapshot())
 
 

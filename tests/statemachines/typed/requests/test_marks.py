@@ -18,6 +18,7 @@ from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.requests.outbox import removal_command
 from statemachines.typed.values.encoding import from_bytes, to_bytes
 from tests.edge.shop import Refund, Sell, Shop, without_refunds
+from tests.upgrade.old_schemas import at_level
 
 QUEUE, RUN, AT = b"q" * 12, b"r" * 12, Stamp(1, 0, 1)
 
@@ -121,11 +122,8 @@ def test_results_beyond_the_budget_and_purged_ones_keep_their_verdict(monkeypatc
 
 
 def test_sent_commands_are_unknown_below_feature_level_10():
-    machine = without_refunds()
-    machine._set_level(9)
+    machine = at_level(without_refunds(), 9)
     assert try_apply(machine, sent(1, Sell("a"))) == NOT_KNOWN
-    with pytest.raises(CommandFailed, match=NOT_KNOWN):
-        read_mark(machine)
 
 
 def test_history_shows_a_sent_command_without_its_wrapper():

@@ -10,7 +10,6 @@ import pydantic
 import pytest
 
 from paxos import RequiredPermission, Stamp, typed
-from paxos.core.config import FEATURE
 from paxos.core.state_machine import RetryLater
 from statemachines.typed.codec.serialization import from_bytes
 
@@ -63,14 +62,14 @@ def before_the_switch(request, kind="mutable", has_migration=True):
     old = typed.Machine(OldBlog)
     old.state = OldBlog({1: OldArticle("[draft] a")})
     new = typed.Machine(blog, request, version=2, migrate=migrate if has_migration else None)
-    new.adopt(1, old.common_schema(1, [old.describe()], b"", True, FEATURE))
+    new.adopt(1, old.common_schema(1, [old.describe()], b"", True))
     new.restore(old.snapshot())
     return new
 
 
 def switch(machine):
     machine.migrate(Stamp(1, 0, 1).at_version(2))
-    machine.adopt(2, machine.common_schema(2, [machine.describe()], b"", True, FEATURE))
+    machine.adopt(2, machine.common_schema(2, [machine.describe()], b"", True))
 
 
 def query_of(answer, base=typed.Query, **members):

@@ -14,7 +14,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import CommandFailed, MachineIncompatible, Stamp, typed
-from paxos.core.config import FEATURE
 
 AT = Stamp(1, 0, 1)
 
@@ -174,7 +173,7 @@ def test_container_whose_values_gain_a_record_needs_the_old_classes_until_the_sw
         return typed.Machine(make_dataclass("S", fields, bases=(typed.State,)), version=version)
 
     old = machine(int, 1)
-    schema = old.common_schema(1, [old.describe()], b"", True, FEATURE)
+    schema = old.common_schema(1, [old.describe()], b"", True)
     machine(int | str, 2).adopt(1, schema)
     with pytest.raises(MachineIncompatible, match=r"state\.values can now be records.*previous="):
         machine(int | Item, 2).adopt(1, schema)

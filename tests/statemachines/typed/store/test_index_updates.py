@@ -157,8 +157,7 @@ def test_lookup_sees_a_change_to_the_list_of_a_frozen_record():
     assert Replica(Site).write(command) == "(0, 1)"
 
 
-@pytest.mark.parametrize("level", [11, 12])
-def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level):
+def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit():
     def command(site):
         site.users[1] = user = User("a", [])
         site.by_email.count("a")
@@ -166,8 +165,6 @@ def test_forced_change_of_a_frozen_field_is_indexed_by_the_commit(level):
         return site.by_email.count("b")
 
     replica = Replica(Site)
-    machine = replica.machine
-    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
     assert replica.write(command) == "1"
     assert replica.read(lambda site: site.by_email.counts()) == "{'b': 1}"
 

@@ -26,12 +26,22 @@ import pytest
 
 import paxos
 from paxos import CommandFailed, Stamp, typed
-from paxos.core.config import FEATURE_OBJECT_STATE
 from statemachines.typed.codec.serialization import from_bytes
 from statemachines.typed.store import cells
+from statemachines.typed.values.switches import Switched
 from tests.core.serving.deployments import Fleet
+from tests.statemachines.typed.store.auctions import (
+    AT,
+    Auction,
+    Award,
+    Bid,
+    Patch,
+    Recurse,
+    User,
+    auction,
+)
+from tests.upgrade.old_schemas import at_level, schema_at, with_old_rules
 
-AT = Stamp(1, 0, 0)
 REPEATED_HOUR = datetime(2026, 10, 25, 0, 30, tzinfo=UTC).astimezone(ZoneInfo("Europe/Berlin"))
 UNCACHED_BERLIN = ZoneInfo.no_cache("Europe/Berlin")  # it comes back as the cached one
 
@@ -56,11 +66,6 @@ class Plan:
     @functools.cached_property
     def free(self):
         return list(self.rows)
-
-
-class User(pydantic.BaseModel):
-    is_admin: bool = False
-    tags: list[str] = []
 
 
 @dataclass
@@ -428,118 +433,15 @@ def test_every_unsupported_field_is_reported_at_once():
 # --- the switch at feature level 9 ---------------------------------------------------------------
 
 
-@dataclass(frozen=True)
-class Bid:
-    cents: int
-
-
-@dataclass
-class Auction(typed.State):
-    bids: list[Bid] = field(default_factory=list)
-
-
-@dataclass(frozen=True)
-class Award(typed.Command[Auction, int]):
-    def apply(self, state, at):
-        state.bids.append(Bid(1))
-        best = state.bids[-1]
-        state.bids = [each for each in state.bids if each is not best]
-        return len(state.bids)
-
-
-@dataclass
-class MutableBid:
-    cents: int
-
-
-@dataclass
-class MutableAuction(typed.State):
-    bids: list[MutableBid] = field(default_factory=list)
-
-
-def auction():
-    return typed.Machine(Auction, Award)
-
-
 def award(fleet):
     return from_bytes(fleet.write(typed.request_bytes(Award())))
 
 
-def test_old_results_hold_until_the_feature_level_is_raised_and_in_every_replay():
-    fleet = Fleet(auction, auction, auction, feature=FEATURE_OBJECT_STATE - 1)
-    assert [award(fleet), award(fleet)] == [1, 2]
-    fleet.stop(fleet.follower)
-    fleet.raise_feature_level()
-    assert [award(fleet), award(fleet)] == [2, 2]
-    fleet.deploy(auction, *(set(fleet.code) - set(fleet.replicas)))
-    fleet.deploy(auction)
-    assert [machine.state for machine in fleet.machine.values()] == [Auction([Bid(1)] * 2)] * 3
-    assert len({replica.executor.digest() for replica in fleet.replicas.values()}) == 1
-
-
-def test_switch_keeps_a_record_that_a_command_could_no_longer_store():
-    serial_numbers = itertools.count()
-
-    @dataclass(frozen=True)
-    class Lot:
-        name: str
-
-        def __post_init__(self):
-            object.__setattr__(self, "trace_id", next(serial_numbers))
-
-    @dataclass
-    class Sale(typed.State):
-        lot: Lot | None = None
-
-    @dataclass(frozen=True)
-    class Offer(typed.Command[Sale, None]):
-        def apply(self, state, at):
-            state.lot = Lot("vase")
-
-    def sale():
-        return typed.Machine(Sale, Offer, check_determinism=False)
-
-    fleet = Fleet(sale, sale, sale, feature=FEATURE_OBJECT_STATE - 1)
-    fleet.write(typed.request_bytes(Offer()))
-    fleet.raise_feature_level()
-    assert [machine.state.lot for machine in fleet.machine.values()] == [Lot("vase")] * 3
-
-
-@dataclass(frozen=True)
-class Recurse(typed.Command[Auction, int]):
-    def apply(self, state, at):
-        def depth():
-            try:
-                return depth() + 1
-            except RecursionError:
-                return 0
-
-        return depth()
-
-
-@pytest.mark.parametrize(("feature", "frames"), [(8, 893), (9, 892)])
-def test_recursion_depth_of_a_command_is_fixed_for_each_feature_level(feature, frames):
-    fleet = Fleet(lambda: typed.Machine(Auction, Recurse), feature=feature)
+def test_recursion_depth_of_a_command_is_fixed():
+    fleet = Fleet(lambda: typed.Machine(Auction, Recurse))
     # The interpreter optimizes the store's code after a few calls.
     results = {fleet.write(typed.request_bytes(Recurse())) for _ in range(30)}
-    assert list(map(from_bytes, results)) == [frames]
-
-
-def test_mutable_records_are_refused_below_feature_level_9():
-    fleet = Fleet(auction, auction, auction, feature=FEATURE_OBJECT_STATE - 1)
-    award(fleet)
-    with pytest.raises(paxos.MachineIncompatible, match=r"need feature level 9.*paxos upgrade"):
-        fleet.deploy(lambda: typed.Machine(MutableAuction, Award), 3)
-
-
-def test_version_with_mutable_records_waits_for_feature_level_9():
-    fleet = Fleet(auction, auction, auction, feature=FEATURE_OBJECT_STATE - 1)
-    award(fleet)
-    fleet.deploy(lambda: typed.Machine(MutableAuction, version=2, previous=auction()))
-    assert fleet.versions() == [1, 1, 1]
-    fleet.raise_feature_level()
-    assert fleet.versions() == [2, 2, 2]
-    assert fleet.machine[1].state == MutableAuction([MutableBid(1)])
+    assert list(map(from_bytes, results)) == [892]
 
 
 def test_field_with_initial_items_is_added_by_a_version():
@@ -559,14 +461,6 @@ def test_field_with_initial_items_is_added_by_a_version():
 # --- pydantic's set fields -----------------------------------------------------------------------
 
 
-@dataclass(frozen=True)
-class Patch(typed.Command[Auction, tuple[list[str], User]]):
-    change: User
-
-    def apply(self, state, at):
-        return sorted(self.change.model_fields_set), self.change
-
-
 @pytest.mark.parametrize("fields", [{}, {"is_admin": False}, {"tags": []}, {"is_admin": True}])
 def test_pydantic_model_arrives_and_returns_with_its_set_fields(fields):
     command = Patch(User(**fields))
@@ -575,15 +469,6 @@ def test_pydantic_model_arrives_and_returns_with_its_set_fields(fields):
     assert seen == sorted(returned.model_fields_set) == sorted(fields)
     result = typed.Machine(Auction, Patch).apply(typed.request_bytes(command), AT)
     assert from_bytes(result)[0] == tuple(fields)
-
-
-def test_set_fields_are_derived_as_before_below_feature_level_9():
-    def patches():
-        return typed.Machine(Auction, Patch)
-
-    fleet = Fleet(patches, patches, patches, feature=FEATURE_OBJECT_STATE - 1)
-    result = from_bytes(fleet.write(typed.request_bytes(Patch(User(is_admin=False)))))
-    assert result == (("tags",), {"\0is_admin": False, "\0tags": ()})
 
 
 def test_plain_state_keeps_the_set_fields_of_a_model_in_its_snapshot():

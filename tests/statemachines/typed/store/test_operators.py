@@ -11,7 +11,7 @@ import pytest
 from paxos import typed
 from statemachines.typed.store.layout import StateLayout
 from statemachines.typed.store.object_store import ObjectStore
-from statemachines.typed.values.level import LoweredLevel
+from statemachines.typed.values.switches import Switched
 
 
 @dataclass
@@ -52,13 +52,13 @@ def outcome(operation, names, state):
         return "unsupported"
 
 
-@pytest.mark.parametrize("level", [9, 10])
+@pytest.mark.parametrize("is_old", [True, False])
 @pytest.mark.parametrize("operation", OPERATIONS.values(), ids=list(OPERATIONS))
-def test_every_pair_of_fields_behaves_like_ordinary_dictionaries(store, operation, level):
+def test_every_pair_of_fields_behaves_like_ordinary_dictionaries(store, operation, is_old):
     for names in product([each.name for each in fields(Stock)], repeat=2):
         call = partial(outcome, operation, names)
         assert store.read(call) == call(Stock()), names
-        with LoweredLevel(level):
+        with Switched(old_values=is_old, old_lookups=is_old):
             assert store.write(call) == call(Stock()), names
 
 
@@ -68,5 +68,5 @@ def test_union_with_a_subclass_of_dict_has_that_class_from_level_10_on(store, ot
         return {type(state.plain | other), type(state.lists | other)}
 
     assert store.write(classes) == classes(Stock()) == {type(other)}
-    with LoweredLevel(9):
+    with Switched(old_values=True, old_lookups=True):
         assert store.write(classes) == {dict}

@@ -13,6 +13,7 @@ import paxos
 from paxos import Stamp, typed
 from statemachines.typed.requests.base import decode_request_result
 from statemachines.typed.values.decimal_context import context_of, settings_of
+from tests.upgrade.old_schemas import schema_at, with_old_rules
 
 
 def precision():
@@ -57,9 +58,9 @@ def ask(machine, query):
     return decode_request_result(query, machine.query(typed.request_bytes(query)))
 
 
-def activate(machine, version=1, active=b"", level=11):
-    schema = machine.common_schema(version, [machine.describe()], active, True, level)
-    machine.adopt(version, schema)
+def activate(machine, version=1, active=b"", level=12):
+    schema = schema_at(machine, level, version, active)
+    with_old_rules(machine).adopt(version, schema)
     return schema
 
 
@@ -112,7 +113,7 @@ def test_new_version_keeps_the_context_unless_it_has_its_own(till, declared, exp
 
     machine = till.machine(declared, version=2, previous=till.machine(9), migrate=migrate)
     machine.adopt(1, activate(till.machine(5)))
-    schema = machine.common_schema(2, [machine.describe()], b"", True, 11)
+    schema = machine.common_schema(2, [machine.describe()], b"", True)
     machine.migrate(Stamp(1, 0, 0).at_version(2))
     machine.adopt(2, schema)
     assert machine.state.digits == 5

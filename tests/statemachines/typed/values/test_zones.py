@@ -1,122 +1,42 @@
 """A datetime keeps its zone from feature level 10 on, and release 0.8.0 can decode what it gets."""
 
 import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import paxos
-from paxos import Stamp, typed
-from paxos.tasks import task
+from paxos import typed
 from statemachines.common.requests import RequestInvalid
-from statemachines.typed.requests.base import Encoding, decode_request_result, encode
+from statemachines.typed.requests.base import Encoding, encode
 from statemachines.typed.values import zones
-from statemachines.typed.values.encoding import from_bytes, to_bytes
-from statemachines.typed.values.level import LoweredLevel
+from statemachines.typed.values.encoding import to_bytes
+from tests.statemachines.typed.values.diary import (
+    BERLIN,
+    FRIDAY,
+    Diary,
+    Local,
+    Note,
+    Postpone,
+    Remind,
+    TooLate,
+    apply,
+    decode_like_0_8,
+    make_machine,
+    remind,
+    restored,
+    submit,
+)
 from tests.waiting import wait_until
 
-BERLIN = ZoneInfo("Europe/Berlin")
-FRIDAY = datetime(2026, 3, 27, 12, tzinfo=BERLIN)  # summer time begins on Sunday
 SUNDAY = "2026-03-29T12:00:00+02:00"
-REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN)
-TWO_DAYS = timedelta(days=2)
 
 
 class Seasonal(tzinfo):
     def utcoffset(self, value):
         return value and timedelta(hours=value.month > 3)
-
-
-class TooLate(paxos.CommandFailed):
-    def __init__(self, when):
-        super().__init__("too late")
-        self.when = when
-
-
-@task
-def remind(when: datetime, others: list[datetime]) -> datetime:
-    assert [each.tzinfo for each in (when, *others)] == [BERLIN, UTC, BERLIN]
-    return when
-
-
-@dataclass
-class Visit:
-    when: datetime
-
-
-@dataclass
-class Diary(typed.State):
-    last: datetime | None = None
-    times: list[datetime] = field(default_factory=list)
-    visits: dict[str, Visit] = field(default_factory=dict)
-    keys: typed.SortedMap[datetime, int] = field(default_factory=typed.SortedMap)
-
-
-@dataclass(frozen=True)
-class Note(typed.Command[Diary, datetime]):
-    when: datetime
-
-    def apply(self, diary, at):
-        diary.last, diary.visits["a"] = self.when, Visit(self.when)
-        diary.times.append(self.when)
-        diary.keys[self.when] = diary.keys.get(self.when, 0) + 1
-        return self.when
-
-
-@dataclass(frozen=True)
-class Postpone(typed.Command[Diary, list[str]]):
-    def apply(self, diary, at):
-        times = diary.last, diary.times[0], diary.visits["a"].when, diary.keys.first()[0]
-        return [(each + TWO_DAYS).isoformat() for each in times]
-
-
-@dataclass(frozen=True)
-class Remind(typed.Command[Diary, None]):
-    def apply(self, diary, at):
-        remind.options(deadline=FRIDAY.replace(year=2100)).enqueue(diary.last, [at.now, FRIDAY])
-
-
-@dataclass(frozen=True)
-class Local(typed.Query[Diary, datetime]):
-    is_late: bool = False
-
-    def answer(self, diary):
-        if self.is_late:
-            raise TooLate(FRIDAY)
-        return FRIDAY
-
-
-def make_machine(level=10):
-    return at_level(typed.Machine(Diary, Note, Postpone, Remind, Local), level)
-
-
-def at_level(machine, level):
-    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, level))
-    return machine
-
-
-def apply(machine, data):
-    at = Stamp(1, 0, 0)
-    at.feature = 9
-    return machine.apply(data, at)
-
-
-def submit(machine, command):
-    return decode_request_result(command, apply(machine, encode(command, Encoding.EXACT)))
-
-
-def decode_like_0_8(data):
-    with LoweredLevel(9):
-        return from_bytes(data)
-
-
-def restored(machine):
-    other = make_machine()
-    other.restore(machine.snapshot())
-    assert list(other.snapshot()) == list(machine.snapshot())
-    return other
 
 
 def test_zone_survives_the_request_the_state_a_restore_and_the_result():
@@ -141,35 +61,15 @@ def test_zone_without_a_key_is_refused_with_the_fix():
         make_machine().state = Diary(FRIDAY.replace(tzinfo=Seasonal()))
 
 
-def test_level_9_stores_and_returns_offsets_like_release_0_8():
-    new, old = make_machine(9), make_machine(9)
-    request = encode(Note(FRIDAY), Encoding.EXACT)
-    name, fields = decode_like_0_8(request)
-    assert apply(new, request) == apply(old, to_bytes((name, fields | {"\0": None})))
-    assert list(new.snapshot()) == list(old.snapshot())
-    assert submit(new, Postpone()) == ["2026-03-29T12:00:00+01:00"] * 4
-
-
-@pytest.mark.parametrize("level", [9, 10])
+@pytest.mark.parametrize("level", [9, 12])
 @pytest.mark.parametrize("marker", [{}, {"\0": None}], ids=["format 1", "format 2"])
 def test_client_of_release_0_8_can_decode_its_results(level, marker):
     machine = make_machine(level)
     assert decode_like_0_8(machine.query(to_bytes(("Local", marker)))) == FRIDAY
-    if level == 10:
+    if level == 12:
         assert (
             decode_like_0_8(apply(machine, to_bytes(("Note", marker | {"when": FRIDAY})))) == FRIDAY
         )
-
-
-def test_keys_in_a_repeated_hour_stay_apart_and_keep_their_zone():
-    machine = make_machine(9)
-    submit(machine, Note(REPEATED_HOUR.replace(fold=1)))
-    at_level(machine, 10)
-    for fold in (0, 1, 0):
-        submit(machine, Note(REPEATED_HOUR.replace(fold=fold)))
-    for each in (machine, restored(machine)):
-        assert list(each.state.keys.values()) == [2, 2]
-        assert submit(each, Postpone())[-1] == "2026-10-27T02:30:00+01:00"
 
 
 @pytest.fixture(params=[None, "Asia/Tokyo"], ids=["missing", "other rules"])
@@ -223,25 +123,6 @@ def test_default_with_a_zone_keeps_its_schema_and_is_reported_in_the_state():
     assert zoned.describe() == fixed.describe()
     assert repr(zoned.state) == repr(fixed.state)
     assert submit(zoned, command()).tzinfo is BERLIN
-
-
-def test_plain_state_is_the_same_at_level_10_whether_it_was_replayed_or_restored():
-    @dataclass
-    class Plain:
-        last: datetime | None = None
-
-    @dataclass(frozen=True)
-    class Set(typed.Command[Plain, None]):
-        def apply(self, state, at):
-            state.last = FRIDAY
-
-    replayed, other = (at_level(typed.Machine(Plain, Set), 9) for _ in range(2))
-    submit(replayed, Set())
-    other.restore(replayed.snapshot())
-    assert list(at_level(replayed, 10).snapshot()) == list(at_level(other, 10).snapshot())
-    submit(replayed, Set())
-    other.restore(replayed.snapshot())
-    assert other.state.last.tzinfo is BERLIN
 
 
 def test_plain_state_with_a_zone_without_a_key_can_still_be_snapshotted():

@@ -14,15 +14,13 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Any, TypeVar
 
-from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_TYPED_RULES
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.codec.record_serializers import DATA_TYPES
 from statemachines.typed.codec.serializers import Convert
 from statemachines.typed.store.layout import CHUNK_BYTES_MAX, StateLayout
 from statemachines.typed.store.snapshots import snapshot_serializer
-from statemachines.typed.values.dates import Real
 from statemachines.typed.values.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.values.level import LoweredLevel, level_in_force
+from statemachines.typed.values.switches import Switched, old_values
 
 R = TypeVar("R")
 
@@ -65,22 +63,6 @@ class PlainStore:
         for name, value in self._field_values().items():
             object.__setattr__(state, name, value)  # the class may be frozen
         return PlainStore(self.layout, state)
-
-    def forget_zones(self) -> PlainStore:
-        """Return a store whose times have offsets instead of zones, as after a restore at level 9.
-
-        Snapshots keep zones from feature level 10 on. Without this step at that slot, a replica
-        that has run a command would differ from one that has restored its effect.
-        """
-        forms = [form for f in self.layout.fields.values() for form in (f.key_form, f.value_form)]
-        if not any(Real.DATETIME in each.classes for each in forms):
-            return self
-        records = self._snapshot_records(self._field_values(in_place=True), keep_set_fields=True)
-        try:
-            with LoweredLevel(FEATURE_OBJECT_STATE):
-                return self.restore(self.layout, encode_chunks(records))
-        except Mismatch:
-            return self  # a value has the wrong type, which the next snapshot reports
 
     def _field_values(self, in_place: bool = False) -> dict[str, Any]:
         values = {name: getattr(self.state, name) for name in self.layout.attributes}
@@ -173,10 +155,10 @@ def _encode_item(pack: Convert, item: Any) -> bytes:
     try:
         return to_bytes(pack(item))
     except Mismatch:
-        if level_in_force() < FEATURE_TYPED_RULES:
+        if old_values():
             raise
     # It is too late to refuse a zone without a key: the command is acknowledged. Keep its offset.
-    with LoweredLevel(FEATURE_OBJECT_STATE):
+    with Switched(old_values=True, old_lookups=True):
         return to_bytes(pack(item))
 
 

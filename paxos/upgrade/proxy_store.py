@@ -29,6 +29,7 @@ from typing import Any, ClassVar, Self, TypeVar
 
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.codec.serializers import Convert
+from statemachines.typed.qualified_names import report_as
 from statemachines.typed.store.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.store.snapshots import encode_batches, restore_batch, snapshot_serializer
 from statemachines.typed.values.encoding import Mismatch, from_bytes, to_bytes
@@ -456,7 +457,7 @@ class StateList(Container, MutableSequence[Any]):
         items[span] = stored
 
 
-class LegacyStore:
+class ProxyStore:
     """Holds a state whose changes are validated, and undone if the call fails.
 
     Args:
@@ -494,11 +495,11 @@ class LegacyStore:
         values = self._committed_values
         return {each.field.attribute: len(each) for each in values if isinstance(each, StateDict)}
 
-    def copy(self) -> LegacyStore:
+    def copy(self) -> ProxyStore:
         """Return a copy that shares only immutable values with this store."""
-        return LegacyStore(self.layout, self.state)
+        return ProxyStore(self.layout, self.state)
 
-    def with_layout(self, layout: StateLayout) -> LegacyStore:
+    def with_layout(self, layout: StateLayout) -> ProxyStore:
         """Return this state as an instance of a compatible class. Do not change both stores.
 
         The result is that of a snapshot and a restore. But the containers share their items, which
@@ -641,7 +642,7 @@ class LegacyStore:
                 yield name, data
 
     @classmethod
-    def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> LegacyStore:
+    def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> ProxyStore:
         """Return the store that a snapshot holds. It may be the snapshot of a plain state.
 
         Raises:
@@ -709,3 +710,6 @@ def _replace_items(container: Any, items: Any, original: Any) -> None:
             container[position] = items[position]
         if len(items) != len(original):
             container[min(len(items), len(original)) :] = items[len(original) :]
+
+
+report_as(__name__, "legacy")

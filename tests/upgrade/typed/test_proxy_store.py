@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import CommandFailed, typed
-from statemachines.typed.older_formats.legacy import LegacyStore
+from paxos.upgrade.proxy_store import ProxyStore
 from statemachines.typed.store.layout import StateLayout
 
 
@@ -143,7 +143,7 @@ def filled():
 @given(st.lists(st.tuples(steps, st.booleans()), max_size=6))
 def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(commands):
     model = filled()
-    store = LegacyStore(StateLayout(Shelves), model)
+    store = ProxyStore(StateLayout(Shelves), model)
     for script, fails in commands:
         trial, expected, seen = copy.deepcopy(model), [], []
         run(trial, script, False, expected)
@@ -155,13 +155,13 @@ def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(comm
             model = trial
         assert seen == expected
         assert repr(store.state) == repr(model)
-    assert repr(LegacyStore.restore(store.layout, store.snapshot()).state) == repr(model)
+    assert repr(ProxyStore.restore(store.layout, store.snapshot()).state) == repr(model)
 
 
 @pytest.mark.slow
 @given(steps)
 def test_queries_can_read_containers_but_never_mutate_the_state(script):
-    store = LegacyStore(StateLayout(Shelves), filled())
+    store = ProxyStore(StateLayout(Shelves), filled())
     trial, expected, seen = filled(), [], []
     run(trial, script, False, expected)
     try:
@@ -176,12 +176,12 @@ def test_queries_can_read_containers_but_never_mutate_the_state(script):
 
 @pytest.mark.parametrize("step", range(-4, 0))
 def test_containers_work_with_json_and_dataclasses_asdict(step):
-    store = LegacyStore(StateLayout(Shelves), filled())
+    store = ProxyStore(StateLayout(Shelves), filled())
     assert store.read(STEPS[step], 0, 0) == STEPS[step](filled(), 0, 0)
 
 
 def test_heap_operation_does_not_copy_a_large_list():
-    store = LegacyStore(StateLayout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
+    store = ProxyStore(StateLayout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
 
     def push(state):
         heapq.heappush(state.row, 0)
@@ -193,9 +193,9 @@ def test_heap_operation_does_not_copy_a_large_list():
 
 def test_snapshot_of_many_batches_restores_and_ignores_later_commands():
     source = Shelves(boxes={n: Box(n) for n in range(9000)}, row=list(range(20_000)))
-    store = LegacyStore(StateLayout(Shelves), source)
+    store = ProxyStore(StateLayout(Shelves), source)
     chunks = store.snapshot()
     store.write(lambda state: (state.boxes.pop(5), state.row.append(1)))
-    restored = LegacyStore.restore(store.layout, chunks)
+    restored = ProxyStore.restore(store.layout, chunks)
     assert restored.state == source
-    assert list(restored.snapshot()) == list(LegacyStore(store.layout, source).snapshot())
+    assert list(restored.snapshot()) == list(ProxyStore(store.layout, source).snapshot())
