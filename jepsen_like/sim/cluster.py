@@ -17,7 +17,7 @@ from jepsen_like.sim.nodes.setup import NodeSetup, ReplicaFactory
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
 from paxos import codec
-from paxos.core.config import Configuration, Configurations
+from paxos.core.config import FEATURE_MIN, Configuration, Configurations
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.serving.executor import Unpack
@@ -103,6 +103,8 @@ class Cluster:
             return f"decided through {decided}, applied through {applied}"
         if decided[0] + 1 < self.invariants.timeline.latest_start_slot:
             return f"version {latest.version} is not active yet"
+        if latest.feature < FEATURE_MIN:
+            return f"the feature level is still {latest.feature}"
         versions = [node.configurations.latest.version for node in members]
         if set(versions) != {latest.version}:
             return f"the latest configurations are {versions}, not {latest.version}"

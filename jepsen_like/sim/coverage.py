@@ -31,6 +31,7 @@ class CoveragePoint:
 
 
 _ROLLOUT_TEST_NAME = "test_rollouts_reach_every_version_change_coverage_point"
+_RAISE_TEST_NAME = "test_upgrades_of_an_earlier_release_reach_every_step_of_the_raise"
 _ETCD_TEST_NAME = "test_etcd_workload_covers_upgrades_outages_and_compactions"
 
 COVERAGE_POINTS = (
@@ -183,6 +184,22 @@ COVERAGE_POINTS = (
         "right was missing",
         "a request must be authorized against the ACL in effect at its slot",
         example_test="test_simulated_clients_get_exactly_their_granted_permissions",
+    ),
+    # The raise of an old feature level.
+    CoveragePoint(
+        "earlier release left undecided slots",
+        "only phase 1 can tell which were chosen, and they keep their old rules",
+        example_test=_RAISE_TEST_NAME,
+    ),
+    CoveragePoint(
+        "leader crashed during the raise",
+        "its successor must continue from whatever was accepted",
+        example_test=_RAISE_TEST_NAME,
+    ),
+    CoveragePoint(
+        "node took over from an earlier release",
+        "that leader would never raise the level",
+        example_test=_RAISE_TEST_NAME,
     ),
     # The etcd workload.
     CoveragePoint(

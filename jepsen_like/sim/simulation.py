@@ -18,6 +18,7 @@ from jepsen_like.checkers.acl import AclChecker
 from jepsen_like.checkers.fencing import FencingChecker
 from jepsen_like.sim.admin.admin_steps import confirm_only_in_deployments, schedule_upgrade
 from jepsen_like.sim.admin.administrator import Administrator
+from jepsen_like.sim.admin.release_upgrade import ReleaseUpgrade
 from jepsen_like.sim.admin.rollout import Rollout
 from jepsen_like.sim.clients.acl_client import AclClient
 from jepsen_like.sim.clients.client import SimClient
@@ -52,7 +53,7 @@ from jepsen_like.sim.world import TraceSink, World
 from jepsen_like.traces.validator import TraceValidator
 from jepsen_like.workload.registers import make_machines
 from jepsen_like.workload.releases import machines_for_release
-from paxos.core.config import FEATURE_CONFIRM_ALWAYS, Configuration
+from paxos.core.config import FEATURE_MIN, Configuration
 from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 
@@ -184,6 +185,9 @@ class Simulation:
             world, factory, partial(machines_for_release, 1) if plan.versions else machines
         )
         self._rollout = Rollout(self._cluster) if plan.versions else None
+        self._release_upgrade = (
+            ReleaseUpgrade(self._cluster) if plan.feature < FEATURE_MIN else None
+        )
         self._invariants = self._cluster.invariants
         if factory is Replica:  # a variant may have other rules, and still be correct
             traces = self._invariants.traces = TraceValidator(self._cluster.setup.configurations())
@@ -350,12 +354,11 @@ class Simulation:
         self._nemesis.start()
         if self._plan.load:
             self.world.at(LOAD_START_S, self._invariants.leadership.forbid_elections)
-        if (
-            self._plan.confirmation == "deployments"
-            and self._plan.feature >= FEATURE_CONFIRM_ALWAYS
-        ):
+        if self._plan.confirmation == "deployments" and self._plan.feature >= FEATURE_MIN:
             operator = ClientDriver(self.world, OPERATOR_CLIENT_NUMBER, self._cluster.endpoints)
             confirm_only_in_deployments(operator)
+        if self._release_upgrade is not None:
+            self._release_upgrade.start()
         if self._plan.has_upgrade:
             schedule_upgrade(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
@@ -399,6 +402,8 @@ class Simulation:
         self.healed_at_s = self.world.now
         if self._rollout is not None:
             self._rollout.finish()
+        if self._release_upgrade is not None:
+            self._release_upgrade.finish()
         self._nemesis.heal(self._recovered_nodes)
         self._nemesis.inject_permanent_faults(faulty_nodes, rng)
         if faulty_nodes:

@@ -16,7 +16,7 @@ from jepsen_like.sim.clients.client_driver import ClientDriver
 from jepsen_like.sim.clients.pacer import TIMEOUT_S
 from jepsen_like.sim.nodes.node import SimNode
 from jepsen_like.sim.runs.plan import SPARE_NODES
-from paxos.core.config import FEATURE, Configuration, Member, Part
+from paxos.core.config import FEATURE, FEATURE_MIN, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
 from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 
@@ -155,14 +155,14 @@ def take_snapshot(_admin: Administrator, _rng: random.Random) -> AdminTask:
 
 
 def schedule_upgrade(admin: Administrator, rng: random.Random) -> None:
-    """Keep trying to raise the feature level, until the cluster is at the highest one."""
+    """Keep trying to raise the feature level to the highest, once the nodes serve at theirs."""
     world, timeline = admin.cluster.world, admin.cluster.invariants.timeline
 
     def raise_feature_level(latest: Configuration) -> Configuration:
         return replace(latest, version=latest.version + 1, feature=FEATURE)
 
     def upgrade() -> AdminTask:
-        if timeline.latest.feature < FEATURE:
+        if FEATURE_MIN <= timeline.latest.feature < FEATURE:
             yield raise_feature_level
 
     def attempt() -> None:

@@ -24,6 +24,8 @@ class ObservedNodeState:
 
     Attributes:
         runs_state_machines: Whether it runs state machines.
+        runs_earlier_release: Whether its process serves at old feature levels, and raises none.
+        earlier_release_peers: The peers that ran such a release when they last connected.
         start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
@@ -65,6 +67,8 @@ class ObservedNodeState:
 
     voter: Voter
     runs_state_machines: bool = True
+    runs_earlier_release: bool = False
+    earlier_release_peers: set[Voter] = field(default_factory=set)
     start_count: int = 0
     up: bool = False
     promised: Ballot = BALLOT_ZERO

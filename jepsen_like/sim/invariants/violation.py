@@ -37,6 +37,7 @@ INVARIANT_NAMES = {
     28: "load causes no election and ends no lease",
     29: "a healthy quorum makes progress while a fault continues",
     30: "the run is a behavior of the specifications",
+    31: "nothing is served under the rules of an old feature level",
 }
 
 

@@ -435,8 +435,8 @@ class Network:
         high_node.check_reported_log_end(low_node)
         pair.epoch += 1
         pair.up = True
-        low_node.peer_connected(high_node.voter)
-        high_node.peer_connected(low_node.voter)
+        low_node.peer_connected(high_node.voter, high_node.runs_earlier_release)
+        high_node.peer_connected(low_node.voter, low_node.runs_earlier_release)
 
     def _both_directions(self, pair: _PeerConnection) -> tuple[_DirectedLink, _DirectedLink]:
         return self._links[pair.low, pair.high], self._links[pair.high, pair.low]

@@ -11,15 +11,7 @@ import random
 from dataclasses import dataclass, replace
 
 from jepsen_like.sim.rng import stream
-from paxos.core.config import (
-    ALPHA,
-    FEATURE,
-    FEATURE_BASELINE,
-    FEATURE_FOLLOWER_READS,
-    FEATURE_KV,
-    FEATURE_ROLLBACK_DETECTION,
-    FEATURE_SCHEDULER,
-)
+from paxos.core.config import ALPHA, FEATURE, FEATURE_MIN
 from paxos.core.consensus.send_filter import CATCH_UP_FRAME_S, LARGE_VALUE_BYTES
 from paxos.core.limits import Limits, Timing
 from statemachines.recipes import DEFAULT_TTL_S
@@ -80,8 +72,8 @@ ADDED_NODES_MAX = 8
 SNAPSHOT_PROBABILITY = 0.6
 """Fraction of eligible seeds that take very frequent snapshots."""
 
-FEATURE_LEVEL_1_PROBABILITY = 0.1
-"""Fraction of seeds that bootstrap at feature level 1, without snapshots or membership changes."""
+EARLIER_RELEASE_PROBABILITY = 0.1
+"""Fraction of seeds that start on an earlier release; see ``admin.release_upgrade``."""
 
 DOUBLE_WEIGHT_FAULTS = ("dying leader", "bit rot")
 """Faults with double weight, because their effect depends on what the target has in flight."""
@@ -150,7 +142,10 @@ KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
 
 KV_UPGRADE_PROBABILITY = 0.3
-"""Fraction of those that start below ``FEATURE_KV``, and raise the level during the faults."""
+"""Fraction of those that start on a release without etcd's operations."""
+
+# The last feature levels whose rules differ for each workload, so that its log has both.
+_LEVEL_WITHOUT_ETCD, _LEVEL_WITHOUT_SCHEDULER, _LEVEL_WITHOUT_TASK_ISOLATION = 6, 7, 8
 
 REAL_LOG_FAULTS = (*CORRUPTION_FAULTS, "second process")
 """Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
@@ -395,9 +390,8 @@ class Plan:
 
     @property
     def has_upgrade(self) -> bool:
-        """Whether the administrator raises the feature level during the run."""
-        may_upgrade = self.kv or self.task_log or self.outbox
-        return may_upgrade and FEATURE_BASELINE < self.feature < FEATURE
+        """Whether the administrator raises the feature level to the highest during the run."""
+        return self.feature < FEATURE
 
 
 def generate_profile_plan(profile: str, seed: int) -> Plan:
@@ -419,7 +413,7 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             edge_config=False,
             watchers=0,
             reader=True,  # the extra client runs the scheduler's workload
-            feature=FEATURE_SCHEDULER - 1 if has_upgrade else plan.feature,
+            feature=_LEVEL_WITHOUT_SCHEDULER if has_upgrade else plan.feature,
         )
     if profile == "outbox":
         return replace(
@@ -427,7 +421,7 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             outbox=True,
             clients=1,
             outstanding=plan.clients * plan.outstanding,
-            feature=FEATURE_SCHEDULER if seed % 10 == 0 else FEATURE,
+            feature=_LEVEL_WITHOUT_TASK_ISOLATION if seed % 10 == 0 else FEATURE,
             beyond=False,
             edge_config=False,
             watchers=0,
@@ -488,7 +482,7 @@ def _with_churn(seed: int, plan: Plan) -> Plan:
 def generate_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
     plan, rng = _with_topology(seed, _generate_common_plan(seed)), stream(seed, "kv")
-    if rng.random() >= KV_PROBABILITY or plan.feature < FEATURE_KV or plan.beyond:
+    if rng.random() >= KV_PROBABILITY or plan.feature < FEATURE or plan.beyond:
         if set(READ_BARRIER_FAULTS) & set(plan.faults):
             return plan  # they need a run to themselves
         return _with_long_links(seed, _with_split_changes(seed, plan))
@@ -496,7 +490,7 @@ def generate_plan(seed: int) -> Plan:
     return replace(
         plan,
         kv=True,
-        feature=FEATURE_KV - 1 if has_upgrade else plan.feature,
+        feature=_LEVEL_WITHOUT_ETCD if has_upgrade else plan.feature,
         think_s=2 * plan.think_s / (1 + plan.burst),  # a turn has one request instead of a burst
     )
 
@@ -508,7 +502,7 @@ def _with_topology(seed: int, plan: Plan) -> Plan:
         return plan
     spread_s = 2 * LATENCY_TIMEOUT_RATIO_MAX * plan.timing.election_timeout_s  # for two directions
     plan = replace(plan, link_spread_s=spread_s)
-    if rng.random() >= READ_REPLICA_PROBABILITY or plan.feature < FEATURE_FOLLOWER_READS:
+    if rng.random() >= READ_REPLICA_PROBABILITY:
         return plan
     read_replicas = min(rng.choice((1, 2, 2)), plan.nodes - 1)
     if rng.random() < READ_BARRIER_PROBABILITY and 3 <= plan.nodes <= 5:
@@ -571,11 +565,7 @@ def _with_long_links(seed: int, plan: Plan) -> Plan:
 def _generate_common_plan(seed: int) -> Plan:
     plan = _generate_base_plan(seed)
     rng = random.Random(seed * 7919 + 2)
-    if (
-        rng.random() < ROLLBACK_PROBABILITY
-        and plan.faults
-        and plan.feature >= FEATURE_ROLLBACK_DETECTION
-    ):
+    if rng.random() < ROLLBACK_PROBABILITY and plan.faults:
         plan = replace(plan, faults=(*plan.faults, *ROLLBACK_FAULTS))
     plan = replace(plan, reader=rng.random() < READER_PROBABILITY)
     plan = replace(plan, subscribers=rng.choice((0, 1, plan.clients)))
@@ -736,8 +726,10 @@ def _generate_base_plan(seed: int) -> Plan:
     timing = _random_timing(rng, nodes)
     real_log = rng.random() < REAL_LOG_PROBABILITY
     faults = _random_faults(rng, real_log)
-    feature = FEATURE_BASELINE if rng.random() < FEATURE_LEVEL_1_PROBABILITY else FEATURE
-    churn = _random_churn(rng, feature)
+    feature = FEATURE
+    if rng.random() < EARLIER_RELEASE_PROBABILITY:
+        feature = stream(seed, "old level").randrange(1, FEATURE_MIN)
+    churn = _random_churn(rng)
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
     # Target operations per second.
     ops_per_s = rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
@@ -853,11 +845,11 @@ def _random_snapshot_limits(rng: random.Random, limits: Limits) -> Limits:
     )
 
 
-def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
+def _random_churn(rng: random.Random) -> tuple[str, ...]:
     """Select administrative tasks: none for most seeds, otherwise a random subset or just one."""
     sample, main_kind = rng.random(), rng.choice(ADMIN_TASKS)
     subset = tuple(name for name in ADMIN_TASKS if rng.random() < 0.6)
-    if feature == FEATURE_BASELINE or sample >= CHURN_PROBABILITY:
+    if sample >= CHURN_PROBABILITY:
         return ()
     return (main_kind,) if sample < 0.2 * CHURN_PROBABILITY else subset
 

@@ -10,7 +10,7 @@ import pytest
 from jepsen_like.sim.coverage import COVERAGE_POINTS
 from jepsen_like.sim.runs.plan import PROFILES, generate_plan, generate_profile_plan
 from jepsen_like.sim.simulation import simulate
-from paxos.core.config import FEATURE, FEATURE_KV
+from paxos.core.config import FEATURE
 from statemachines.edge_config.leases import LeaseTable
 from tests.jepsen_like.sim.seeds import run_until_reached
 
@@ -21,7 +21,7 @@ def kv_plans(first_seed=0):
 
 def test_only_the_default_profile_has_the_etcd_workload():
     plans = dict(islice(kv_plans(), 12))
-    assert {plan.feature for plan in plans.values()} == {FEATURE_KV - 1, FEATURE}
+    assert {plan.feature for plan in plans.values()} == {6, FEATURE}
     assert not any(
         generate_profile_plan(profile, seed).kv for profile in PROFILES[1:] for seed in plans
     )
