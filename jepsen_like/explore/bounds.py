@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, permutations, product
 
-from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.config import Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import NodeId, Voter
 
@@ -15,10 +15,6 @@ from paxos.core.ids import NodeId, Voter
 def voter(node: NodeId) -> Voter:
     """Return the voter with this ID. No node ever loses its data directory."""
     return Voter(node, 1)
-
-
-# From that level on, batches differ in a field that consensus ignores, which multiplies the states.
-_FEATURE_LEVEL = FEATURE_CHAINED_TIME - 1
 
 
 @dataclass(frozen=True)
@@ -68,13 +64,13 @@ class Bounds:
         """The bootstrap configuration. Raises ``ConfigurationInvalid`` for unsafe quorums."""
         voters = frozenset(self.nodes[: self.voters])
         quorums = Quorums(voters, *self.quorums) if self.quorums else Quorums.majority(voters)
-        return Configuration(1, quorums, feature=_FEATURE_LEVEL)
+        return Configuration(1, quorums)
 
     @cached_property
     def next_configuration(self) -> Configuration:
         """The configuration with the voters ``next_voters``."""
         quorums = Quorums.majority(set(map(voter, self.next_voters)))
-        return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE_LEVEL)
+        return Configuration(2, quorums, next_node=len(self.nodes) + 1)
 
     def symmetries(self) -> Iterable[dict[Voter, Voter]]:
         """Yield every permutation of interchangeable nodes, except the identity.

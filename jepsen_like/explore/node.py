@@ -16,6 +16,8 @@ from jepsen_like.explore.invariants import Fact, StepChecker
 from paxos.core.config import Change, Configurations
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.batch_builder import BatchBuilder
+from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import (
     AcceptedRecord,
@@ -25,8 +27,9 @@ from paxos.core.consensus.records import (
     replay,
 )
 from paxos.core.consensus.replicated_clock import Moment
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Persist, Send
-from paxos.core.ids import Instant, Voter
+from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Accept, Accepted, Decided, Heartbeat, Nack, Prepare, Promise
 
@@ -52,6 +55,20 @@ class Action(Enum):
     ANNOUNCE = "tells its peers what is decided"
     SYNC = "completes an fsync"
     CRASH = "crashes and restarts"
+
+
+class _UnchainedBatches(BatchBuilder):
+    """Omits ``Value.follows``, which consensus ignores, and which would multiply the states."""
+
+    def build(
+        self,
+        slot: Slot,
+        pending: ProposalQueue,
+        is_pipelined: bool,
+        latest_stamp: int,
+        now: Instant,
+    ) -> tuple[Value, Batch | None]:
+        return super().build(slot, pending, False, latest_stamp, now)
 
 
 class _AlwaysSend:
@@ -95,6 +112,7 @@ class Node:
             self.me, True, configurations, recovered, LIMITS, TIMING, self._drop_counts
         )
         self.agreement.may_send = _AlwaysSend()
+        self.agreement.proposer.batches = _UnchainedBatches(self.me, configurations)
         if bounds.reads:
             self.agreement.vote_subscribers = frozenset(bounds.nodes)
         return self.agreement.recover_decisions(recovered.held)

@@ -23,7 +23,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
-from dataclasses import replace
 from functools import cache
 from itertools import product
 from typing import NamedTuple
@@ -31,7 +30,7 @@ from typing import NamedTuple
 from jepsen_like.explore.bounds import Bounds, voter
 from jepsen_like.explore.read_run import Reader, ReadRun
 from jepsen_like.sim.invariants import require
-from paxos.core.config import FEATURE, Configuration, Configurations
+from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, replay
@@ -222,9 +221,7 @@ class ReadChecker:
     def _make_follower(
         self, me: Voter, promised: Ballot, disk_full: bool = False, slots: tuple[Slot, ...] = ()
     ) -> Agreement:
-        # The search runs at a lower feature level, at which a full disk reports no missing slot.
-        configuration = replace(self._bounds.initial_configuration, feature=FEATURE)
-        configurations = Configurations(configuration, self._bounds.alpha)
+        configurations = Configurations(self._bounds.initial_configuration, self._bounds.alpha)
         votes = [AcceptedRecord(promised, slot, NOOP) for slot in slots]  # no read sees the value
         recovered = replay([PromisedRecord(promised), *votes])
         agreement = Agreement(

@@ -28,7 +28,7 @@ from paxos.archive.timeline import Timeline
 from paxos.archive.writer import ArchiveWriter
 from paxos.cluster import ClusterFile, NodeEntry, dump
 from paxos.codec.snapshot import encode
-from paxos.core.config import FEATURE, Governing
+from paxos.core.config import Governing
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.messages import Archived
 from paxos.core.snapshot import Snapshot, SnapshotHead
@@ -178,7 +178,7 @@ class Archiver:
         state, length = self._cluster.states[self._log.length], self._log.length
         is_alone = len(self._cluster.history[length].members) == 1
         moment = Moment(state.time, state.time)
-        return NodeView(self._now, self._is_leader, is_alone, FEATURE, state.slot, moment)
+        return NodeView(self._now, self._is_leader, is_alone, state.slot, moment)
 
     def random_key(self) -> int:
         """See ``Host``."""

@@ -157,7 +157,10 @@ class Fence:
     def maintain(self) -> Steps[None]:
         """Rotate the key on the leader. On the others, check that they could take its place."""
         view = self._host.view()
-        is_due = view.now >= self._next_rotation_at or self.record.is_fenced != self._can_fence
+        is_due = (
+            view.now >= self._next_rotation_at
+            or self.record.is_fenced != self._host.view().has_directory
+        )
         if view.is_leader and is_due:
             yield from self._rotate()
             self._next_rotation_at = view.now + intervals.CHECK_INTERVAL_S
@@ -171,15 +174,10 @@ class Fence:
             return
         self._next_read_at = self._host.view().now + intervals.CHECK_INTERVAL_S
 
-    @property
-    def _can_fence(self) -> bool:
-        view = self._host.view()
-        return view.has_single_writer and view.has_directory
-
     def _rotate(self) -> Steps[None]:
         yield from self.confirm()
         is_alone = self._host.view().is_alone
-        is_fenced = self._can_fence
+        is_fenced = self._host.view().has_directory
         if is_alone:  # no peer has to learn it first, and a clone must not hold it
             yield from self._propose()
         key = self.next_key if is_fenced else 0
@@ -237,7 +235,7 @@ class Fence:
             yield from self._refuse(_OTHER_SECRET_TEXT)
         yield from self._propose()
         record = self.record._replace(
-            key=self.next_key, is_fenced=self._can_fence, secrets=self._fingerprints
+            key=self.next_key, is_fenced=self._host.view().has_directory, secrets=self._fingerprints
         )
         yield from call(self._archive.swap_owner, record, None)
 

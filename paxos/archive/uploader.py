@@ -220,7 +220,6 @@ class Uploader:
             now=self._clock.current_time(),
             is_leader=self._node.is_leader,
             is_alone=len(configuration.members) == 1,
-            feature=configuration.feature,
             applied_through=executor.applied_through,
             moment=executor.moment,
             purge_slot=executor.purge_slot,

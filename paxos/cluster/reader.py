@@ -28,7 +28,7 @@ from paxos.cluster.model import (
     StorageKind,
 )
 from paxos.codec import SNAPSHOT_CHUNK_BYTES_MAX
-from paxos.core.config import ALPHA, FEATURE, FEATURE_BASELINE, FEATURE_MEMBERSHIP
+from paxos.core.config import ALPHA, FEATURE, FEATURE_BASELINE
 from paxos.core.config import NODES_MAX as MEMBERS_MAX
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing
@@ -135,12 +135,6 @@ def _parse_origin(table: _Table) -> Origin | None:
 
 
 def _check_roles(root: _Table, cluster: ClusterFile) -> None:
-    for entry in cluster.nodes:
-        if cluster.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
-            raise root.make_error(
-                f"node {entry.id} is a {entry.part}, which is not supported at feature level"
-                f" {cluster.feature}"
-            )
     try:
         cluster.configurations()
     except ConfigurationInvalid as error:

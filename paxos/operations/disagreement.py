@@ -7,10 +7,11 @@ from typing import Any, NamedTuple
 
 from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import Configuration, Part
+from paxos.core.consensus.quorum import has_small_write_quorum
 from paxos.core.ids import NodeId
 from paxos.core.messages import StateDigest
 from paxos.core.serving.confirmation.coordinator import ConfirmationStatus
-from paxos.core.serving.confirmation.votes import allows_fallback, is_majority
+from paxos.core.serving.confirmation.votes import is_majority
 from paxos.core.serving.policy import KEPT, Rule, policy_command
 
 
@@ -90,8 +91,8 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
     forked = [
         n for n in outvoted if statuses[n].epoch < statuses[n].confirmed.slot <= statuses[n].through
     ]
-    if forked and not allows_fallback(
-        configuration_from_fields(document["configuration"]).configuration
+    if forked and not has_small_write_quorum(
+        configuration_from_fields(document["configuration"]).configuration.quorums
     ):
         return (
             f"{_name(forked)} has seen two majorities confirm different results, so some node has"

@@ -29,4 +29,4 @@ SESSION_CLEANUP = 9
 POLICY = 10
 """The cluster has a policy and a purge command."""
 CONFIRMATION = 11
-"""The policy has rules that concern results."""
+"""Nodes vote on results, and the policy has rules that concern them."""

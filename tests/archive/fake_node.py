@@ -13,7 +13,6 @@ from paxos.archive.memory_store import MemoryStore
 from paxos.archive.owner import KeyRing
 from paxos.archive.steps import run
 from paxos.archive.writer import ArchiveWriter
-from paxos.core.config import FEATURE
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.consensus.value import Value
 
@@ -30,7 +29,6 @@ class FakeCluster:
     nodes: list[FakeNode] = field(default_factory=list)
     log: list[Entry] = field(default_factory=list)
     size: int = 3
-    feature: int = FEATURE
     retention_us: int = WEEK_US
     purge_slot: int = 0
     now: float = 0.0
@@ -94,7 +92,6 @@ class FakeNode:
             now=cluster.now,
             is_leader=cluster.nodes[:1] == [self],
             is_alone=cluster.size == 1,
-            feature=cluster.feature,
             applied_through=len(cluster.log),
             moment=Moment(time, time),
             purge_slot=cluster.purge_slot,

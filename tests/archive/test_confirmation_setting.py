@@ -11,7 +11,6 @@ import paxos
 from paxos import cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.config import FEATURE, FEATURE_CONFIRMATION
-from paxos.operations.membership_plans import with_feature_level
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import json_lines
 from tests.cli.replicas import paxos as run_paxos
@@ -91,5 +90,5 @@ def test_level_13_confirms_always_unless_the_operator_has_chosen(
             assert current() == setting
         else:
             latest = node.client.latest_configuration().configuration
-            node.client.reconfigure(with_feature_level(latest, FEATURE))
+            node.client.reconfigure(replace(latest, version=latest.version + 1, feature=FEATURE))
             wait_until(lambda: current() == setting)

@@ -38,7 +38,7 @@ def restart(cluster, place="a", **options):
 
 def fork(cluster):
     """Return a stopped cluster with the same log and the same archive."""
-    return FakeCluster(cluster.store, [], list(cluster.log), cluster.size, cluster.feature)
+    return FakeCluster(cluster.store, [], list(cluster.log), cluster.size)
 
 
 def read_all(archive, files=None):
@@ -97,10 +97,9 @@ def test_requests_for_one_write_a_second_stay_within_the_monthly_budget():
     assert_healthy(cluster)
 
 
-@pytest.mark.parametrize("feature", [9, 10])
 @pytest.mark.parametrize("has_stopped", [False, True])
-def test_follower_uploads_within_its_delay_when_the_leader_cannot(feature, has_stopped):
-    cluster = started(feature=feature)
+def test_follower_uploads_within_its_delay_when_the_leader_cannot(has_stopped):
+    cluster = started()
     cluster.run(70, WRITE)
     cluster.nodes[0].store.before = refuse("GET", "LIST", "PUT")
     if has_stopped:
@@ -160,22 +159,8 @@ def test_clone_at_the_same_place_is_refused_once_the_key_has_rotated(size, age_s
     assert cluster.store.objects == before
 
 
-def test_copy_from_before_an_upgrade_is_refused_after_it():
-    cluster = started(feature=9)
-    staging, keys = fork(cluster), cluster.nodes[0].keys
-    cluster.feature = 10
-    cluster.run(2)
-    before = dict(cluster.store.objects)
-    staging.start("x", keys)
-    staging.run(10, b"staging")
-    assert cluster.store.objects == before
-    del cluster.nodes[0]
-    cluster.run(3, WRITE)
-    assert_healthy(cluster)
-
-
-def test_cluster_of_one_that_grows_at_level_9_fails_over():
-    cluster = started(1, feature=9)
+def test_cluster_of_one_that_grows_fails_over():
+    cluster = started(1)
     cluster.size = 3
     cluster.start("b"), cluster.start("c")
     cluster.run(5)
@@ -427,15 +412,6 @@ def test_merged_file_has_every_slot_and_digest_and_serves_an_earlier_listing():
         assert (merged_header[1:], merged_entries) == (header[1:], entries)
         assert reader.verify(file).cluster_file == header.cluster_file
     assert_healthy(cluster)
-
-
-def test_nothing_is_merged_below_level_10():
-    cluster = started(1, feature=9)
-    cluster.run(100, WRITE)
-    cluster.run(2)
-    files = cluster.archive.list_log()
-    cluster.run(610)
-    assert cluster.archive.list_log() == files
 
 
 @pytest.mark.parametrize("cause", ["purge", "settings"])

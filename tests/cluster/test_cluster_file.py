@@ -244,9 +244,6 @@ def test_invalid_initial_roles_are_rejected() -> None:
     assert "do not form a valid cluster: the full voters" in said
     said = parse_error(text.replace('part = "voter"', 'part = "leader"', 1))
     assert "[[nodes]] number 1: key 'part' is 'leader'; it must be one of: 'voter', " in said
-    old = text.replace(f"feature = {FEATURE}", "feature = 1")
-    said = parse_error(old.replace('part = "voter"', 'part = "witness"', 1))
-    assert "node 1 is a witness, which is not supported at feature level 1" in said
 
 
 def test_joined_setting_must_be_an_array_of_tables() -> None:

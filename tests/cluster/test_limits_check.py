@@ -11,23 +11,24 @@ import paxos
 from paxos import typed
 from paxos.cluster import bootstrap_cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.core.config import FEATURE_MACHINE_LIMITS
+from paxos.core.config import FEATURE_MIN
 from paxos.operations import disaster_recovery
 from paxos.tasks import task
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.machine import EdgeConfigLimits
 from statemachines.task_log.machine import TaskLogLimits
+from tests.earlier_release import earlier_release
 
 LONG = "x" * 500
 
 
 @pytest.fixture(params=["segments", "sqlite"])
 def file(request, tmp_path, monkeypatch):
-    monkeypatch.setattr("paxos.cluster.bootstrap.FEATURE", FEATURE_MACHINE_LIMITS - 1)
+    monkeypatch.setattr("paxos.cluster.bootstrap.FEATURE", 9)
     port = free_base_port(1)
-    return bootstrap_cluster(
-        tmp_path / "c", replicas=1, machines=DEFAULT_MACHINES, storage=request.param, base_port=port
-    )
+    options = {"machines": DEFAULT_MACHINES, "storage": request.param, "base_port": port}
+    with earlier_release():  # the check at each start is this release's; the raise would end it
+        yield bootstrap_cluster(tmp_path / "c", replicas=1, **options)
 
 
 def start(file, **limits):
@@ -58,7 +59,9 @@ def test_lower_limit_is_refused_until_a_snapshot_covers_the_write(file):
 
 def test_last_write_before_a_crash_is_checked(file, tmp_path):
     program = (
-        "import os, sys, paxos; node = paxos.blocking.open_node(sys.argv[1], 1);"
+        "import os, sys, paxos; from tests.earlier_release import earlier_release;"
+        " old = earlier_release(); old.__enter__();"
+        " node = paxos.blocking.open_node(sys.argv[1], 1);"
         " node.client.config.put('k', sys.argv[2]); os._exit(0)"
     )
     command = [sys.executable, "-c", program, tmp_path / "c/cluster.toml", LONG]
@@ -174,3 +177,19 @@ def test_task_log_is_checked_and_a_machine_beside_it_is_left_unchanged(file):
     with pytest.raises(paxos.ConfigurationInvalid, match="payload_bytes_max of 'tasks'"):
         add(100)
     assert add(1000) == 2
+
+
+def test_wrong_limits_stop_the_raise_and_are_free_to_change_after_it(tmp_path, monkeypatch):
+    monkeypatch.setattr("paxos.cluster.bootstrap.FEATURE", 9)
+    port = free_base_port(1)
+    file = bootstrap_cluster(tmp_path, replicas=1, machines=DEFAULT_MACHINES, base_port=port)
+    with earlier_release():
+        reject_a_write(file)
+    with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
+        start(file).close()
+    with start(file, value_bytes_max=100) as node:
+        assert node.client.config.get("k").value == "acknowledged"
+        assert node.client.latest_configuration().configuration.feature == FEATURE_MIN
+        node.client.take_snapshot(node.url)
+    with start(file) as node:
+        assert node.client.config.get("k").value == "acknowledged"

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.core.config import FEATURE, Part
+from paxos.core.config import Part
 from paxos.core.consensus.quorum import Quorums, QuorumSets
 from paxos.core.errors import ConfigurationInvalid
 from paxos.operations import membership_plans as plans
@@ -133,10 +133,3 @@ def test_last_voter_cannot_be_removed() -> None:
         plans.without_members(THREE, [1, 2, 3])
     with pytest.raises(PlanRefused, match="no voters left"):
         plans.with_demoted_members(THREE, [1, 2, 3])
-
-
-def test_feature_level_can_be_raised_but_not_lowered() -> None:
-    old = replace(THREE, feature=1)
-    assert plans.with_feature_level(old, 2).feature == 2
-    with pytest.raises(PlanRefused, match=f"already at feature level {FEATURE}"):
-        plans.with_feature_level(THREE, 1)

@@ -17,7 +17,7 @@ from paxos.archive.files import ClusterArchive
 from paxos.archive.sources import list_clusters
 from paxos.client.access import Access
 from paxos.core.acl import Grant
-from paxos.core.config import FEATURE_POLICY
+from paxos.core.config import FEATURE_MIN
 from paxos.formation.settings import read_settings
 from paxos.net.peer_identity import WILDCARD_ID, Role
 from paxos.peer_node import run_from_peers
@@ -34,7 +34,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.slow
 
 
-def create(directory, replicas=1, feature=FEATURE_POLICY, **options):
+def create(directory, replicas=1, feature=FEATURE_MIN, **options):
     made = cluster_file.bootstrap_cluster(
         directory / "cluster",
         replicas=replicas,
@@ -175,22 +175,6 @@ async def test_node_of_a_cluster_file_notices_an_empty_or_misspelled_archive(tmp
     monkeypatch.setenv("PAXOS_ARCHIVE", "")
     async with running(made) as (node,):  # a member must outlast a bad deployment
         await node.client.config.put("key", "value")
-
-
-async def test_node_remembers_its_settings_below_the_feature_level(tmp_path):
-    made, eve = create_secure(tmp_path, feature=FEATURE_POLICY - 1)
-    archive = str(tmp_path / "archive")
-    eve.revoke()
-    async with running(made, archive=f"{archive}?retention=30d") as (node,):
-        await node.client.config.put("key", "value")
-    async with running(without_list(made)) as (node,):
-        assert await eve.is_revoked(node)
-        assert archive_of(node) == (archive, 30)
-        await node.wait_leader()
-        assert "paxos upgrade" in await command(made, "policy", "--no-archive", status=1)
-        await command(made, "upgrade")
-        await replicated([node])
-        assert f"{archive}, retention 30d" in await command(made, "policy")
 
 
 async def test_corrupt_file_fails_the_check_and_the_log_supplies_the_policy(tmp_path):

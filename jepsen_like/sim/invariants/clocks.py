@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.sim.nodes.clock import EPOCH_US, Clock
-from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.replicated_clock import CORRECTION_THRESHOLD_US, FIRST_STEP_MAX_US, Moment
 from paxos.core.consensus.value import Value
@@ -86,7 +86,7 @@ class ClockChecker:
         advance = self._last_batch_time.time - before
         real_elapsed_us = max(0, created - self._latest_created_at_us)
         self._latest_created_at_us = max(self._latest_created_at_us, created)
-        if before and configuration.feature >= FEATURE_CHAINED_TIME:
+        if before:
             text = "slot {}: replicated time advanced by {} us, but at most {} us have passed"
             require(
                 advance <= real_elapsed_us + FIRST_STEP_MAX_US,

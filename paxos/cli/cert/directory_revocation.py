@@ -12,7 +12,7 @@ from paxos.cli.exits import CommandError
 from paxos.cli.options import Target
 from paxos.cli.policy_client import open_policy_client
 from paxos.cluster.credentials import transports_of
-from paxos.core.config import FEATURE_POLICY
+from paxos.core.config import FEATURE_MIN
 from paxos.net.peer_identity import Role
 from paxos.security.authority import INITIAL_ADMIN_NAME, Authority, IssuedCertificate
 from paxos.security.options import TlsOptions
@@ -37,7 +37,7 @@ def revoke_in_cluster(
     transport_for = _trusting_only(authority) if is_shared else transports.transport_for
 
     async def commit() -> set[str]:
-        async with open_policy_client(target, FEATURE_POLICY, transport_for) as cluster:
+        async with open_policy_client(target, FEATURE_MIN, transport_for) as cluster:
             return await cluster.revoke(serials)
 
     try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from paxos.core.client.events import Connected, Disconnected, Ended, Transmit, Unknown
-from paxos.core.config import FEATURE_SESSION_CLEANUP
 from paxos.core.ids import CLOSE_REQUEST, RequestName
 from paxos.core.messages import OpenSession, Result, Results, Status, Submit
 from tests.core.client.driver import A, B, ClientDriver, client_with_session, done
@@ -43,16 +42,6 @@ def test_session_with_an_unknown_outcome_stays_open_for_a_lookup() -> None:
 def test_disconnected_client_does_not_connect_to_close_its_session() -> None:
     driver = client_with_session()
     driver.handle(Disconnected(A))
-    assert driver.client.close_session() is None
-
-
-def test_session_is_not_closed_at_a_node_of_an_earlier_release() -> None:
-    driver = client_with_session()
-    driver.handle(Disconnected(A))
-    driver.submit(b"second")
-    driver.flush()
-    driver.handle(Connected(B, FEATURE_SESSION_CLEANUP - 1))
-    driver.answer(Results(5, (done(2),)))
     assert driver.client.close_session() is None
 
 

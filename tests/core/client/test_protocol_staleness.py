@@ -17,20 +17,19 @@ from paxos.core.client.events import (
     Transmit,
 )
 from paxos.core.client.protocol import Client
-from paxos.core.config import FEATURE_FOLLOWER_READS
-from paxos.core.messages import FreshAnswer, FreshRead, Level, Read, ReadAnswer, Status
+from paxos.core.messages import FreshAnswer, FreshRead, Level, ReadAnswer, Status
 
 FAR_DEADLINE = 1e9
 
 
 def client_with_pending_read(
-    max_age: int, feature: int = FEATURE_FOLLOWER_READS, level: Level = Level.LINEARIZABLE
+    max_age: int, level: Level = Level.LINEARIZABLE
 ) -> tuple[Client, object]:
     """Return a client and the read that it sent at second 10, after an hour of suspend."""
     client = Client(["a", "b"], random.Random(1))
     client.read(level, "m", b"q", FAR_DEADLINE, max_age=max_age)
     assert client.flush(9.0) == [Connect("a")]
-    (sent,) = client.handle(Connected("a", feature), 10.0, 3600.0)
+    (sent,) = client.handle(Connected("a"), 10.0, 3600.0)
     assert isinstance(sent, Transmit)
     return client, sent.message
 
@@ -46,14 +45,6 @@ def test_reported_age_includes_round_trip_and_suspend_time() -> None:
     (ended,) = client.handle(Answered(answer), 10.25, 3602.0)  # and it slept two seconds more
     assert isinstance(ended, Ended) and isinstance(ended.outcome, Done)
     assert ended.outcome.age == pytest.approx(0.3 + 0.25 + 2.0)
-
-
-def test_older_replica_is_sent_a_plain_linearizable_read() -> None:
-    client, sent = client_with_pending_read(500_000, FEATURE_FOLLOWER_READS - 1)
-    assert sent == Read(1, Level.LINEARIZABLE, "m", b"q", 0)
-    (ended,) = client.handle(Answered(ReadAnswer(1, Status.DONE, 7, b"v")), 10.25, 3600.0)
-    assert isinstance(ended, Ended) and isinstance(ended.outcome, Done)
-    assert ended.outcome.age == pytest.approx(0.25)
 
 
 def test_read_rejected_by_the_state_machine_has_failed_outcome() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_BUSY, FEATURE_BUSY_REASON
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.failure_detector import (
     BUSY_TIMEOUT_FACTOR,
@@ -160,15 +159,14 @@ def test_excuses_do_not_add_up_while_the_leader_responds():
     assert cluster.block_leader(10.0) <= 0.4 + 4 * TIMEOUT_S
 
 
-def test_busy_is_sent_only_to_connected_peers_that_know_it():
+def test_busy_is_sent_only_to_connected_peers():
     cluster = Cluster()
     leader, follower = cluster.replicas[cluster.leader], cluster.replicas[cluster.follower]
     assert {send.message.ballot for send in leader.busy_messages()} == {cluster.ballot}
     assert [send.message for send in follower.busy_messages()] == [Busy(), Busy()]
-    old_peer = cluster.identity[cluster.follower]
-    cluster.handle(cluster.leader, PeerConnected(old_peer, FEATURE_BUSY - 1))
-    cluster.handle(cluster.leader, PeerDisconnected(cluster.identity[cluster.other]))
-    cluster.handle(cluster.leader, Receiving(old_peer))
+    for node in (cluster.follower, cluster.other):
+        cluster.handle(cluster.leader, PeerDisconnected(cluster.identity[node]))
+    cluster.handle(cluster.leader, Receiving(cluster.identity[cluster.follower]))
     assert leader.busy_messages() == []
     assert count(cluster.messages, Busy) == 0
 
@@ -258,13 +256,11 @@ def test_hung_follower_does_not_shorten_the_wait_for_a_transfer_to_another():
     assert cluster.block_follower(40.0, cluster.uplinks[1:]) >= 40.0
 
 
-@pytest.mark.parametrize("feature", [FEATURE_BUSY, FEATURE_BUSY_REASON])
-def test_reason_for_busy_is_sent_only_to_peers_that_know_it(feature):
+def test_busy_says_that_the_node_is_receiving():
     cluster = Cluster()
-    cluster.handle(cluster.follower, PeerConnected(cluster.identity[cluster.leader], feature))
     cluster.handle(cluster.follower, Receiving(cluster.identity[cluster.leader]))
     sent = [m for *_, m in cluster.messages if isinstance(m, Busy)]
-    assert sent == [Busy(is_receiving=feature == FEATURE_BUSY_REASON)]
+    assert sent == [Busy(is_receiving=True)]
 
 
 def test_followers_with_fast_links_replace_a_leader_with_a_slow_uplink():

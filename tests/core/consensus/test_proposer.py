@@ -7,7 +7,7 @@ import math
 
 import pytest
 
-from paxos.core.config import FEATURE, FEATURE_CALENDAR, Change, Configuration, Configurations
+from paxos.core.config import Change, Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.proposer import Phase, Proposer, supersedes
 from paxos.core.consensus.quorum import Quorums
@@ -28,8 +28,8 @@ def at(seconds: float) -> Instant:
     return Instant(seconds, int(seconds * 1e6))
 
 
-def make_proposer(alpha: int = 8, limits: Limits | None = None, feature: int = FEATURE) -> Proposer:
-    configuration = Configuration(1, Quorums.majority(VOTERS), feature=feature)
+def make_proposer(alpha: int = 8, limits: Limits | None = None) -> Proposer:
+    configuration = Configuration(1, Quorums.majority(VOTERS))
     configurations = Configurations(configuration, alpha)
     return Proposer(ME, configurations, BALLOT_ZERO, limits or Limits(), DEFAULT_TIMING)
 
@@ -253,7 +253,7 @@ def test_submission_after_a_disconnect_is_proposed_once() -> None:
 
 def test_promise_clocks_from_before_a_system_suspend_are_ignored() -> None:
     slept = Instant(0.1, 61_100_000, 60_000_000)
-    proposer = make_proposer(feature=FEATURE_CALENDAR)
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     for voter in (SECOND, THIRD):
         proposer.handle_promise(voter, promise(proposer), 0, slept)
@@ -266,7 +266,7 @@ def test_promise_clocks_from_before_a_system_suspend_are_ignored() -> None:
 
 def test_stale_promise_clocks_are_ignored_even_after_a_prepare_retry() -> None:
     later = Instant(60.0, 61_000_000)
-    proposer = make_proposer(feature=FEATURE_CALENDAR)
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
     assert proposer.resend({}, 0, later)
@@ -280,21 +280,13 @@ def test_stale_promise_clocks_are_ignored_even_after_a_prepare_retry() -> None:
 
 
 def test_proposed_value_gets_its_calendar_time_from_the_voter_clocks() -> None:
-    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
+    proposer = leading(make_proposer())
     proposer.batches.clock.on_applied(Moment(7, 7), at(0.0))
     proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
     proposer.batches.clock.record_reading(THIRD, 3_000_000, at(0.0))
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(0, 7, at(0.5))
     assert (accept.value.stamp, accept.value.calendar) == (500_007, 1_500_000)
-
-
-def test_value_has_no_calendar_time_below_the_feature_level() -> None:
-    proposer = leading(make_proposer(feature=FEATURE_CALENDAR - 1))
-    proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
-    proposer.submit(7, b"a")
-    (accept,) = proposer.propose(0, 7, at(0.5))
-    assert accept.value == Value(500_000, b"a")
 
 
 def test_nonvoting_proposer_also_sends_prepare_to_itself() -> None:
@@ -609,7 +601,7 @@ def test_reports_of_slots_that_were_decided_elsewhere_are_dropped() -> None:
 
 
 def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> None:
-    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
+    proposer = leading(make_proposer())
     proposer.batches.start_clock(proposer.ballot, 0, at(0.0))
     # Slot 1 was only reported, and a snapshot covers it. Slot 2 is decided, but not yet applied.
     proposer._merge_report(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))

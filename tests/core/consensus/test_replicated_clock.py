@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -22,38 +24,35 @@ def voters(count: int) -> frozenset[Voter]:
     return frozenset(VOTERS[:count])
 
 
-def test_timestamp_does_not_advance_without_a_majority_of_clocks() -> None:
-    clock = ReplicatedClock()
-    clock.record_reading(VOTERS[0], 5_000_000, at(1.0))
-    assert clock.stamp(voters(3), 42, at(1.0)) == 42
+def first_timestamp(clock: ReplicatedClock, voters: Set[Voter], now: Instant) -> int:
+    return clock.next_timestamp(voters, 0, now).time
 
 
 def test_timestamp_is_the_lower_median_of_the_voter_clocks() -> None:
     clock = ReplicatedClock()
     for voter, wall in zip(VOTERS, (9, 5, 7, 6), strict=False):
         clock.record_reading(voter, wall * 1_000_000, at(0.0))
-    assert clock.stamp(voters(5), 0, at(0.0)) == 6_000_000
+    assert first_timestamp(clock, voters(5), at(0.0)) == 6_000_000
 
 
 def test_timestamp_ignores_the_clocks_of_nonvoters() -> None:
     clock = ReplicatedClock()
     for voter, wall in zip(VOTERS, (9, 5, 7, 6), strict=False):
         clock.record_reading(voter, wall * 1_000_000, at(0.0))
-    assert clock.stamp({VOTERS[0], VOTERS[2]}, 0, at(0.0)) == 7_000_000
-    assert clock.stamp({VOTERS[0], VOTERS[4]}, 3, at(0.0)) == 3
+    assert first_timestamp(clock, {VOTERS[0], VOTERS[2]}, at(0.0)) == 7_000_000
 
 
 def test_timestamp_advances_with_the_monotonic_clock_between_readings() -> None:
     clock = ReplicatedClock()
     for voter in VOTERS[:3]:
         clock.record_reading(voter, 5_000_000, at(1.0))
-    assert clock.stamp(voters(3), 0, at(3.5)) == 7_500_000
+    assert first_timestamp(clock, voters(3), at(3.5)) == 7_500_000
 
 
 def test_timestamp_is_never_negative() -> None:
     clock = ReplicatedClock()
     clock.record_reading(VOTERS[0], 0, at(9.0))
-    assert clock.stamp(voters(1), 0, at(1.0)) == 0
+    assert first_timestamp(clock, voters(1), at(1.0)) == 0
 
 
 @given(st.lists(st.integers(0, 10**15), min_size=3, max_size=5), st.integers(0, 10**15))
@@ -63,8 +62,7 @@ def test_timestamp_stays_between_the_correct_clocks_if_one_of_three_is_wrong(
     clock = ReplicatedClock()
     for voter, wall in zip(VOTERS, [*walls[:2], wrong], strict=False):
         clock.record_reading(voter, wall, at(0.0))
-    assert clock.stamp(voters(3), 0, at(0.0)) <= max(walls[:2])
-    assert clock.stamp(voters(3), 0, at(0.0)) >= min(walls[:2])
+    assert min(walls[:2]) <= first_timestamp(clock, voters(3), at(0.0)) <= max(walls[:2])
 
 
 # --- elapsed time and calendar time ---------------------------------------------------------------
@@ -178,7 +176,7 @@ def test_time_continues_from_the_last_timestamp_of_the_previous_leader() -> None
 def test_enabling_calendar_time_continues_from_the_latest_timestamp() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
     stuck = NOON + YEAR  # without calendar time, stamps stall until the clocks catch up
-    assert clock.stamp(voters(3), stuck, at(3600.0)) == NOON + HOUR
+    assert clock.time(stuck, at(3600.0)) == stuck
     after = clock.next_timestamp(voters(3), stuck, at(3601.0))
     assert after == Moment(stuck + S, NOON + HOUR + S)
 

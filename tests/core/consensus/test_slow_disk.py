@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from paxos.core.config import FEATURE, Configuration, Member, Part
+from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import DeadlinePassed, ReadsRequested, Received, Stalled
 from paxos.core.ids import Voter
@@ -25,13 +25,13 @@ class Cluster(SteppedCluster):
     A node with an inline fsync handles no event until the fsync ends.
     """
 
-    def __init__(self, priorities=(0, 0, 0), *, is_inline=False, feature=FEATURE, witness=0):
+    def __init__(self, priorities=(0, 0, 0), *, is_inline=False, witness=0):
         members = tuple(
             Member(node, 100 + node, Part.WITNESS if node == witness else Part.VOTER, "", priority)
             for node, priority in enumerate(priorities, 1)
         )
         quorums = Quorums.majority([Voter(each.node, 100 + each.node) for each in members])
-        configuration = Configuration(1, quorums, members=members, feature=feature)
+        configuration = Configuration(1, quorums, members=members)
         super().__init__(machines=machines, initial_configuration=configuration)
         self.run(6.0)
         (self.leader,) = self.leaders()

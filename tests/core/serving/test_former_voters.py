@@ -312,7 +312,7 @@ def test_fallback_of_a_small_write_quorum_ends_with_its_configuration():
 
 def test_fallback_with_majority_quorums_deviates_from_the_specification(monkeypatch):
     cluster = lose_former_majority()
-    monkeypatch.setattr(votes, "allows_fallback", lambda _: True)
+    monkeypatch.setattr(votes, "allows_fallback", lambda *_: True)
     stop_former_majority(cluster)
     assert cluster.traces.deviation.rule == "majorities_have_no_fallback"
 

@@ -21,6 +21,7 @@ from collections.abc import Set
 from paxos.core.config import Configurations, Member
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.serving.confirmation.votes import allows_fallback, is_majority
+from paxos.core.serving.executor import Executor
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
 
 ABSENT_HEARTBEATS = 10
@@ -39,8 +40,11 @@ class FormerVoters:
         absent: If so, those that are unreachable.
     """
 
-    def __init__(self, timeline: Configurations, snapshots: SnapshotCoordinator) -> None:
+    def __init__(
+        self, timeline: Configurations, executor: Executor, snapshots: SnapshotCoordinator
+    ) -> None:
         self._timeline = timeline
+        self._executor = executor
         self._snapshots = snapshots
         self.removed: tuple[Member, ...] = ()
         self.is_stalled = False
@@ -60,7 +64,7 @@ class FormerVoters:
         self.removed = tuple(voters[node] for node in sorted(voters.keys() - latest.nodes))
         oldest = self._timeline.at(through + 1)
         if (
-            allows_fallback(oldest)
+            allows_fallback(oldest, self._executor)
             or is_majority(oldest, present - suspended)
             or not latest.quorums.is_phase2(present)
         ):
