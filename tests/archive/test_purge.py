@@ -233,19 +233,6 @@ async def test_purge_names_the_tasks_and_old_logs_that_it_keeps(tmp_path):
         assert "finished tasks in 'tasks'" in finished
 
 
-async def test_purge_below_level_10_says_what_to_do(tmp_path):
-    async with open_cluster(tmp_path, 1, feature=9) as (nodes, client):
-        await register_and_delete(nodes, client)
-        await typed.Client(client, "users").submit(Register(7, "a@example.org"), key=EMAIL)
-        refused = await nodes.command("snapshot", "--purge")
-        assert (refused.exit_code, "paxos upgrade" in refused.stderr) == (1, True)
-        assert (await nodes.command("upgrade")).exit_code == 0
-        await client.purge()
-        assert files_with_email(tmp_path) == []
-        with pytest.raises(typed.ResultPurged):
-            await typed.Client(client, "users").submit(Register(7, "a@example.org"), key=EMAIL)
-
-
 def test_node_deletes_only_the_old_logs_of_its_own_cluster(tmp_path):
     identity = Identity("ab" * 16, 4, 1)
     segments.create(tmp_path / "node-1.old.old", identity._replace(node=1))

@@ -91,9 +91,7 @@ class Nodes:
 
 
 @asynccontextmanager
-async def open_cluster(
-    directory, replicas=3, *, archive="", third_role="voter", feature=0, **options
-):
+async def open_cluster(directory, replicas=3, *, archive="", third_role="voter", **options):
     """Yield the nodes of a new cluster, and a client."""
     classes = {
         "users": "tests.archive.users:machine",
@@ -109,7 +107,6 @@ async def open_cluster(
     )
     file = replace(
         file,
-        feature=feature or file.feature,
         timing=replace(file.timing, election_timeout_s=0.3, heartbeat_interval_s=0.03),
         nodes=tuple(replace(n, part=third_role) if n.id == 3 else n for n in file.nodes),
     )

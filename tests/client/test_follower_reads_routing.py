@@ -72,19 +72,6 @@ async def test_wrong_preferred_url_is_logged_once(memory_cluster, ledger_name, c
     assert caplog.text.count(f"reads go to another replica until {typo} is reachable") == 1
 
 
-@pytest.mark.slow
-async def test_follower_reads_fall_back_to_the_leader_at_feature_level_2(
-    memory_cluster: Any, ledger_name: str
-) -> None:
-    async with memory_cluster(feature=2) as cluster:
-        await cluster.start()
-        async with cluster.client(near=await follower_of(cluster)) as client:
-            await client.submit(ledger_name, b"x")
-            await trio.sleep(2 * FAILBACK_INTERVAL_S)
-            answer = await client.read(ledger_name, b"", max_age=0.5)
-            assert (answer.data, answer.age is None) == (b"1", False)
-
-
 async def test_follower_reads_end_on_cancellation_timeout_and_close(
     memory_cluster: Any, ledger_name: str
 ) -> None:

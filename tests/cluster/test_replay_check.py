@@ -14,6 +14,7 @@ from paxos.core.serving.roster import ROSTER_NAME
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import paxos as run_cli
+from tests.earlier_release import earlier_release
 from tests.waiting import wait_until
 
 
@@ -55,7 +56,8 @@ def file(request, tmp_path):
         storage=storage,
         base_port=free_base_port(1),
     )
-    return replace(made, feature=feature)
+    with earlier_release():  # the check at each start is this release's; the raise would end it
+        yield replace(made, feature=feature)
 
 
 def node_with(file, *commands, name="stock"):

@@ -1,10 +1,9 @@
-"""``paxos snapshot --keep``, ``policy --confirm`` and ``upgrade``, with replicas that disagree."""
+"""``paxos snapshot --keep-results-of`` and ``policy --confirm``, with replicas that disagree."""
 
 from __future__ import annotations
 
 import json
 import re
-import shutil
 from contextlib import suppress
 
 import pytest
@@ -12,13 +11,11 @@ import pytest
 import paxos
 from paxos import typed
 from paxos.cli.exits import Exit
-from paxos.core.config import FEATURE
 from paxos.tasks import task
 from tests.formation.deployment import TIMEOUT_S
 from tests.formation.shop import PlaceOrder
 from tests.formation.shop_cluster import (
     EMPTY_ORDER,
-    MACHINE,
     NONDETERMINISTIC,
     ORIGINAL,
     REJECTING,
@@ -187,23 +184,6 @@ def test_policy_turns_confirmation_on_and_off(shops, hosts):
         assert note in shops.run("doctor", "--json", status=None)
         assert note not in shops.run("member", "quorums", "--majority")
     assert not shops.failures
-
-
-def test_upgrade_refuses_level_11_while_digests_differ(shops, hosts):
-    shared = hosts.root / "shared"
-    machines = {"shop": MACHINE}
-    paxos.cluster.bootstrap_cluster(shared, replicas=3, machines=machines, base_port=hosts.port)
-    settings = (shared / "cluster.toml").read_text().replace(f"feature = {FEATURE}", "feature = 10")
-    for node, name in enumerate("abc", 1):
-        shutil.copytree(shared / f"node-{node}", hosts.root / name / f"node-{node}")
-        (hosts.root / name / "cluster.toml").write_text(settings)
-    shops.form(ORIGINAL, REJECTING, SKIPPING)
-    assert "paxos upgrade" in shops.run("policy", "--confirm", "always", status=Exit.REFUSED)
-    shops.place(EMPTY_ORDER)
-    hosts.until(lambda: shops.status("a")["differs"])
-    assert "needs replicas that agree" in shops.run("upgrade", status=Exit.REFUSED)
-    assert "needs feature level 11" in shops.run("snapshot", "--keep", 1, status=Exit.REFUSED)
-    assert shops.status("a")["configuration"]["feature"] == 10
 
 
 @pytest.mark.parametrize(

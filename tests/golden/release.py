@@ -110,8 +110,8 @@ V1_1 = Release(
 RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V1_0, V1_1)
 LATEST = RELEASES[-1]
 """The release that users upgrade from. Its feature level may still be that of this tree."""
-UPGRADE_SOURCES = (V0_10, LATEST)
-"""Where the rolling upgrades begin. One from 0.10.0 always ends by raising the feature level."""
+UPGRADE_SOURCES = (LATEST,)
+"""The releases whose nodes serve beside this tree's in a rolling upgrade."""
 SINCE_0_3 = RELEASES[1:]
 """The releases whose recordings include edges, command results and a typed state machine."""
 SINCE_0_7 = RELEASES[5:]

@@ -1,15 +1,14 @@
 """The next step that ``paxos status`` gives when replicas disagree."""
 
-from dataclasses import replace
-
 import pytest
 from msgpack import packb
 
 from jepsen_like.deploy_sim.cluster import RARE, DeployedCluster, make_configuration
 from paxos.codec.configuration_json import configuration_fields
-from paxos.core.config import FEATURE, FEATURE_CONFIRMATION, Governing
+from paxos.core.config import Governing
 from paxos.core.messages import Reconfigure
 from paxos.core.serving.divergence.result_diff import Difference
+from paxos.core.serving.policy import ALWAYS_CONFIRM, POLICY_MACHINE, policy_command
 from paxos.operations.confirmation import check_confirmation, describe_code
 from paxos.operations.diagnostics import check_divergence
 from paxos.operations.disagreement import describe_disagreement
@@ -17,10 +16,12 @@ from paxos.runtime.reporting.status import _confirmation_fields
 from paxos.runtime.user_code.command_errors import difference_fields
 
 
-def make_cluster(feature=FEATURE):
+def make_cluster(setting="always"):
     """Each node computes another result for a rare command, and nothing shows that beforehand."""
-    configuration = replace(make_configuration("vvv"), feature=feature)
-    cluster = DeployedCluster(configuration, after_restart_s=0, shows_edits=False)
+    cluster = DeployedCluster(make_configuration("vvv"), after_restart_s=0, shows_edits=False)
+    if setting == "deployments":
+        cluster.write(policy_command(remove=[ALWAYS_CONFIRM]), POLICY_MACHINE)
+        cluster.wait(3)
     for node, code in enumerate((b"a", b"b", b"c"), 1):
         cluster.deploy(node, code)
         cluster.wait(10)
@@ -87,7 +88,7 @@ def test_two_confirmed_histories_are_blamed_on_a_rollback_and_not_on_the_code():
 
 
 def test_only_the_node_that_has_answered_may_be_kept():
-    cluster = make_cluster(FEATURE_CONFIRMATION)
+    cluster = make_cluster("deployments")
     while cluster.leader in (0, 1):
         cluster.deploy(1, b"a")
         cluster.wait(10)
@@ -105,10 +106,10 @@ def test_absent_member_is_started_before_a_choice_that_may_lose_results():
 
 
 @pytest.mark.parametrize(
-    ("feature", "text"), [(FEATURE, "always"), (FEATURE_CONFIRMATION, "only around deployments")]
+    ("setting", "text"), [("always", "always"), ("deployments", "only around deployments")]
 )
-def test_doctor_shows_the_setting_without_a_finding(feature, text):
-    (check,) = check_confirmation(documents(make_cluster(feature)))
+def test_doctor_shows_the_setting_without_a_finding(setting, text):
+    (check,) = check_confirmation(documents(make_cluster(setting)))
     assert check.summary.startswith(text)
     assert not check.diagnostics
 

@@ -65,11 +65,6 @@ def test_migration_error_is_redacted():
     assert status["machines"]["shop"]["migration_error"] == REDACTED
 
 
-def test_cluster_below_feature_level_6_gets_an_upgrade_warning():
-    (warning,) = _check_versions(document(node(1, 1), feature=5))
-    assert "paxos upgrade" in warning.remedy
-
-
 def test_finished_rollout_and_new_cluster_produce_no_warnings():
     for version, state in ((2, "version 2 in force"), (None, "not used yet")):
         found = document(*(node(number, 2, version) for number in (1, 2, 3)))

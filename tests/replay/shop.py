@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 
 import trio
 
 import paxos
 from paxos import cluster, typed
-from paxos.core.config import FEATURE
+from paxos.core.config import FEATURE, FEATURE_MIN
 from paxos.testing.processes import free_base_port
+from tests.earlier_release import earlier_release
 
 WAIT_S = 60.0
 
@@ -140,13 +141,14 @@ async def submit(nodes, commands=HISTORY):
 
 
 def write(made, make=machine, commands=HISTORY):
-    """Run the cluster, submit commands, and stop it."""
+    """Run the cluster, submit commands, and stop it. At an old level, this writes an old log."""
 
     async def run():
         async with running(made, make) as nodes:
             await submit(nodes, commands)
 
-    trio.run(run)
+    with earlier_release() if made.feature < FEATURE_MIN else nullcontext():
+        trio.run(run)
 
 
 def read_stock(made, make=machine):

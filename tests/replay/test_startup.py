@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-from contextlib import nullcontext
 from functools import partial
 
 import pytest
@@ -14,8 +13,7 @@ from structlog.testing import capture_logs
 
 import paxos
 from paxos import typed
-from paxos.core.config import FEATURE_CONFIRMATION
-from paxos.core.errors import MachineIncompatible, StatesDiffer
+from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.divergence.detector import DivergenceDetector
 from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
@@ -193,25 +191,15 @@ def test_restarted_node_trusts_its_state_digests_after_the_probation_period(
         assert text in refusal(made, partial(machine, "state"), node)
 
 
-EACH_RULE = pytest.mark.parametrize("feature", [FEATURE_CONFIRMATION - 1, FEATURE_CONFIRMATION])
-
-
-def stops_below_confirmation(made):
-    return pytest.raises(StatesDiffer) if made.feature < FEATURE_CONFIRMATION else nullcontext()
-
-
 def is_outvoted(status):
     return status.confirmation is not None and status.confirmation.standing == "outvoted"
 
 
 @pytest.mark.slow
-@EACH_RULE
 @pytest.mark.parametrize("has_run", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("edit", "diverges"), [("result", 1), ("result", 0), ("state", 0)])
-def test_correct_code_starts_after_faulty_code_has_caught_up(
-    tmp_path, edit, diverges, has_run, feature
-):
-    made = shop.create_cluster(tmp_path, replicas=3, feature=feature)
+def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, diverges, has_run):
+    made = shop.create_cluster(tmp_path, replicas=3)
 
     async def run_faulty_code(slot):
         async with shop.running(made, partial(machine, edit), [3]) as (node,):
@@ -227,8 +215,7 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(
             await shop.submit(nodes)
             slot = nodes[0].applied_through
             if diverges:
-                with stops_below_confirmation(made):
-                    await run_faulty_code(slot)
+                await run_faulty_code(slot)
             else:
                 # This case is a clean shutdown, which the node's own stop must not overtake.
                 with pytest.MonkeyPatch.context() as patch:
@@ -247,15 +234,13 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(
 
 
 @pytest.mark.slow
-@EACH_RULE
-def test_correct_code_starts_after_an_initial_member_diverged(tmp_path, feature):
-    made = shop.create_cluster(tmp_path, replicas=3, feature=feature)
+def test_correct_code_starts_after_an_initial_member_diverged(tmp_path):
+    made = shop.create_cluster(tmp_path, replicas=3)
 
     async def run_faulty_code(task_status):
-        with stops_below_confirmation(made):
-            async with shop.running(made, shop.edited, [3]) as (node,):
-                task_status.started()
-                await node.wait_status(is_outvoted)
+        async with shop.running(made, shop.edited, [3]) as (node,):
+            task_status.started()
+            await node.wait_status(is_outvoted)
 
     async def run():
         with trio.fail_after(shop.WAIT_S):

@@ -13,7 +13,6 @@ import paxos
 from paxos import cluster, typed
 from paxos.cli.data.backup import backup, restore
 from paxos.cli.data.recover import recover
-from paxos.core.config import FEATURE
 from paxos.core.errors import MachineIncompatible
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
@@ -67,10 +66,7 @@ class AddStock(typed.Command[Shop, int], name="Restock"):
 
 
 async def upgraded(node):
-    """Raise the feature level if necessary, and wait until version 2 is in force."""
-    latest = (await node.client.latest_configuration()).configuration
-    if latest.feature < FEATURE:
-        await node.client.reconfigure(replace(latest, version=latest.version + 1, feature=FEATURE))
+    """Wait until version 2 is in force."""
     with trio.fail_after(shop.WAIT_S):
         await node.wait_status(lambda status: status.machines["shop"].version == 2)
 

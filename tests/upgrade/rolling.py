@@ -263,6 +263,11 @@ class MixedCluster:
     async def end_load(self) -> None:
         """End the load, and wait until all nodes hold the same state."""
         self.load.scope.cancel()
+        await self.wait_equal_states()
+        await self.load.check()
+
+    async def wait_equal_states(self) -> None:
+        """Wait until all nodes hold the same state."""
 
         def equal(seen: dict[int, Fields]) -> bool:
             states = {(fields["applied_through"], fields["digest"]) for fields in seen.values()}
@@ -270,7 +275,6 @@ class MixedCluster:
             return taken and set(seen) == set(NODES) and len(states) == 1
 
         await self.wait_statuses(equal, "all nodes hold the same state")
-        await self.load.check()
         # Neither release sent a frame that the other could not decode.
         assert not [node for node in NODES if "bad frame" in self.log(node)]
 
@@ -306,7 +310,7 @@ def bootstrap_with_old_release(
     old: Path,
     storage: str,
     *,
-    feature: int = 2,
+    feature: int = release.LATEST.feature,
     entries: int = FEW_ENTRIES,
     secure: bool = False,
     machines: Sequence[str] = (),
@@ -317,7 +321,7 @@ def bootstrap_with_old_release(
         tmp_path: The directory for the cluster and its logs.
         old: The older release, unpacked.
         storage: The storage backend.
-        feature: The feature level. For level 1, the cluster file omits the key.
+        feature: The feature level. The release must support it.
         entries: How often a snapshot is taken.
         secure: Whether it uses mutual TLS.
         machines: Additional state machines, each as ``NAME=module:factory``.
@@ -330,10 +334,7 @@ def bootstrap_with_old_release(
     assert made.returncode == 0, made.stderr.decode()
     rolling = MixedCluster(old, directory / "cluster.toml", tmp_path)
     text = rolling.config.read_text()
-    assert f"\nfeature = {max(feature, 2)}\n" in text
-    if feature == 1:
-        text = text.replace("\nfeature = 2\n", "\n")
-    for key, value in {"snapshot_entries": entries, "kept_entries": 5}.items():
+    for key, value in {"feature": feature, "snapshot_entries": entries, "kept_entries": 5}.items():
         text, count = re.subn(rf"(?m)^{key} = .*$", f"{key} = {value}", text)
         assert count == 1
     rolling.config.write_text(text)

@@ -23,7 +23,7 @@ def test_rounding_survives_an_upgrade_and_then_another_hosting(
 ):
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     old, new = unpacked(release.V0_9), PROGRAM.parents[2]
-    runs = [(old, hosting), (new, hosting), (old, hosting), (new, hosting, "upgrade"), (new, other)]
+    runs = [(old, hosting), (old, hosting), (new, hosting), (new, hosting, "upgrade"), (new, other)]
     for count, (library, *arguments) in enumerate(runs, 1):
         output = subprocess.check_output(
             [sys.executable, PROGRAM, tmp_path, url, *arguments],

@@ -1,4 +1,4 @@
-"""Rolling upgrades under load: from the oldest release, and from the latest one and back."""
+"""Rolling upgrades under load: from the latest release to a new feature level, and back."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from tests.upgrade.rolling import (
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("feature", "storage"), [(1, "segments"), (2, "sqlite")])
 def test_rolling_upgrade_serves_throughout_and_then_raises_the_feature_level(
-    tmp_path: Path, release_before: Path, feature: int, storage: str
+    tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
-    rolling = bootstrap_with_old_release(tmp_path, release_before, storage, feature=feature)
+    feature = release.LATEST.feature
+    rolling = bootstrap_with_old_release(tmp_path, unpacked(release.LATEST), "sqlite")
 
     async def roll() -> None:
         async with running(rolling, NODES):

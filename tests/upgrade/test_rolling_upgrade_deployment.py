@@ -153,23 +153,16 @@ class Deployment:
         assert self.uploaded == self.acknowledged
 
 
-@pytest.mark.parametrize(
-    ("recorded", "storage"),
-    [
-        pytest.param(release.V0_3, "sqlite", id="0.3.0"),
-        pytest.param(release.V0_10, "segments", id="0.10.0", marks=pytest.mark.gate),
-        pytest.param(release.LATEST, "segments", id="latest", marks=pytest.mark.gate),
-    ],
-)
+@pytest.mark.gate
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
 def test_rolling_upgrade_applies_writes_exactly_once_and_keeps_a_lock_held(
     tmp_path: Path,
     unpacked: Callable[[release.Release], Path],
     recorded: release.Release,
-    storage: str,
 ) -> None:
     old_feature = recorded.feature
     rolling = bootstrap_with_old_release(
-        tmp_path, unpacked(recorded), storage, feature=old_feature, entries=200, secure=True
+        tmp_path, unpacked(recorded), "segments", feature=old_feature, entries=200, secure=True
     )
     deployment = Deployment(rolling)
     contender_tokens: list[int] = []

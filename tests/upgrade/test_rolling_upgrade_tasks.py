@@ -13,10 +13,9 @@ from typing import Any
 import pytest
 import trio
 
-from paxos.tasks import Schedule, task
+from paxos.tasks import task
 from statemachines.task_log.format import CLAIMED, DONE, TaskChange
 from statemachines.task_log.requests import task_spec
-from statemachines.task_log.responses import SchedulerUnavailable
 from statemachines.worker.pipelines import wait_result
 from tests.golden import release
 from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, raise_feature, running
@@ -65,8 +64,8 @@ def run_rolling(rolling: Any, roll: Callable[[trio.Nursery], Awaitable[None]]) -
 def test_rolling_upgrade_completes_queued_and_claimed_tasks_exactly_once(
     tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
-    old = unpacked(release.V0_6)
-    rolling = bootstrap_with_old_release(tmp_path, old, "segments", feature=7)
+    old = unpacked(release.LATEST)
+    rolling = bootstrap_with_old_release(tmp_path, old, "segments")
     start_workers = partial(
         trio.run_process,
         [sys.executable, "-c", OLD_WORKERS, str(rolling.config)],
@@ -87,13 +86,9 @@ def test_rolling_upgrade_completes_queued_and_claimed_tasks_exactly_once(
                 names += (batch := [f"t{node}-{number}" for number in range(10)])
                 await log.submit(task_spec(n, "echo", labels={"release": "old"}) for n in batch)
                 await rolling.upgrade(node)
-                with pytest.raises(SchedulerUnavailable, match="paxos upgrade"):
-                    await tasks.schedule(Schedule("s", every=60), double)
                 await rolling.step(5)
-            assert (await log.page("ready", node=change.node)).tasks
             await raise_feature(rolling)
             await rolling.wait_raised()
-            # With the next command, the tasks behind the held one move to the other old worker.
             handles = [await tasks.submit(double, number) for number in range(5)]
             assert [(await wait_result(log, name)).decode() for name in names] == names
             assert [await each.result() for each in handles] == [0, 2, 4, 6, 8]
@@ -133,11 +128,11 @@ with paxos.blocking.open_client(sys.argv[1], timeout=60) as client:
 """
 
 
-def test_workers_and_clients_of_0_7_0_serve_beside_new_ones_through_an_upgrade(
+def test_workers_and_clients_of_the_release_serve_beside_new_ones_through_an_upgrade(
     tmp_path: Path, unpacked: Callable[[release.Release], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old = unpacked(release.V0_7)
-    rolling = bootstrap_with_old_release(tmp_path, old, "segments", feature=8)
+    old = unpacked(release.LATEST)
+    rolling = bootstrap_with_old_release(tmp_path, old, "segments")
     for directory, parameter in [("old", ""), ("new", ", note: str = ''")]:
         (tmp_path / directory).mkdir()
         (tmp_path / directory / "upgrade_jobs.py").write_text(JOBS % parameter)

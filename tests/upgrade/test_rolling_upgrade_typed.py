@@ -9,7 +9,7 @@ import trio
 
 from paxos import typed
 from paxos.testing.replay import check_replay
-from tests.golden import inventory, quirks, release
+from tests.golden import inventory, release
 from tests.upgrade import inventory_v2
 from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, bootstrap_with_old_release, pause, running
 
@@ -36,18 +36,12 @@ class Deliveries:
         self.ended.set()
 
 
-@pytest.mark.parametrize(
-    ("recorded", "storage"),
-    [(release.V0_3, "sqlite"), (release.V0_4, "segments"), (release.V0_6, "segments")],
-    ids=["3", "4", "6"],
-)
-def test_library_and_typed_state_machine_upgrades_lose_no_writes(
-    tmp_path, unpacked, recorded, storage
-):
+@pytest.mark.parametrize("recorded", release.UPGRADE_SOURCES, ids=lambda each: each.version)
+def test_library_and_typed_state_machine_upgrades_lose_no_writes(tmp_path, unpacked, recorded):
     rolling = bootstrap_with_old_release(
         tmp_path,
         unpacked(recorded),
-        storage,
+        "sqlite",
         feature=recorded.feature,
         entries=500,
         machines=[f"stock={FIRST}"],
@@ -70,7 +64,7 @@ def test_library_and_typed_state_machine_upgrades_lose_no_writes(
         await rolling.upgrade(3)
         await rolling.make_leader_new()
         await step(deliveries)
-        await rolling.go_back(3)  # to a release that does not know the results record
+        await rolling.go_back(3)
         for node in NODES:
             await step(deliveries)
             await rolling.upgrade(node)
@@ -114,63 +108,3 @@ def test_library_and_typed_state_machine_upgrades_lose_no_writes(
     for node in NODES:
         directory = rolling.config.parent / f"node-{node}"
         assert check_replay(directory, {"stock": inventory_v2.adopted}).commands > 0
-
-
-def test_upgrade_from_proxies_to_objects_switches_at_one_slot_and_loses_no_writes(
-    tmp_path, unpacked
-):
-    machines = [f"shop={quirks.__name__}:machine"]
-    rolling = bootstrap_with_old_release(
-        tmp_path, unpacked(release.V0_7), "segments", feature=8, entries=500, machines=machines
-    )
-    numbers = []  # of the acknowledged invoices
-
-    async def bill(shop):
-        """Add two invoices. Proxies give both the same number, and objects count on."""
-        *earlier, first, second = await shop.submit(quirks.Bill(("ann", "bob")))
-        assert (earlier, first) == (numbers, len(numbers) + 1)
-        numbers.extend((first, second))
-
-    async def keep_billing(shop, stopped):
-        while not stopped.is_set():
-            await bill(shop)
-            await pause(PAUSE_S)
-
-    async def step():
-        wanted = len(numbers) + 10
-        with trio.fail_after(WAIT_S):
-            while len(numbers) < wanted:
-                await rolling.step(10)
-
-    async def run():
-        async with running(rolling, NODES):
-            await rolling.leader()
-            shop, stopped = typed.Client(rolling.client, "shop"), trio.Event()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(keep_billing, shop, stopped)
-                await step()
-                await rolling.upgrade(3)
-                await rolling.make_leader_new()
-                await step()
-                await rolling.go_back(3)
-                for node in NODES:
-                    await step()
-                    await rolling.upgrade(node)
-                await step()
-                assert numbers[::2] == numbers[1::2]
-                await trio.run_process(release.command("upgrade", "--config", str(rolling.config)))
-                await rolling.wait_raised()
-                for node in NODES:
-                    await step()
-                    await rolling.upgrade(node)
-                stopped.set()
-            await bill(shop)
-            await rolling.end_load()
-            for node in NODES:
-                assert await rolling.processes.stop(node) == 0
-
-    trio.run(run)
-    steps = [second - first for first, second in zip(numbers[::2], numbers[1::2], strict=True)]
-    assert (steps[0], steps[-1], steps) == (0, 1, sorted(steps))
-    for node in NODES:
-        check_replay(rolling.config.parent / f"node-{node}", {"shop": quirks.machine})

@@ -48,8 +48,8 @@ def test_refused_directory_opens_with_every_cart_and_leaks_no_more(tmp_path, mon
                 for path in made.data_directory(1).glob("results*.log"):
                     path.unlink()
             await processes.start(1)
-            for command in ("upgrade", "snapshot"):
-                await trio.run_process(release.command(command, "--config", str(made.path)))
+            await typed.Client(client, "shop").read(Carts())  # it waits for the raise
+            await trio.run_process(release.command("snapshot", "--config", str(made.path)))
             await processes.stop(1)
             made.path.write_text(settings)
             await processes.start(1)

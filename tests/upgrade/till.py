@@ -7,7 +7,7 @@ import decimal
 import json
 import sys
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
 import trio
@@ -15,7 +15,6 @@ import trio
 import paxos
 from paxos import typed
 from paxos.core.config import ALPHA, FEATURE
-from paxos.operations.membership_plans import with_feature_level
 
 EMPTY: list[str] = []
 
@@ -59,7 +58,7 @@ async def sell(url: str, should_upgrade: bool) -> None:
                 await tills[0].submit(Spoil())
         if should_upgrade:
             latest = (await client.latest_configuration()).configuration
-            await client.reconfigure(with_feature_level(latest, FEATURE))
+            await client.reconfigure(replace(latest, version=latest.version + 1, feature=FEATURE))
             for _ in range(ALPHA):  # the change is in force after that many slots
                 await tills[0].submit(Sell())
             await client.take_snapshot()

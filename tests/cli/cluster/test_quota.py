@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_path):
     with replicas(tmp_path / "c") as cluster:
         text = cluster.config.read_text()
-        cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 4", text))
+        cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 12", text))
         cluster.start(1, 2, 3)
         cluster.leader()
         # The upgrade is refused until every node has connected to the leader.
@@ -30,9 +30,6 @@ def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_p
         pending = cluster("status", "--check")
         assert pending.exit_code == 0
         assert "paxos upgrade" in " ".join(pending.stderr.split())
-        refused = cluster("quota", "--state", "1KiB")
-        assert refused.exit_code == 1
-        assert "paxos upgrade" in refused.stderr
 
         upgraded = cluster("upgrade")
         assert upgraded.exit_code == 0, upgraded.output

@@ -207,18 +207,18 @@ def test_upgrade_fails_while_a_member_is_unreachable(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_upgrade_hold_option_requires_feature_level_8(tmp_path: Path) -> None:
+def test_upgrade_holds_versions_and_never_lowers_the_level(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         text = cluster.config.read_text()
-        cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 7"))
+        cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 12"))
         cluster.start(1)
         cluster.leader()
         assert cluster("upgrade", "--show", "--hold").exit_code == 2
-        told = cluster("upgrade", "--hold")
+        told = cluster("upgrade", "--to", "11")
         assert told.exit_code == 1
-        assert "paxos upgrade --to 8 --hold" in " ".join(told.stderr.split())
-        (held,) = json_lines(cluster("upgrade", "--to", "8", "--hold", "--json"))
-        assert (held["feature"], held["holds_versions"]) == (8, True)
+        assert "cannot be lowered" in " ".join(told.stderr.split())
+        (held,) = json_lines(cluster("upgrade", "--to", "13", "--hold", "--json"))
+        assert (held["feature"], held["holds_versions"]) == (13, True)
         assert "on hold" in cluster("upgrade").stdout
 
 
@@ -243,15 +243,13 @@ def test_upgrade_error_identifies_the_outdated_member(
 @pytest.mark.slow
 def test_rejected_snapshot_request_reports_node_and_reason(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
-        text = cluster.config.read_text()
-        cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 1"))
         cluster.start(1)
-        assert cluster("config", "put", "k", "v").exit_code == 0
+        cluster.leader()
         told = cluster("snapshot", "--node", "1", "--json")
         assert told.exit_code == 1, told.output
         (row,) = json_lines(told)
         assert (row["node"], row["snapshot"]) == (1, None)
-        assert "feature level has no snapshots" in row["reason"]
+        assert "nothing has been decided" in row["reason"]
         assert "node 1 took no snapshot" in told.stderr
 
 

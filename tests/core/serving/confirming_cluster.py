@@ -11,7 +11,8 @@ from jepsen_like.deploy_sim.cluster import (
     DeployedCluster,
     make_configuration,
 )
-from paxos.core.config import FEATURE
+from jepsen_like.sim.nodes.earlier_release import act_as_earlier_release
+from paxos.core.config import FEATURE, FEATURE_MIN
 from paxos.core.messages import (
     Computed,
     Redirect,
@@ -26,6 +27,23 @@ from paxos.core.serving.policy import (
 
 
 class Cluster(DeployedCluster):
+    is_upgraded = False
+    """Until it is set, the nodes of a cluster below ``FEATURE_MIN`` run an earlier release."""
+
+    def start(self, node):
+        replica = super().start(node)
+        if self.initial_configuration.feature < FEATURE_MIN and not self.is_upgraded:
+            act_as_earlier_release(replica)
+        return replica
+
+    def upgrade(self):
+        self.is_upgraded, nodes = True, sorted(self.replicas)
+        for node in nodes:
+            self.kill(node)
+        for node in nodes:
+            self.deploy(node, self.codes[node])
+        self.wait(30)
+
     def __init__(self, parts="vvv", write_quorum=0, feature=FEATURE, is_default=False, **options):
         """Unless ``is_default``, the operator has chosen ``confirm deployments``."""
         super().__init__(

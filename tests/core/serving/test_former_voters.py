@@ -15,8 +15,6 @@ from jepsen_like.deploy_sim.cluster import (
     TimedJournal,
     make_configuration,
 )
-from jepsen_like.sim.nodes.earlier_release import act_as_earlier_release
-from paxos.core.config import FEATURE_CONFIRMATION
 from paxos.core.messages import Reconfigure, Status
 from paxos.core.serving.confirmation import votes
 from paxos.core.serving.confirmation.coordinator import REPEAT_HEARTBEATS
@@ -318,21 +316,11 @@ def test_fallback_with_majority_quorums_deviates_from_the_specification(monkeypa
 
 
 def test_voters_from_before_the_feature_level_are_not_needed():
-    class Upgraded(Cluster):
-        is_upgraded = False
-
-        def start(self, node):
-            replica = super().start(node)
-            if not self.is_upgraded:
-                act_as_earlier_release(replica)
-            return replica
-
-    old = FEATURE_CONFIRMATION - 1
-    cluster = Upgraded("vvvlll", feature=old)
+    old = 10
+    cluster = Cluster("vvvlll", feature=old)
     cluster.ask()
     change(cluster, "---vvv", feature=old)
     cluster.wait(15)
     wipe_removed(cluster, "---")
-    cluster.is_upgraded = True
-    restart_all(cluster)
+    cluster.upgrade()
     assert_serves(cluster)

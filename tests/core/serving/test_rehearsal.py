@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from paxos import codec
-from paxos.core.config import FEATURE, FEATURE_REHEARSALS
+from paxos.core.config import FEATURE
 from paxos.core.errors import InvariantBroken, MachineIncompatible
 from paxos.core.events import Received
 from paxos.core.ids import Instant, Voter
@@ -38,8 +38,6 @@ from tests.core.serving.versioned_machines import (
     letters,
     running,
 )
-
-BEFORE = FEATURE_REHEARSALS - 1
 
 
 class DifferentMigration(Notes2):
@@ -407,20 +405,3 @@ def test_restore_that_destroys_the_state_stops_the_node():
     fleet = running(Notes, Notes, Notes)
     with pytest.raises(InvariantBroken, match="cannot restore its snapshot: ValueError"):
         fleet.deploy(Destructive)
-
-
-# --- below feature level 8 ------------------------------------------------------------------------
-
-
-@pytest.mark.slow
-def test_migration_is_rehearsed_once_on_the_leader_alone_below_feature_level_8():
-    fleet = running(Letters, Letters, Letters, feature=BEFORE)
-    fleet.deploy(typed_2(migration_error=KeyError("x")))
-    fleet.run(70.0, lambda transit: not is_report(transit) or pytest.fail("new message"), step=0.1)
-    assert sum(each.rehearsals for each in fleet.machine.values()) == 1
-    assert fleet.status(fleet.leader).migration_error == "KeyError('x')"
-    fleet.machine[fleet.leader].migration_error = None
-    hold(fleet, is_held=False)
-    fleet.run(2.0)
-    assert fleet.versions() == [2, 2, 2]
-    assert not any(value.commands.startswith((b"\x92", b"\x93")) for value in log_of(fleet))

@@ -43,7 +43,7 @@ from paxos.core.events import (
     SnapshotSaved,
     SnapshotSpoilt,
 )
-from paxos.core.ids import Instant, NodeId, RequestName, Slot, Voter
+from paxos.core.ids import Instant, NodeId, RequestName, Slot
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     NO_DIGEST,
@@ -481,10 +481,8 @@ def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() 
     assert world.replicas[helper].acceptor.compacted_through > fetched.through
 
 
-@pytest.mark.parametrize("feature", [5, 8])
-def test_snapshot_restored_in_an_empty_executor_installs_the_same_state(monkeypatch, feature):
-    founding = SnapshotCluster().replicas[1].agreement.configurations.latest
-    world = SnapshotCluster(founding=replace(founding, feature=feature))
+def test_snapshot_restored_in_an_empty_executor_installs_the_same_state(monkeypatch):
+    world = SnapshotCluster()
     node = world.follower
     world.put(12, without=node)
     executor = world.replicas[node].executor
@@ -1041,19 +1039,16 @@ def test_diverged_node_does_not_respond_to_clients_while_stopping() -> None:
     assert replica.handle(ask, world.now) == []
 
 
-def test_results_are_not_exchanged_by_witnesses_or_below_feature_level_4() -> None:
-    voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
-    old = SnapshotCluster(founding=Configuration(1, Quorums.majority(voters), feature=3))
+def test_results_are_not_exchanged_by_witnesses() -> None:
     witnessed = with_witness()
-    for world, node in ((old, old.follower), (witnessed, 3)):
-        world.put(4)
-        replica, peer = world.replicas[node], world.identity[world.leader]
-        slot = replica.learner.decided_through
-        replica.handle(Received(peer, GaveResults(slot, b"", 1, b"x")), world.now)
-        beat = Heartbeat(1, BALLOT_ZERO, False, slot, NO_DIGEST, StateDigest(slot, b"another!"))
-        effects = replica.handle(Received(peer, beat), world.now)
-        sent = [each.message for each in effects if isinstance(each, Send)]
-        assert not any(isinstance(message, GaveResults) for message in sent)
+    witnessed.put(4)
+    replica, peer = witnessed.replicas[3], witnessed.identity[witnessed.leader]
+    slot = replica.learner.decided_through
+    replica.handle(Received(peer, GaveResults(slot, b"", 1, b"x")), witnessed.now)
+    beat = Heartbeat(1, BALLOT_ZERO, False, slot, NO_DIGEST, StateDigest(slot, b"another!"))
+    effects = replica.handle(Received(peer, beat), witnessed.now)
+    sent = [each.message for each in effects if isinstance(each, Send)]
+    assert not any(isinstance(message, GaveResults) for message in sent)
     assert witnessed.replicas[3].snapshots.differences == {}
 
 
