@@ -17,7 +17,7 @@ for tool in mmdebstrap micromamba; do
     command -v $tool >/dev/null || refuse "install $tool first"
 done
 
-released=$(cd "$repository" && "$PYTHON" -m tests.golden.release 0.10.0) # the sandbox has no history
+released=$(cd "$repository" && "$PYTHON" -m tests.golden.release 1.1.0) # the sandbox has no history
 mkdir -p "$cache" && cd "$cache"
 bash "$here/download.sh" "$repository"
 
