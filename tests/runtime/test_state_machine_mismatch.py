@@ -11,7 +11,6 @@ import trio
 
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.core.config import FEATURE_MACHINE_ROSTER
 from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
@@ -25,7 +24,7 @@ def test_node_with_an_extra_state_machine_is_rejected_by_its_peers(
 ) -> None:
     file = cluster_file.bootstrap_cluster(tmp_path / "c", replicas=3, machines=MACHINES)
     nodes = zip(file.nodes, memory_urls(3), strict=True)
-    file = replace(file, feature=FEATURE_MACHINE_ROSTER - 1)
+    file = replace(file, feature=7)
     file = replace(file, nodes=tuple(replace(node, url=url) for node, url in nodes))
     wider = replace(file, machines={**MACHINES, **TASK_LOG})
 

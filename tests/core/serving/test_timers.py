@@ -24,7 +24,7 @@ def cluster(feature: int = 3) -> tuple[SteppedCluster, dict[int, Alarm]]:
         return {"alarm": alarms[-1]}
 
     voters = frozenset(Voter(node, 100 + node) for node in (1, 2, 3))
-    founding = Configuration(1, Quorums.majority(voters), feature=feature)
+    founding = Configuration(1, Quorums.majority(voters))
     stepped = SteppedCluster(machines=machines, initial_configuration=founding)
     stepped.run(3)
     return stepped, dict(zip((1, 2, 3), alarms, strict=True))

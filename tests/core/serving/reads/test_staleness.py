@@ -43,11 +43,11 @@ def fresh_read(number: int, max_age: int = 0, at_least: int = 0) -> FreshRead:
 def cluster_with_value(
     voters: tuple[int, ...] = (1, 2, 3),
     limits: Limits | None = None,
-    feature: int = FEATURE_FOLLOWER_READS,
+    ,
 ) -> tuple[SteppedCluster, NodeId, NodeId, int]:
     """Return a cluster that holds b"x", its leader, a follower, and a session."""
     founders = frozenset(Voter(node, 100 + node) for node in voters)
-    founding = Configuration(1, Quorums.majority(founders), feature=feature)
+    founding = Configuration(1, Quorums.majority(founders))
     cluster = SteppedCluster(machines=machines, initial_configuration=founding, limits=limits)
     cluster.run(2.0)
     (leader,) = cluster.leaders()

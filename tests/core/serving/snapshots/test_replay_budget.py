@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.core.config import FEATURE, Configuration
+from paxos.core.config import Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
@@ -20,9 +20,9 @@ from tests.core.slow_code import Counter, HostedCluster, request
 
 
 class Cluster(HostedCluster):
-    def __init__(self, feature=FEATURE, **options):
+    def __init__(self, **options):
         voters = [Voter(node, 1) for node in (1, 2, 3)]
-        configuration = Configuration(1, Quorums.majority(voters), feature=feature)
+        configuration = Configuration(1, Quorums.majority(voters))
         super().__init__(initial_configuration=configuration, **options)
         self.count = 0
 
