@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from paxos.core import messages
 from paxos.core.config import Configuration
 from paxos.core.consensus import records
+from paxos.core.consensus.batch_builder import BatchBuilder
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
@@ -64,7 +65,7 @@ def _classify_type(kind: type) -> tuple[_TypeCategory, bool, tuple[str, ...]]:
     if kind.__module__.startswith(_SUPPORTED_PACKAGES):
         if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
             return _TypeCategory.SEQUENCE, False, ()
-        if kind.__bases__ == (object,):
+        if kind.__bases__ in ((object,), (BatchBuilder,)):  # a base with slots would hide them
             is_immutable = (
                 issubclass(kind, _IMMUTABLE_TYPES) or kind.__module__ == messages.__name__
             )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from dataclasses import dataclass, field, make_dataclass, replace
 from pathlib import Path
 
@@ -13,7 +14,6 @@ from paxos import typed
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import paxos as run_cli
 from tests.earlier_release import earlier_release
 from tests.waiting import wait_until
 
@@ -46,8 +46,14 @@ Restock = command()
 BEFORE_ACTIVATIONS = [("segments", 5), ("sqlite", 5)]
 
 
+@pytest.fixture
+def old_release():
+    with ExitStack() as stack:
+        yield stack
+
+
 @pytest.fixture(params=[*BEFORE_ACTIVATIONS, ("segments", 6)], ids=str)
-def file(request, tmp_path):
+def file(request, tmp_path, old_release):
     storage, feature = request.param
     made = cluster_file.bootstrap_cluster(
         tmp_path / "c",
@@ -56,8 +62,8 @@ def file(request, tmp_path):
         storage=storage,
         base_port=free_base_port(1),
     )
-    with earlier_release():  # the check at each start is this release's; the raise would end it
-        yield replace(made, feature=feature)
+    old_release.enter_context(earlier_release())  # the raise would end the check at each start
+    return replace(made, feature=feature)
 
 
 def node_with(file, *commands, name="stock"):
@@ -136,14 +142,14 @@ def test_commands_that_were_refused_as_unknown_never_block_a_start(file):
     assert count(file, Restock, command("Other")) == 100
 
 
-def test_added_state_machine_never_applies_commands_that_were_rejected(file):
+def test_added_state_machine_never_applies_commands_that_were_rejected(file, old_release):
     with node_with(file, Restock) as node, pytest.raises(paxos.CommandFailed):
         node.client.config.put("rejected", 1)
     machines = {"stock": typed.Machine(Stock, Count, Restock)}
-    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config' is new.*paxos upgrade"):
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config' is new.*previous code"):
         paxos.blocking.open_node(file, 1, machines=machines, builtins=True).close()
+    old_release.close()
     with node_with(file, Restock) as node:
-        assert run_cli("upgrade", "--endpoints", node.url).exit_code == 0
         # The leader records the roster at one of its next heartbeats.
         wait_until(lambda: ROSTER_NAME in node._node._replica.executor.versions.active)
         node.client.take_snapshot(node.url)

@@ -15,6 +15,7 @@ from paxos.cli.data.inspection import inspect
 from paxos.replay.record import RESULTS_FILE_NAME, read_record
 from paxos.testing.replay import NothingToReplay, ReplayDiffers, check_replay
 from statemachines.edge_config.machine import EdgeConfig
+from tests.earlier_release import earlier_release
 from tests.replay import shop
 from tests.replay.shop import Label, Reserve, Restock, machine
 
@@ -211,7 +212,8 @@ def test_compacted_log_is_replayed_from_the_oldest_snapshot_contiguous_with_it(t
 
 
 def test_command_class_can_be_deleted_once_a_snapshot_covers_its_uses(tmp_path):
-    directory = with_snapshots(shop.create_cluster(tmp_path, feature=5), 1)
+    with earlier_release():
+        directory = with_snapshots(shop.create_cluster(tmp_path, feature=5), 1)
     report = check_replay(directory, {"shop": typed.Machine(shop.Shop, Restock)})
     assert report.commands == 1
     assert "does not know the command" in report.notes[0]

@@ -15,11 +15,12 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
 from tests.operations.states import MACHINES, memory_urls
+from tests.waiting import until
 
 TASK_LOG = {"tasks": "statemachines.task_log:TaskLog"}
 
 
-def test_node_with_an_extra_state_machine_is_rejected_by_its_peers(
+def test_node_with_an_extra_state_machine_is_rejected_until_the_log_has_a_roster(
     tmp_path: Path,
 ) -> None:
     file = cluster_file.bootstrap_cluster(tmp_path / "c", replicas=3, machines=MACHINES)
@@ -30,15 +31,14 @@ def test_node_with_an_extra_state_machine_is_rejected_by_its_peers(
 
     async def scenario() -> None:
         async with AsyncExitStack() as stack:
-            # First the odd one out, so that it would lead if it were let in.
-            for node, its_file in ((1, wider), (2, file), (3, file)):
-                await stack.enter_async_context(service.run_from_file(its_file, node))
+            await stack.enter_async_context(service.run_from_file(wider, 1))
+            second = await stack.enter_async_context(service.run_from_file(file, 2))
+            await until(lambda: "state machines" in str(second.status()["troubles"]), "a refusal")
+            assert (second.status()["peers"], second.applied_through) == ([], 0)
+            await stack.enter_async_context(service.run_from_file(file, 3))
             client = await stack.enter_async_context(service.open_client(file))
             for number in range(3):
                 with pytest.raises(CommandFailed, match="no state machine is named 'tasks'"):
                     await TaskLogClient(client).submit([task_spec(f"t{number}", "work")])
-            status = await service.node_status(file.urls[1], cluster=file.cluster)
-            assert status["applied_through"] == 0
-            assert not any(peer["connected"] for peer in status["peers"])
 
     trio.run(scenario)

@@ -51,7 +51,7 @@ async def main():
 
 trio.run(main)
 """
-"""Each round prints two invoice numbers. They are equal below level 9, and count on from there."""
+"""Each round prints two invoice numbers. They are equal at levels 6 to 8, and otherwise count on."""
 
 
 @pytest.mark.parametrize(
@@ -134,6 +134,6 @@ def test_first_upgraded_follower_raises_the_level_despite_acls_and_no_write_is_l
 
     trio.run(main)
     steps = [second - first for first, second in rounds]
-    assert (steps[0], steps[-1], steps) == (0, 1, sorted(steps))  # the rules switch once
+    assert (steps[0], steps[-1], steps) == (feature < 6, 1, sorted(steps))  # the rules switch once
     for node in NODES:
         check_replay(rolling.config.parent / f"node-{node}", {"shop": quirks.machine})

@@ -16,7 +16,7 @@ from paxos.testing.stepped import SteppedCluster
 from tests.core.serving.alarm import SECOND, Alarm, set_alarm
 
 
-def cluster(feature: int = 3) -> tuple[SteppedCluster, dict[int, Alarm]]:
+def cluster() -> tuple[SteppedCluster, dict[int, Alarm]]:
     alarms: list[Alarm] = []
 
     def machines() -> dict[str, Alarm]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.config import FEATURE_FOLLOWER_READS, Configuration
+from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ClientGone, ReadsRequested, Received
@@ -43,7 +43,6 @@ def fresh_read(number: int, max_age: int = 0, at_least: int = 0) -> FreshRead:
 def cluster_with_value(
     voters: tuple[int, ...] = (1, 2, 3),
     limits: Limits | None = None,
-    ,
 ) -> tuple[SteppedCluster, NodeId, NodeId, int]:
     """Return a cluster that holds b"x", its leader, a follower, and a session."""
     founders = frozenset(Voter(node, 100 + node) for node in voters)
@@ -269,9 +268,6 @@ def test_witness_redirects_bounded_staleness_reads() -> None:
     cluster.run(2.0)
     cluster.handle(9, ReadsRequested([(5, fresh_read(1, 10**6))]))
     assert [type(m) for _, client, m in cluster.replies if client == 5] == [Redirect]
-
-
-# --- below the feature level ---
 
 
 # --- the staleness tracker ---
