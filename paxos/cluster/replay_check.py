@@ -184,7 +184,7 @@ def check_values_replayable(
                     raise ConfigurationInvalid(
                         f"state machine {name!r} is new, and would apply a command that was"
                         f" rejected in slot {slot} of the log in {directory}. Start without it, run"
-                        " `paxos upgrade` and `paxos snapshot`, and then add it"
+                        " `paxos snapshot`, and then add it"
                     )
                 continue
             if previous is not None and name not in machines:

@@ -146,7 +146,7 @@ def test_added_state_machine_never_applies_commands_that_were_rejected(file, old
     with node_with(file, Restock) as node, pytest.raises(paxos.CommandFailed):
         node.client.config.put("rejected", 1)
     machines = {"stock": typed.Machine(Stock, Count, Restock)}
-    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config' is new.*previous code"):
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config' is new.*paxos snapshot"):
         paxos.blocking.open_node(file, 1, machines=machines, builtins=True).close()
     old_release.close()
     with node_with(file, Restock) as node:

@@ -51,7 +51,7 @@ async def main():
 
 trio.run(main)
 """
-"""Each round prints two invoice numbers. They are equal at levels 6 to 8, and otherwise count on."""
+"""Each round prints two invoice numbers. They are equal at levels 6 to 8, and else count on."""
 
 
 @pytest.mark.parametrize(
