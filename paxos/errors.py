@@ -8,23 +8,12 @@ from __future__ import annotations
 
 from paxos.core.errors import CopyableError, PaxosError
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CRASH_PREFIX, UNKNOWN_MACHINE_PREFIX, CommandFailed
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed
 
 RESULT_TOO_LARGE_PREFIX = "result too large to send: "
 """The prefix of the error that a replica sends for an oversized result. Clients match on it."""
 
 _APPLIED_PREFIX = f"{RESULT_TOO_LARGE_PREFIX}the command WAS applied"
-
-_BUILTINS_HINT = (
-    "Locks, client.config and tasks need the built-in state machines: pass builtins=True to"
-    " open_node on every replica, or to open_local"
-)
-_HINTS = {
-    f"{UNKNOWN_MACHINE_PREFIX} 'config'": _BUILTINS_HINT,
-    f"{UNKNOWN_MACHINE_PREFIX} 'tasks'": _BUILTINS_HINT,
-    f"{UNKNOWN_MACHINE_PREFIX} '.access'": "ACLs need a cluster with mutual TLS",
-}
-"""Fixes that the client adds to an error, because the text from a replica is replicated state."""
 
 
 class RequestFailed(CommandFailed):
@@ -93,20 +82,8 @@ class ResultTooLarge(ResultUnavailable):
         self.applied = reason.startswith(_APPLIED_PREFIX)
 
 
-def decode_request_error(text: str, slot: Slot) -> RequestFailed:
-    """Return the exception for the text of a failed request, as a replica sent it."""
-    if text.startswith(CRASH_PREFIX):
-        return CommandCrashed(text.removeprefix(CRASH_PREFIX), slot)
-    if text.startswith(RESULT_TOO_LARGE_PREFIX):
-        return ResultTooLarge(text, slot)
-    error = RequestFailed(text, slot)
-    if hint := _HINTS.get(text.partition(";")[0]):
-        error.args = (f"{text}. {hint}",)
-    return error
-
-
 def encode_request_error(error: RequestFailed) -> str:
-    """Return the text that a replica sent for ``error``. Inverts ``decode_request_error``."""
+    """Return the text that a replica sent for ``error``. See ``paxos.error_texts``."""
     return CRASH_PREFIX + error.reason if isinstance(error, CommandCrashed) else error.reason
 
 
@@ -145,10 +122,6 @@ class ConnectionDenied(NoReplicaReachable):
     This also ends watches and waits that have no timeout. See ``reason``. The subclass
     ``ClusterReplaced`` is the one case in which a retry works.
     """
-
-    _is_other_cluster = (
-        False  # unlike a certificate, this cannot be repaired under a running client
-    )
 
 
 class ClusterReplaced(ConnectionDenied):

@@ -23,7 +23,8 @@ from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
-from paxos.errors import OutcomeUnknown, RequestRefused, decode_request_error
+from paxos.error_texts import decode_request_error
+from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.security.errors import CredentialsInvalid
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy

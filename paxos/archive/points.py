@@ -9,7 +9,7 @@ from paxos.archive.errors import HistoryUnavailable
 from paxos.archive.settings import CLUSTER_ID_PATTERN
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
-from paxos.input.quantities import QuantityInvalid, parse_timestamp
+from paxos.input.quantities import QuantityInvalid, TimeZoneMissing, parse_timestamp
 
 Point = int | datetime | str
 """A slot, a time with a time zone, or the text of either."""
@@ -35,7 +35,9 @@ def parse_point(point: Point) -> SlotOrTime:
         if (time := parse_timestamp(text.replace(" UTC", "Z"))) < 0:
             raise QuantityInvalid(f"{text!r} is in the future")
     except QuantityInvalid as error:
-        reason = error if "time zone" in str(error) else f"{text!r} is not a time or a slot"
+        reason = (
+            error if isinstance(error, TimeZoneMissing) else f"{text!r} is not a time or a slot"
+        )
         raise HistoryUnavailable(f"{reason}, as in 2026-11-21T14:02:59+01:00") from None
     return SlotOrTime(None, time)
 

@@ -17,9 +17,9 @@ from paxos import connect
 from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
 from paxos.cli.options import DurationParam, Target
 from paxos.client.client import Client
-from paxos.client.reachability import is_permanent_error
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import UpgradeRequired, parse_connection_error
 from paxos.errors import (
     ClusterReplaced,
     CommandCrashed,
@@ -40,10 +40,22 @@ if TYPE_CHECKING:
     from paxos.operations.status import NodeResponse
 
 
-DENIAL_HINT = (
-    "A node responded, but the connection was denied. Check the secret, token or certificate, and"
-    " that the URLs, PAXOS_CLUSTER and the cluster file belong to this cluster."
-)
+_UPGRADE_HINT = "Retrying will not help until that upgrade; see docs/operate/upgrade.md."
+
+
+def denial_hint(reason: str) -> str:
+    """Return the advice for a connection error that is permanent, or ""."""
+    match parse_connection_error(reason):
+        case UpgradeRequired():
+            return _UPGRADE_HINT
+        case ConnectionDenied():
+            return (
+                "A node responded, but the connection was denied. Check the secret, token or"
+                " certificate, and that the URLs, PAXOS_CLUSTER and the cluster file belong to this"
+                " cluster."
+            )
+        case _:
+            return ""
 
 
 def run[T](command: Callable[..., Awaitable[T]], *args: Any) -> T:
@@ -81,6 +93,8 @@ def translate_request_errors() -> Iterator[None]:
             Exit.UNREACHABLE, error.reason, "Check the restored data, and run the command again."
         ) from error
     except ConnectionDenied as error:
+        if isinstance(parse_connection_error(error.reason), UpgradeRequired):
+            raise CommandError(Exit.UNREACHABLE, error.reason, _UPGRADE_HINT) from error
         raise CommandError(
             Exit.UNREACHABLE,
             error.reason,
@@ -93,8 +107,7 @@ def translate_request_errors() -> Iterator[None]:
             "serve` or the program that embeds it. If all listed nodes have been replaced, use a "
             "current member's URL or cluster.toml."
         )
-        if is_permanent_error(error.reason):  # a short timeout ends before a denial is certain
-            hint = DENIAL_HINT
+        hint = denial_hint(error.reason) or hint  # a short timeout ends before a denial is certain
         raise CommandError(
             Exit.UNREACHABLE, f"no replica could be reached: {error.reason}", hint
         ) from error

@@ -6,16 +6,14 @@ open connections. A client that was disconnected at that moment sees the change 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import trio
 
 from paxos.client.reachability import REPLACED_MESSAGE
+from paxos.error_texts import UpstreamReplaced
 from paxos.errors import ClusterReplaced
-
-_NEW_UPSTREAM_PATTERN = re.compile(r"the edge now follows (\S+),")
 
 
 def describe_new_upstream(cluster: str) -> str:
@@ -47,9 +45,8 @@ class ForwardedWatches:
                 self._waiting.add(scope)
                 try:
                     yield
-                except ClusterReplaced as error:
-                    if match := _NEW_UPSTREAM_PATTERN.search(error.reason):
-                        self.set_upstream(match[1], is_reported=True)
+                except UpstreamReplaced as error:
+                    self.set_upstream(error.detail, is_reported=True)
                     raise
                 finally:
                     self._waiting.remove(scope)

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from paxos.core.client.events import Done, Ended, Failed, Outcome, Refused
-from paxos.core.client.protocol import READ_TIMEOUT_TEXT
 from paxos.core.messages import FreshRead, Level, Read
+from paxos.error_texts import ReadTimedOut, parse_refusal
 
 if TYPE_CHECKING:
     from paxos.client.client import Client
@@ -126,7 +126,9 @@ class NearReads:
     def _on_original_ended(self, token: int, outcome: Outcome) -> None:
         assert self.client is not None
         copy = self.client._core.pending_query(self._copies[token][0])
-        timed_out = isinstance(outcome, Refused) and outcome.reason.startswith(READ_TIMEOUT_TEXT)
+        timed_out = isinstance(outcome, Refused) and isinstance(
+            parse_refusal(outcome.reason), ReadTimedOut
+        )
         if timed_out and copy is not None and copy.reason:
             outcome = Refused(copy.reason)  # the nearby replica has said why
             self._reader._connector.reachability.record_rejection(self._reader.endpoints[0])

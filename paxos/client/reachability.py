@@ -1,18 +1,17 @@
 """Connection results by replica URL, which explain why a request got no response.
 
 There is one rule for permanent errors. A connection is *denied* if authentication fails, or if the
-replica belongs to another cluster or speaks another protocol version. No retry can succeed until an
-operator acts. Every other connection error is transient, and is retried until the request's
-deadline.
+replica belongs to another cluster or needs an upgrade. No retry can succeed until an operator acts.
+Every other connection error is transient, and is retried until the request's deadline.
 """
 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection
 
 from paxos.core.client.protocol import WATCH_TIMEOUT_TEXT
+from paxos.error_texts import OtherCluster, parse_connection_error, parse_refusal
 from paxos.errors import (
     ClusterReplaced,
     ConnectionDenied,
@@ -30,26 +29,13 @@ A replica that has just started denies valid tokens until it has applied its log
 certificates do not reach every host at the same moment.
 """
 
-# Replicas and TLS report their reasons only as text.
-_DENIAL_PATTERN = re.compile(
-    r"peer certificate|peer rejected our certificate|peer requires a certificate"
-    r"|presented no certificate|rejected the server|the server authenticated as|invalid token"
-    r"|\bits certificate\b|\bits CA\b|speaks protocol version|this port requires TLS"
-)
-_OTHER_CLUSTER_PATTERN = re.compile(r"belongs to cluster|a node of cluster")
-
 REPLACED_MESSAGE = "the cluster was restored or replaced"
 """Begins the reason of the requests that end when a client follows a successor."""
 
 
-def is_other_cluster(reason: str) -> bool:
-    """Return whether a connection failed because the replica is in another cluster."""
-    return _OTHER_CLUSTER_PATTERN.search(reason) is not None
-
-
 def is_permanent_error(reason: str) -> bool:
     """Return whether a connection error is permanent."""
-    return _DENIAL_PATTERN.search(reason) is not None or is_other_cluster(reason)
+    return isinstance(parse_connection_error(reason), ConnectionDenied)
 
 
 class ReachabilityTracker:
@@ -129,12 +115,12 @@ class ReachabilityTracker:
     def rejection_error(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
         reason = hide_url_secrets(reason)  # it may name the presumed leader
-        if reason.startswith(_DENIED_MESSAGE):
-            denial = ConnectionDenied(reason)
-            denial._is_other_cluster = is_other_cluster(reason)
-            return denial
-        if reason.startswith(REPLACED_MESSAGE):
-            return ClusterReplaced(reason)
+        refusal = parse_refusal(reason)
+        if isinstance(refusal, ClusterReplaced):
+            return refusal
+        if isinstance(refusal, ConnectionDenied):
+            cause = parse_connection_error(reason)
+            return cause if isinstance(cause, OtherCluster) else refusal
         if quorum_error := self.quorum_error(members):
             return NoQuorum(f"{quorum_error}; {reason.removesuffix(': no replica answered')}")
         if is_connected:

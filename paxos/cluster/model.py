@@ -112,10 +112,9 @@ The ``machines`` table has no entries here because it accepts any key.
 
 
 LATER_KEYS = frozenset(key for key, each in SETTING_FIELDS.items() if each.metadata["omit_default"])
-"""Keys that release 0.2.0 does not support.
+"""Keys that are written as comments while they have their default value.
 
-While they have their default value they are written as comments, so that a 0.2.0 node can still
-read the file.
+A node refuses a file with an unknown key, so this lets the previous release read a new file.
 """
 
 

@@ -29,7 +29,7 @@ from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.acl import ACCESS
 from paxos.core.consensus.records import replay
 from paxos.core.consensus.value import Value
-from paxos.core.errors import ConfigurationInvalid
+from paxos.core.errors import CodeMismatch, ConfigurationInvalid
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
 from paxos.core.serving.roster import ROSTER_NAME, decode_roster
@@ -181,7 +181,7 @@ def check_values_replayable(
                 continue  # it is pending, or was added with an activation entry
             if previous is not None and name not in previous:
                 if previous and name in machines and ROSTER_NAME not in activations:
-                    raise ConfigurationInvalid(
+                    raise CodeMismatch(
                         f"state machine {name!r} is new, and would apply a command that was"
                         f" rejected in slot {slot} of the log in {directory}. Start without it, run"
                         " `paxos snapshot`, and then add it"
@@ -254,4 +254,4 @@ def _replay_error(
             ". If the state machine is unchanged, the command was refused when it was sent: confirm"
             f" that by creating the empty file {directory / SCHEMAS_FILE_NAME}"
         )
-    return ConfigurationInvalid(text)
+    return CodeMismatch(text)

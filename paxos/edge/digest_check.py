@@ -33,7 +33,6 @@ CATCH_UP_TIMEOUT_S = 10.0
 class _RangeDigest(NamedTuple):
     """The digest of the keys with ``prefix`` in [start, stop). A ``stop`` of None is unbounded."""
 
-    query_format: int  # the format of the query
     prefix: str
     start: str
     stop: str | None
@@ -46,7 +45,6 @@ async def find_mismatch(
     cluster: Client,
     local: Client,
     wait_for_revision: Callable[[int], Awaitable[bool]],
-    query_format: int,
 ) -> str:
     """Compare the copy with the cluster's current state. Return the mismatch, or "" if none.
 
@@ -57,20 +55,19 @@ async def find_mismatch(
         local: A client of the edge's local replica.
         wait_for_revision: Waits for the copy to advance, and returns whether it has reached a given
             revision.
-        query_format: The format in which the edge replicates.
     """
     for prefix in scope:
         start: str | None = ""
         while start is not None:
             # Compare each page at its own revision: a large scope could outlast the history.
             local_revision = await _read_revision(machine, local)
-            query = digest_query(prefix, start, None, None, query_format)
+            query = digest_query(prefix, start, None, None, FORMAT_WITH_LEASES)
             revision, digest, stop = decode_digest(
                 (await cluster.read(machine, query, max_age=0.0)).data
             )
             if revision < local_revision:
                 return "the copy has changes that the cluster never made"
-            expected = _RangeDigest(query_format, prefix, start, stop, digest)
+            expected = _RangeDigest(prefix, start, stop, digest)
             if mismatch := await _check_range(
                 machine, local, expected, revision, wait_for_revision
             ):
@@ -81,14 +78,14 @@ async def find_mismatch(
 
 async def is_complete(machine: str, position: CopyPosition, cluster: Client, local: Client) -> bool:
     """Return whether a copy that rests at ``position`` has every key and lease of its scope."""
-    query_format, revision = FORMAT_WITH_LEASES, position.revision
+    revision = position.revision
     for prefix in position.scope:
         start: str | None = ""
         while start is not None:
-            query = digest_query(prefix, start, None, revision, query_format)
+            query = digest_query(prefix, start, None, revision, FORMAT_WITH_LEASES)
             _, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
             if not await _digest_matches(
-                machine, local, revision, _RangeDigest(query_format, prefix, start, stop, digest)
+                machine, local, revision, _RangeDigest(prefix, start, stop, digest)
             ):
                 return False
             start = stop
@@ -125,7 +122,7 @@ async def _digest_matches(
     """
     revision = min(revision, await _read_revision(machine, local))
     query = digest_query(
-        expected.prefix, expected.start, expected.stop, revision, expected.query_format
+        expected.prefix, expected.start, expected.stop, revision, FORMAT_WITH_LEASES
     )
     response = await local.read(machine, query)
     return decode_digest(response.data)[1:] == (expected.digest, None)

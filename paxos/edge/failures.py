@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final
@@ -11,14 +10,26 @@ from paxos.client.client import Client
 from paxos.core.client.events import Done, Failed
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestForbidden, RequestRefused
+from paxos.error_texts import (
+    CertificateRejected,
+    CertificateUnusable,
+    QuotaExceeded,
+    TokenRejected,
+    UpgradeRequired,
+    parse_connection_error,
+    parse_failure,
+    parse_refusal,
+)
+from paxos.errors import (
+    NoReplicaReachable,
+    OutcomeUnknown,
+    PayloadTooLarge,
+    RequestForbidden,
+    RequestRefused,
+)
 from paxos.security.errors import CredentialsInvalid
 from statemachines.common.client import MachineClient
-from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
-
-_match_oversize_error = re.compile(r"a (command|submission) may have \d+ bytes, not \d+").search
-"""Matches the refusal of an oversized command, by the client or by the leader."""
 
 
 class StoreFailed(PaxosError):
@@ -46,6 +57,7 @@ class FailureCause(StrEnum):
 
     UNREACHABLE = "unreachable"
     UNRELATED = "unrelated"
+    OUTDATED = "outdated"
     CERTIFICATE = "certificate"
     DENIED = "denied"
     QUOTA = "quota"
@@ -63,20 +75,34 @@ def classify_error(error: BaseException) -> FailureCause:
             return FailureCause.UNRELATED
         case CredentialsInvalid():
             return FailureCause.CERTIFICATE
-        case NoReplicaReachable() if "invalid token" in error.reason:
-            return FailureCause.DENIED
-        case NoReplicaReachable() if "certificate" in error.reason:
-            return FailureCause.CERTIFICATE  # the TLS handshake failed, on either side
+        case NoReplicaReachable():
+            return _classify_connection_error(error.reason)
         case RequestForbidden():
             return FailureCause.DENIED
-        case CommandFailed() if str(error).startswith(QUOTA_EXCEEDED_PREFIX):
+        case CommandFailed() if isinstance(parse_failure(error), QuotaExceeded):
             return FailureCause.QUOTA
         case CommandFailed() | RequestInvalid():
             return FailureCause.REJECTED
-        case RequestRefused() if _match_oversize_error(error.reason):
+        case RequestRefused() if _is_oversized(error):
             return FailureCause.REJECTED
         case _:
             return FailureCause.UNREACHABLE
+
+
+def _classify_connection_error(reason: str) -> FailureCause:
+    match parse_connection_error(reason):
+        case TokenRejected():
+            return FailureCause.DENIED
+        case CertificateRejected() | CertificateUnusable():
+            return FailureCause.CERTIFICATE  # the TLS handshake failed, on either side
+        case UpgradeRequired():
+            return FailureCause.OUTDATED
+        case _:
+            return FailureCause.UNREACHABLE
+
+
+def _is_oversized(refusal: RequestRefused) -> bool:
+    return isinstance(parse_refusal(refusal.reason), PayloadTooLarge)
 
 
 async def apply_locally(local: MachineClient, machine: str, command: bytes) -> None:

@@ -5,8 +5,8 @@ few seconds. After an error, it reconnects with backoff. Its source is a replica
 relay (another edge). Changes from a relay are served immediately, and verified against the cluster
 at least once a minute. A relay that fails verification is bypassed for ``RELAY_BYPASS_S``.
 
-``resync`` handles gaps in the history, ``digest_check`` does the verification, ``formats`` adapts
-to old releases, and ``statemachines.config_copy.machine`` validates and applies the changes.
+``resync`` handles gaps in the history, ``digest_check`` does the verification, ``formats`` decodes
+the changes, and ``statemachines.config_copy.machine`` validates and applies them.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE
 from statemachines.config_copy.requests import (
     CopyPosition,
-    apply_changes_command,
     apply_changes_commands,
     changes_since_query,
     confirm_complete_command,
@@ -56,8 +55,7 @@ from statemachines.config_copy.requests import (
     status_query,
 )
 from statemachines.edge_config.client import RevisionCompacted, RevisionInFuture, decode_failure
-from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT
-from statemachines.edge_config.request_formats import format_for_prefix
+from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, FORMAT_WITH_LEASES
 
 CONFIG_MACHINE = "config"
 """The state machine name of the configuration store, in the cluster and at the edge."""
@@ -197,7 +195,6 @@ class Follower:
         self._rules = rules
         self._on_result = on_result
         self.synced = trio.Event()
-        self._query_format = FORMAT  # in which the current connection replicates
         self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
         self._copy_updated_at = trio.current_time()  # when the copy was last updated
         self._revision_event = trio.Event()  # set when ``_seen_revision`` changes
@@ -287,11 +284,9 @@ class Follower:
             # Keep the copy if only the order of the prefixes differs.
             scope = position.scope if set(position.scope) == set(scope) else scope
             target = CopyPosition(cluster.cluster, scope, 0)
-            upstream = (cluster, source) if is_relayed else (cluster,)
-            self._query_format = await _negotiate_query_format(upstream, scope)
             mode: int | None = MODE_REPAIR if self._needs_repair else MODE_REPLACE
             if not self._needs_repair and position._replace(revision=0) == target:
-                mode = await self._convert_copy_format(cluster, position)
+                mode = await self._complete_copy(cluster, position)
             if mode is not None:
                 max_age = None if is_relayed else 0.0
                 position = await self._load(source, target, mode, max_age)
@@ -317,38 +312,13 @@ class Follower:
                 nursery.start_soon(self._follow, source, position, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._verify_relay, cluster, position.scope)
-                if self._query_format == FORMAT:
-                    self._log.info(
-                        "upstream is release 0.5.0 or earlier: replicating paths only",
-                        code="upstream_outdated",
-                    )
-                    await self._wait_for_upgrade(upstream, scope)
-                    nursery.cancel_scope.cancel()  # reconnect in the new format
 
-    async def _wait_for_upgrade(self, upstream: Sequence[Client], scope: Sequence[str]) -> None:
-        """Wait until the upstream supports more than format 1."""
-        while True:
-            await trio.sleep_until(self._next_poll_time())
-            if await _negotiate_query_format(upstream, scope) != FORMAT:
-                return
-
-    async def _convert_copy_format(self, cluster: Client, position: CopyPosition) -> int | None:
-        """Adapt the copy to the upstream's format. Return how to reload it, if that is necessary.
+    async def _complete_copy(self, cluster: Client, position: CopyPosition) -> int | None:
+        """Check a copy that was stored in format 1. Return how to reload it, if that is necessary.
 
         A copy from which nothing was hidden keeps its history, so its watches are not interrupted.
         """
-        if (
-            await detect_query_format(self._local_client, CONFIG_MACHINE, position.scope)
-            == self._query_format
-        ):
-            return None
-        if self._query_format == FORMAT:
-            # Mark the copy as incomplete now, because hidden changes would never do so.
-            await apply_locally(
-                self._local_client,
-                CONFIG_MACHINE,
-                apply_changes_command(position, position.revision, ()),
-            )
+        if await detect_query_format(self._local_client, CONFIG_MACHINE, position.scope) != FORMAT:
             return None
         try:
             if not await is_complete(CONFIG_MACHINE, position, cluster, self._local_client):
@@ -364,29 +334,17 @@ class Follower:
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
         """Return the prefixes to copy: the scope and the schemas, as far as the source serves them.
 
-        Releases before 2.0.0 serve the schemas only with a grant. Up to release 0.4.0, that grant
-        covers ``.schemas/``, but not ``.schemas``.
+        Releases 1.0.0 and 1.1.0 serve the schemas only with a grant.
         """
-        is_implied = not self._has_schemas_in_scope
-        if not is_implied and SCHEMAS_KEY not in self._scope:
-            return self._scope  # a shorter prefix covers them
-        prefix = f"{SCHEMAS_KEY}/"
+        if self._has_schemas_in_scope or len(self._scope) >= DEFAULT_LIMITS.operations_max:
+            return self._scope
         try:
             await source.read(
                 CONFIG_MACHINE, key_info_query(SCHEMAS_KEY, "", 1, None), level="session"
             )
-        except CommandFailed as failure:
-            if is_implied:
-                return self._scope  # the uploader still validates
-            await source.read(CONFIG_MACHINE, key_info_query(prefix, "", 1, None), level="session")
-            self._log.warning(
-                "schemas do not apply until the upstream is upgraded",
-                code="schemas_not_enforced",
-                why=str(failure),
-            )
-            return tuple(prefix if each == SCHEMAS_KEY else each for each in self._scope)
-        has_room = len(self._scope) < DEFAULT_LIMITS.operations_max
-        return (*self._scope, SCHEMAS_KEY) if is_implied and has_room else self._scope
+        except CommandFailed:
+            return self._scope  # the uploader still validates
+        return (*self._scope, SCHEMAS_KEY)
 
     async def _upload(self, uploader: Uploader) -> None:
         """Upload pending writes. The edge keeps following while the cluster refuses them."""
@@ -419,7 +377,7 @@ class Follower:
             is_poll_due = trio.current_time() >= poll_at
             # The rate limit applies only until the copy has caught up.
             is_unthrottled = poll_at > -math.inf
-            query = changes_since_query(position.scope, self._seen_revision, self._query_format)
+            query = changes_since_query(position.scope, self._seen_revision, FORMAT_WITH_LEASES)
             try:
                 if is_poll_due:
                     response = await source.read(CONFIG_MACHINE, query, max_age=max_age)
@@ -434,13 +392,12 @@ class Follower:
                     # This fails if the source retains these changes only for its readers. At the
                     # rate limit, so long a backlog takes more time than a resynchronization.
                     await read(
-                        key_info_query(position.scope[0], "", 1, revision, self._query_format)
+                        key_info_query(position.scope[0], "", 1, revision, FORMAT_WITH_LEASES)
                     )
             except CommandFailed as failure:
                 reason = decode_failure(failure)
-                # An old release cannot split a large revision. Resynchronization reads single keys.
-                is_too_large = isinstance(failure, ResultTooLarge)
-                if not (is_too_large or isinstance(reason, RevisionCompacted | RevisionInFuture)):
+                # Resynchronization reads single keys, so it gets past an oversized response.
+                if not isinstance(reason, RevisionCompacted | RevisionInFuture | ResultTooLarge):
                     raise
                 if is_relayed and isinstance(reason, RevisionInFuture):
                     # The relay is lagging, or sent forged revisions. ``_verify_relay`` detects
@@ -461,7 +418,7 @@ class Follower:
             )
             if items or needs_checkpoint:
                 for command in apply_changes_commands(
-                    position, revision, items, self._query_format
+                    position, revision, items, FORMAT_WITH_LEASES
                 ):
                     await apply_locally(self._local_client, CONFIG_MACHINE, command)
                 position, self._copy_updated_at = position._replace(revision=revision), now
@@ -504,7 +461,7 @@ class Follower:
                 await _check_relay_cluster(source, target.cluster_id)
 
         return await self._resynchronizer.load(
-            source, target, mode, self._query_format, max_age=max_age, check_source=check_source
+            source, target, mode, max_age=max_age, check_source=check_source
         )
 
     async def _resynchronize(
@@ -523,12 +480,7 @@ class Follower:
             requested_at = self._staleness_tracker.begin_request()
             try:
                 mismatch = await find_mismatch(
-                    CONFIG_MACHINE,
-                    scope,
-                    cluster,
-                    self._local_client,
-                    self._wait_for_revision,
-                    self._query_format,
+                    CONFIG_MACHINE, scope, cluster, self._local_client, self._wait_for_revision
                 )
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
@@ -567,23 +519,6 @@ class Follower:
 
     def _next_poll_time(self) -> float:
         return trio.current_time() + POLL_INTERVAL_S * (0.75 + self._rng.random() / 2)
-
-
-async def _negotiate_query_format(upstream: Sequence[Client], scope: Sequence[str]) -> int:
-    """Return the newest format that both the cluster and the relay, if there is one, support.
-
-    Raises:
-        CommandFailed: That format cannot name the keys of ``scope``.
-    """
-    query_format = min(
-        [await detect_query_format(each, CONFIG_MACHINE, scope) for each in upstream]
-    )
-    for prefix in scope if query_format == FORMAT else ():
-        if format_for_prefix(prefix, DEFAULT_LIMITS) != FORMAT:
-            raise CommandFailed(
-                f"the scope {prefix} needs release 0.6.0 or later: upgrade all replicas and relays"
-            )
-    return query_format
 
 
 async def _close_when_idle(writer: Client) -> None:

@@ -1,7 +1,7 @@
-"""The query format in which an edge replicates, and the changes that it reads in that format.
+"""The query format of an edge's own copy, and the decoding of the changes that it replicates.
 
-Releases up to 0.5.0 know only format 1, which hides leases and every key that is not a path. An
-edge uses that format while its source or its cluster is that old, and format 3 otherwise.
+An edge replicates in format 3. A copy that release 0.5.0 or earlier has stored knows only format 1,
+which hides leases and every key that is not a path, until the follower has completed it.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import CopyIncomplete, parse_failure
 from statemachines.common.requests import AnswerInvalid
-from statemachines.config_copy.machine import INCOMPLETE_COPY_ERROR
 from statemachines.config_copy.requests import (
     Item,
     changes_since_query,
@@ -22,12 +22,12 @@ from statemachines.edge_config.format import FORMAT, FORMAT_WITH_LEASES
 
 
 async def detect_query_format(client: Client, machine: str, scope: Sequence[str]) -> int:
-    """Return the newest format in which a replica or an edge can serve ``scope``."""
+    """Return the newest format in which an edge's copy can serve ``scope``."""
     try:
         query = key_info_query(scope[0], "", 1, None, FORMAT_WITH_LEASES)
         await client.read(machine, query, level="session")
     except CommandFailed as failure:
-        if str(failure).startswith(("malformed: unknown format", INCOMPLETE_COPY_ERROR)):
+        if isinstance(parse_failure(failure), CopyIncomplete):
             return FORMAT
         raise
     return FORMAT_WITH_LEASES

@@ -55,6 +55,7 @@ from paxos.core.messages import (
 from paxos.core.serving.purge import PURGE_MACHINE
 from paxos.edge.send_gate import SendGate
 from paxos.edge.upstream_view import MEMBERS_QUERY, UpstreamView
+from paxos.error_texts import OtherCluster
 from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
 from paxos.security.errors import CredentialsInvalid
@@ -422,7 +423,7 @@ class UpstreamForwarder:
             try:
                 return await cluster.watch_once(watch.machine, watch.query)
             except ConnectionDenied as denial:
-                if not denial._is_other_cluster or self._view.is_pinned:
+                if not isinstance(denial, OtherCluster) or self._view.is_pinned:
                     raise
             # The follower has yet to check for a successor. A worker would exit at this denial.
             await trio.sleep(RETRY_DELAY_MS / 1000)

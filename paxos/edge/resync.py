@@ -35,10 +35,10 @@ from statemachines.config_copy.requests import (
     key_info_query,
     switch_state_commands,
 )
+from statemachines.edge_config.client import RevisionCompacted, decode_failure
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
-    UNKNOWN_QUERY_ERROR,
-    parse_compacted_error,
+    FORMAT_WITH_LEASES,
 )
 from statemachines.edge_config.mvcc import KEY, REVISION
 
@@ -82,13 +82,11 @@ class _ResyncSource:
         machine: str,
         scope: Sequence[str],
         max_age: float | None,
-        query_format: int,
     ) -> None:
         self._client = client
         self._machine = machine
         self._scope = scope
         self._max_age = max_age
-        self._query_format = query_format
         self.changes: dict[str, Item] = {}
         self.through = self.max_revision = 0
 
@@ -96,7 +94,7 @@ class _ResyncSource:
         self, prefix: str, start: str, limit: int
     ) -> tuple[list[KeyInfo], str | None, int]:
         """Return one page of current keys, the start of the next page, and the bytes received."""
-        data = await self._read(key_info_query(prefix, start, limit, None, self._query_format))
+        data = await self._read(key_info_query(prefix, start, limit, None, FORMAT_WITH_LEASES))
         revision, names, next_start = decode_key_infos(data)
         self.max_revision = max(self.max_revision, revision)
         return names, next_start, len(data)
@@ -110,7 +108,7 @@ class _ResyncSource:
         """Return the current versions of those ``keys`` that exist, and the bytes received."""
         # Without a revision, a relay would return its own pending writes.
         revision = await self.revision() if self._max_age is None else None
-        queries = [item_query(key, revision, self._query_format) for key in keys]
+        queries = [item_query(key, revision, FORMAT_WITH_LEASES) for key in keys]
         items, size = [], 0
         for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
             if not isinstance(outcome, Done):
@@ -129,24 +127,24 @@ class _ResyncSource:
         """
         try:
             keys = decode_deleted_keys(
-                await self._read(deleted_keys_query(self._scope, after, self._query_format))
+                await self._read(deleted_keys_query(self._scope, after, FORMAT_WITH_LEASES))
             )
         except CommandFailed as failure:
-            if str(failure) == UNKNOWN_QUERY_ERROR or parse_compacted_error(str(failure)):
-                return []  # the source runs an earlier release, or is a relay that followed one
+            if isinstance(decode_failure(failure), RevisionCompacted):
+                return []  # the source has not recorded deletions that far back
             raise
         return [] if keys is None else [ALL_DELETIONS_MARKER, *map(_make_tombstone, keys)]
 
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
-            query = changes_since_query(self._scope, self.through, self._query_format)
+            query = changes_since_query(self._scope, self.through, FORMAT_WITH_LEASES)
             await self._collect_changes((await self._client.watch_once(self._machine, query))[1])
 
     async def catch_up(self) -> None:
         """Collect the changes up to the highest revision seen."""
         while self.through < self.max_revision:
-            query = changes_since_query(self._scope, self.through, self._query_format)
+            query = changes_since_query(self._scope, self.through, FORMAT_WITH_LEASES)
             await self._collect_changes(await self._read(query))
 
     async def _collect_changes(self, data: bytes) -> None:
@@ -180,14 +178,13 @@ class Resynchronizer:
         self._log = log
         # The values of an interrupted attempt, which the next one reuses if they are still current.
         self._fetched_items: dict[str, Item] = {}
-        self._fetch_origin = ("", False, 0)  # the cluster ID, whether it was a relay, the format
+        self._fetch_origin = ("", False)  # the cluster ID, and whether it was a relay
 
     async def load(
         self,
         client: Client,
         target: CopyPosition,
         mode: int,
-        query_format: int,
         *,
         max_age: float | None,
         check_source: Callable[[], Awaitable[None]],
@@ -199,17 +196,14 @@ class Resynchronizer:
             target: The cluster ID and scope, and for ``MODE_UPDATE`` the revision that the copy
                 reflects.
             mode: The resynchronization mode; see ``switch_state_commands``.
-            query_format: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
             check_source: Called after each batch of values, and after the download. If it raises,
                 the copy stays as it is, and no later attempt uses the unchecked values.
         """
-        if self._fetch_origin != (origin := (target.cluster_id, max_age is None, query_format)):
+        if self._fetch_origin != (origin := (target.cluster_id, max_age is None)):
             self._fetched_items, self._fetch_origin = {}, origin
-        local_keys = (
-            await self._list_local_keys(target.scope, query_format) if mode == MODE_UPDATE else {}
-        )
-        source = _ResyncSource(client, self._machine, target.scope, max_age, query_format)
+        local_keys = await self._list_local_keys(target.scope) if mode == MODE_UPDATE else {}
+        source = _ResyncSource(client, self._machine, target.scope, max_age)
         source.through = await source.revision()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source.watch)
@@ -225,7 +219,7 @@ class Resynchronizer:
         ]
         target = target._replace(revision=source.through)
         for command in switch_state_commands(
-            target, [*items.values(), *transient_deletions], mode, query_format
+            target, [*items.values(), *transient_deletions], mode, FORMAT_WITH_LEASES
         ):
             await apply_locally(self._local_client, self._machine, command)
         self._fetched_items = {}
@@ -237,9 +231,9 @@ class Resynchronizer:
         )
         return target
 
-    async def _list_local_keys(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:
+    async def _list_local_keys(self, scope: Sequence[str]) -> dict[str, KeyInfo]:
         """Return the keys of the copy, which does not change during a resynchronization."""
-        local = _ResyncSource(self._local_client, self._machine, scope, None, query_format)
+        local = _ResyncSource(self._local_client, self._machine, scope, None)
         return await _list_all_keys(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
     async def _fetch_differences(

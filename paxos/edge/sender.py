@@ -9,8 +9,7 @@ were lost.
 The sender does not reconnect. The follower runs it while the cluster is reachable.
 
 The edge compares the results of a resend, one round trip at a time. If the replicas compared them,
-a resend could use batches. But a restore can return a cluster to a feature level that lacks that
-rule, and resends are rare.
+a resend could use batches. But resends are rare.
 """
 
 from __future__ import annotations
@@ -24,10 +23,18 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.client import events
-from paxos.core.serving.confirmation.gate import DISAGREEMENT_TEXT
-from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed, request_name
+from paxos.core.state_machine import CommandFailed, request_name
 from paxos.edge.batch_size import BatchSize
 from paxos.edge.failures import FailureCause, apply_locally, classify_error
+from paxos.error_texts import (
+    NeedsFailed,
+    ReplicasDisagree,
+    SentOutOfOrder,
+    UnknownMachine,
+    UnknownTypedRequest,
+    decode_request_error,
+    parse_refusal,
+)
 from paxos.errors import RequestRefused
 from paxos.logging.setup import NodeLog
 from paxos.support.exception_groups import unwrap_groups
@@ -49,7 +56,7 @@ from statemachines.common.send_format import (
     encode_request,
 )
 from statemachines.config_copy.send_queue import UPLOADED_BY_COPY, entry_size
-from statemachines.typed.interface import NOT_KNOWN, describe_command, describe_outcome, marks
+from statemachines.typed.interface import describe_command, describe_outcome, marks
 
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
 """The backoff of a held queue. It is long because even a refused attempt takes a log entry."""
@@ -126,7 +133,7 @@ class Sender:
                 while can_upload:
                     can_upload = await self._upload_batch()
             except RequestRefused as error:
-                if DISAGREEMENT_TEXT not in error.reason:
+                if not isinstance(parse_refusal(error.reason), ReplicasDisagree):
                     raise
                 # The link is fine, and the edge's copy of the store must keep following.
                 head = await self._read_head()
@@ -162,10 +169,12 @@ class Sender:
 
     async def _handle_unprocessed(self, head: Head, upload: Upload, reply: events.Outcome) -> None:
         """Deal with the command of a batch at which the mark has stopped."""
-        if isinstance(reply, events.Done) or reply.reason == marks.NOT_NEXT:
+        if isinstance(reply, events.Done) or isinstance(
+            failure := decode_request_error(reply.reason), SentOutOfOrder
+        ):
             return  # the command before it arrived late, so this one can simply be repeated
         self._batch_size.shrink()
-        if reply.reason.startswith(marks.NEEDS_FAILED_PREFIX):
+        if isinstance(failure, NeedsFailed):
             self._failed_needs = upload.number, reply.reason
             return
         hold = _describe_hold(self._upstream.error(reply), upload)
@@ -277,7 +286,7 @@ class Sender:
         try:
             await self._upstream.read(self._machine, query, level="session", timeout=TIMEOUT_S)
         except (RequestRefused, CommandFailed) as error:  # the mark's own read reports other causes
-            if DISAGREEMENT_TEXT in str(error):
+            if isinstance(parse_refusal(str(error)), ReplicasDisagree):
                 raise
 
     async def _try_rejoin(self, head: Head) -> bool:
@@ -416,9 +425,9 @@ def _describe_hold(error: Exception, upload: Upload) -> Hold:
             cause = HoldCause.TOO_LARGE
         case FailureCause.REJECTED:
             cause = HoldCause.UNKNOWN_COMMAND
-            if reason.startswith(NOT_KNOWN):
+            if isinstance(failure := decode_request_error(reason), UnknownTypedRequest):
                 reason = (
-                    f"the cluster's code does not know it{reason.removeprefix(NOT_KNOWN)}. Deploy"
+                    f"the cluster's code does not know it{failure.detail}. Deploy"
                     " code that lists this class in typed.Machine(...), with these fields. If that"
                     " code's version is on hold, run `paxos upgrade --release`"
                 )
@@ -454,10 +463,12 @@ def _describe_change(change: ChangedResult, outcome: Outcome) -> Hold:
 
 
 def _describe_unsupported(machine: str, reason: str) -> Hold:
-    if reason.startswith(UNKNOWN_MACHINE_PREFIX):
+    failure = decode_request_error(reason)
+    if isinstance(failure, UnknownMachine):
         why = reason
-    elif reason.startswith(NOT_KNOWN):
-        why = "the cluster is below feature level 10: upgrade its nodes, and run `paxos upgrade`"
+    elif isinstance(failure, UnknownTypedRequest):
+        # Release 1.1.0 serves a restored or upgraded machine before its schema is activated.
+        why = f"{machine!r} still has the schema of an old feature level: see `paxos status`"
         return Hold(HoldCause.OUTDATED.value, why)
     else:
         why = f"{machine!r} is not a typed.Machine, so it cannot take sent commands"

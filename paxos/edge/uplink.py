@@ -21,6 +21,9 @@ _REPLICATION_EVENTS: Final = {
         "only an unrelated cluster responds: this edge goes on by itself",
         code="cluster_unreachable",
     ),
+    FailureCause.OUTDATED: _LogEvent(
+        "the cluster needs an upgrade: this edge goes on by itself", code="upstream_outdated"
+    ),
     FailureCause.CERTIFICATE: _LogEvent(
         "certificate unusable: this edge cannot connect to the cluster", code="certificate_unusable"
     ),

@@ -182,7 +182,7 @@ class ProbeResponse:
 
 
 def encode_probe(probe: Probe) -> bytes:
-    """Return the body of a probe. Release 0.7.0 sends and reads only its first byte."""
+    """Return the body of a probe."""
     fields: dict[str, object] = {"url": probe.url, "cluster": probe.cluster, "is_new": probe.is_new}
     if probe.permit:
         fields["permit"] = probe.permit
@@ -198,6 +198,7 @@ def decode_probe(body: bytes) -> Probe:
     with _wrap_format_errors():
         if len(body) > PROBE_BYTES_MAX:
             raise ValueError(f"a probe of {len(body)} bytes")
+        # A probe has no feature level. A node that is too old is refused at its first ``Hello``.
         fields = json.loads(body[1:] or "{}")
         return Probe(
             body.startswith(b"\x01"),

@@ -9,7 +9,7 @@ from typing import NoReturn
 import trio
 
 from paxos.client.client import Client
-from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused
+from paxos.errors import ClusterReplaced, ConnectionDenied, RequestFailed, RequestRefused
 from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.wire.rpc import RpcError, StatusCode
 from paxos.logging.setup import logger
@@ -59,7 +59,10 @@ class LeaderProbe:
                 for stream in self._stream_cancel_scopes:
                     stream.cancel()
             # A denial usually follows an outage, whose log line does not say that it is permanent.
-            if type(error) is ConnectionDenied and not self._is_denied:
+            is_denied = isinstance(error, ConnectionDenied) and not isinstance(
+                error, ClusterReplaced
+            )
+            if is_denied and not self._is_denied:
                 self._is_denied = True
                 self._log.error(
                     "the gateway cannot use the cluster",

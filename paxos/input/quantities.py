@@ -77,6 +77,10 @@ class QuantityInvalid(ValueError):
     """The text is not a valid quantity of the expected kind. The message explains why."""
 
 
+class TimeZoneMissing(QuantityInvalid):
+    """The text is a time without a time zone."""
+
+
 def parse_amount(text: str) -> int:
     """Parse an amount into micro-units. For example, "0.25" is 250,000.
 
@@ -166,7 +170,7 @@ def parse_timestamp(text: str) -> int:
     except ValueError:
         raise QuantityInvalid(message) from None
     if timestamp.tzinfo is None:
-        raise QuantityInvalid(f"{text!r} has no time zone; end it with Z or an offset like +01:00")
+        raise TimeZoneMissing(f"{text!r} has no time zone; end it with Z or an offset like +01:00")
     if timestamp < _EPOCH:
         raise QuantityInvalid(f"{text!r} is before 1970")
     # Use integer arithmetic, because timestamp() would round.

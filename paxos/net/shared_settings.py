@@ -53,7 +53,7 @@ def find_mismatches(remote: str, local: str) -> list[SettingMismatch]:
 
 
 def has_same_code(remote: str, local: str) -> bool:
-    """Return whether both nodes sent the same fingerprint. Releases up to 0.8.0 send none."""
+    """Return whether both nodes sent the same fingerprint."""
     return _parse(remote).get(_CODE_KEY) == _parse(local).get(_CODE_KEY, "")
 
 

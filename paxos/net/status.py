@@ -9,10 +9,7 @@ from typing import Any
 from paxos.core.ids import NodeId
 
 MEMBERSHIP_UPDATE_ID = 0
-"""The request number of an unsolicited ``StatusAnswer`` that announces a membership change.
-
-Clients of earlier releases ignore it, because it matches none of their requests.
-"""
+"""The request number of an unsolicited ``StatusAnswer`` that announces a membership change."""
 
 
 def status_document(fields: Mapping[str, Any]) -> bytes:

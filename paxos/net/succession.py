@@ -1,7 +1,7 @@
 """The part of a cluster's lineage that a node tells its clients, so they can follow a restore.
 
-It is one item in the settings of a ``Welcome``, where earlier releases ignore it. A cluster that
-replaces no other sends none. See ``paxos.cluster.lineage`` for the terms.
+It is one item in the settings of a ``Welcome``. A cluster that replaces no other sends none.
+See ``paxos.cluster.lineage`` for the terms.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ def find_leader(responses: Sequence[NodeResponse]) -> Mapping[str, Any] | None:
 def cut_off_voters(responses: Sequence[NodeResponse]) -> list[Mapping[str, Any]]:
     """Return the status of each voter that does not follow the leader, or that it does not hear."""
     leader = find_leader(responses)
-    if leader is None or "lags" not in leader:  # an older release does not say whom it hears
+    if leader is None:
         return []
     # The leader's membership counts, because a node that is cut off may have missed its promotion.
     members = leader["configuration"]["members"]

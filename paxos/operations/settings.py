@@ -16,7 +16,7 @@ _SOURCE_TEXTS = {ARGUMENT: "settings= or --set", "file": "cluster.toml"}
 
 
 def reported_settings(documents: Sequence[Mapping[str, Any]]) -> dict[str, NodeValues]:
-    """Return every key of each node, by node ID. Releases up to 0.9.0 report none."""
+    """Return every key of each node, by node ID. A node without a policy reports none."""
     return {
         str(each["node"]): with_defaults(policy["settings"])
         for each in documents

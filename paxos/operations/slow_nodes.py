@@ -55,8 +55,6 @@ def check_slow_nodes(documents: Sequence[Document]) -> Iterator[PreflightResult]
     if len(measured) < 2 and not problems:
         return
     summary = f"{'a' if problems else 'no'} node is much slower than its peers"
-    if older := [f"node {each['node']}" for each in documents if "speed" not in each]:
-        summary += f"; not compared, because of an earlier release: {', '.join(older)}"
     yield PreflightResult("speed", summary, problems)
 
 

@@ -9,6 +9,8 @@ from typing import Any
 from paxos.core.messages import Result
 from paxos.core.serving.results import REJECTED_PLACEHOLDER
 from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, StateMachine, request_name
+from paxos.error_texts import decode_request_error
+from paxos.errors import CommandCrashed
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
@@ -71,8 +73,8 @@ def is_printable_text(recorded: bytes) -> bool:
 
 def _describe_failure(data: bytes) -> str:
     text = data.decode(errors="backslashreplace")
-    if text.startswith(CRASH_PREFIX):
-        return f"an unhandled {text.removeprefix(CRASH_PREFIX)}"
+    if isinstance(error := decode_request_error(text), CommandCrashed):
+        return f"an unhandled {error.reason}"
     return f"CommandFailed({_short_repr(text)})"
 
 

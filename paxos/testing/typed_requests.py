@@ -8,9 +8,10 @@ from enum import Enum
 from typing import Any
 
 from paxos.core.state_machine import CommandFailed, Timed
+from paxos.error_texts import FieldNotInForce, parse_failure
 from statemachines import typed
 from statemachines.typed import interface
-from statemachines.typed.interface import NOT_IN_FORCE_PREFIX, declared_fields, is_record
+from statemachines.typed.interface import declared_fields, is_record
 
 Request = bytes | interface.Request
 """A command, query or watch: either a typed request or its encoding."""
@@ -64,7 +65,9 @@ def uses_pending_field(machine: object, data: bytes) -> bool:
         if isinstance(machine, typed.Machine):
             interface.answer_as_query(machine, data)
     except Exception as error:  # noqa: BLE001 - any other failure is the query's answer
-        return isinstance(error, CommandFailed) and str(error).startswith(NOT_IN_FORCE_PREFIX)
+        return isinstance(error, CommandFailed) and isinstance(
+            parse_failure(error), FieldNotInForce
+        )
     return False
 
 

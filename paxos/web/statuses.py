@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import logging
 
-from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
+from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import UnknownMachine
 from paxos.errors import (
     CommandCrashed,
     OutcomeUnknown,
     PayloadTooLarge,
-    RequestFailed,
     RequestForbidden,
     RequestInvalid,
     RequestRefused,
@@ -62,7 +62,7 @@ def _select_status(error: BaseException) -> int:
             return 413
         case RequestRefused() | RequestNotKnown():  # the latter ends with the deployment
             return 503
-        case RequestFailed() if error.reason.startswith(UNKNOWN_MACHINE_PREFIX):
+        case UnknownMachine():
             return 503
         case RequestInvalid():
             return 422

@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple, Protocol
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import UnknownMachine, parse_failure
 
 Level = Literal["linearizable", "session", "local"]
 
@@ -99,9 +100,9 @@ class BoundedStalenessClient(MachineClient, Protocol):
 
 async def machine_names(client: MachineClient) -> list[str]:
     """Return the names of the cluster's state machines."""
-    names = ""
     try:
         await client.query("?", b"", "local")
-    except CommandFailed as error:  # every release lists them in this error, and nowhere else
-        names = str(error).partition("; this cluster has: ")[2]
-    return names.split(", ")
+    except CommandFailed as failure:  # a node lists them in this error, and nowhere else
+        if isinstance(cause := parse_failure(failure), UnknownMachine):
+            return cause.known_machines
+    return []

@@ -11,7 +11,6 @@ whether the server is an edge. It also adapts when an edge rejects a transaction
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -21,6 +20,7 @@ from typing import Final, Literal
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import PendingWritesFull, TooManyEdgeKeys, decode_request_error
 from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestRefused
 from statemachines.common.client import BatchOutcome
 from statemachines.common.requests import (
@@ -56,10 +56,6 @@ EDGE_KEYS_MAX: Final = PORTABLE_ARRAY_ITEMS_MAX
 An edge accepts more, but release 1.0.0 cannot start from a snapshot in which such a write is
 pending. The edge may run that release, or be downgraded to it.
 """
-
-# These texts are replicated state, so every release has them.
-_EDGE_KEYS_PATTERN = re.compile(r"too many keys for a write at an edge: the limit is (\d+)")
-_EDGE_FULL_PATTERN = re.compile(r"\d+ writes wait for the cluster already: .*")
 
 State = Literal["written", "unknown", "not written"]
 
@@ -212,10 +208,11 @@ class BulkImport:
         An edge's limit is configurable, so it may be below ``EDGE_KEYS_MAX``. Return whether to
         continue.
         """
-        matches = [_EDGE_KEYS_PATTERN.fullmatch(str(e)) for e in errors if not _is_edge_full(e)]
-        if not (matches and matches[0] and all(matches)):
+        causes = [decode_request_error(str(each)) for each in errors if not _is_edge_full(each)]
+        limits = [int(each.detail) for each in causes if isinstance(each, TooManyEdgeKeys)]
+        if not limits or len(limits) < len(causes):
             return False
-        return self._split(min(int(matches[0][1]), EDGE_KEYS_MAX) - condition_count)
+        return self._split(min(limits[0], EDGE_KEYS_MAX) - condition_count)
 
     def _split(self, keys_max: int) -> bool:
         """Limit the keys of each remaining transaction. Return whether any had more."""
@@ -247,7 +244,7 @@ async def _read_edge_scope(caller: MachineCaller) -> tuple[str, ...] | None:
 
 
 def _is_edge_full(error: PaxosError) -> bool:
-    return _EDGE_FULL_PATTERN.fullmatch(str(error)) is not None
+    return isinstance(decode_request_error(str(error)), PendingWritesFull)
 
 
 def _choose_error(errors: Sequence[PaxosError]) -> PaxosError:

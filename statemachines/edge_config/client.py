@@ -29,7 +29,6 @@ from statemachines.edge_config.format import (
     EDGE_STATUS,
     FORMAT,
     JSON,
-    UNKNOWN_COMMAND_ERROR,
     EdgeConfigLimits,
 )
 from statemachines.edge_config.keys import VerbatimKey
@@ -39,7 +38,6 @@ from statemachines.edge_config.lease_requests import (
     LeaseGranted,
     LeaseRenewed,
     LeaseState,
-    LeasesUnavailable,
     Position,
     decode_grant_response,
     decode_lease,
@@ -253,19 +251,11 @@ class EdgeConfigClient:
 
         The lease expires after ``seconds`` of replicated time without a renewal, or up to 0.1 s
         later in an idle cluster. Replicated time keeps running during a leader failover.
-
-        Raises:
-            LeasesUnavailable: The cluster's feature level does not support leases yet.
         """
-        try:
-            slot, data = await self._caller.execute_or_undo(
-                UrgentCommand(grant_command(seconds, self._limits)),
-                lambda response: [revoke_command(decode_grant_response(response, 0).lease)],
-            )
-        except CommandFailed as failure:
-            if str(failure) == UNKNOWN_COMMAND_ERROR:
-                raise LeasesUnavailable from None
-            raise
+        slot, data = await self._caller.execute_or_undo(
+            UrgentCommand(grant_command(seconds, self._limits)),
+            lambda response: [revoke_command(decode_grant_response(response, 0).lease)],
+        )
         return decode_grant_response(data, slot)
 
     async def renew(self, lease: int) -> LeaseRenewed:

@@ -29,15 +29,6 @@ class LeaseEnded(CommandFailed):
         self.lease = lease
 
 
-class LeasesUnavailable(CommandFailed):
-    """The cluster's feature level does not support leases yet."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "this cluster does not support leases yet: upgrade all nodes, then run `paxos upgrade`"
-        )
-
-
 @dataclass(frozen=True, slots=True)
 class LeaseGranted:
     """The ID of a new lease, and the store's current revision."""

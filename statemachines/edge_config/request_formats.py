@@ -1,9 +1,10 @@
-"""The choice of a request's format, such that old nodes accept every request that they can serve.
+"""The choice of a request's format, such that an incomplete copy serves every request that it can.
 
-A request that names only paths is sent in format 1, and any other in format 2, which nodes up to
-release 0.5.0 reject. A query that could also *return* other keys is sent in a form that old nodes
-read as format 1, and newer ones as format 2. Falling back after an error would not work: a watch
-that is pending during an upgrade is resent unchanged, and would then miss those keys.
+An edge whose copy is from release 0.5.0 or earlier has only paths, and accepts only format 1 until
+it next reaches its cluster; see ``statemachines.config_copy.machine``. So a request that names only
+paths is sent in format 1, and any other in format 2. A query that could also *return* other keys is
+sent in a form that such a copy reads as format 1, and any other store as format 2. Falling back
+after an error would not work: a pending watch is resent unchanged, and would then miss those keys.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ def check_write(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: boo
 def format_for_prefix(prefix: str, limits: EdgeConfigLimits) -> int:
     """Validate a prefix and return its format.
 
-    A prefix that no path can match gets format 2, so that an old node rejects it instead of
-    reporting that there are no such keys.
+    A prefix that no path can match gets format 2, so that an incomplete copy rejects it instead
+    of reporting that there are no such keys.
     """
     format_id = format_for_bound(prefix, limits)
     return FORMAT_ANY_KEY if prefix[:1] == "/" or "//" in prefix else format_id

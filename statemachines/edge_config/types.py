@@ -48,13 +48,13 @@ class RevisionInFuture(CommandFailed):
 
 
 class KeysUnavailable(CommandFailed, RequestInvalid):
-    """The request has a key that is not a path, which this cluster or edge does not support."""
+    """The request has a key that is not a path, and this edge's copy has only paths."""
 
     def __init__(self) -> None:
         super().__init__(
             "a key with a leading, trailing or double slash or a control character, and a value"
-            " above 1 MiB, need feature level 7: write a path like site-7/fps, or upgrade all nodes"
-            " and edges to 0.6.0 or later, then run `paxos upgrade`"
+            " above 1 MiB, need a complete copy, and this edge's copy is from release 0.5.0 or"
+            " earlier: let the edge reconnect to its cluster, or write a path like site-7/fps"
         )
 
 

@@ -7,6 +7,7 @@ starve under contention.
 from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import NotAnInteger, parse_failure
 from statemachines.common.client import MachineClient
 from statemachines.common.requests import RequestInvalid, request, unpack_response
 from statemachines.edge_config import format as fmt
@@ -46,12 +47,7 @@ class Counter:
         try:
             _, response = await self._client.execute(self._machine, add_command(self._key, number))
         except CommandFailed as failure:
-            if str(failure) == fmt.UNKNOWN_COMMAND_ERROR:
-                raise CommandFailed(
-                    "this cluster does not support counters yet: upgrade all its nodes, then run"
-                    " `paxos upgrade`"
-                ) from None
-            if str(failure).endswith(fmt.NOT_AN_INTEGER_ERROR):
+            if isinstance(parse_failure(failure), NotAnInteger):
                 raise RequestInvalid(str(failure)) from None
             raise
         return int(unpack_response(response, 2, fmt.FORMAT, "edge configuration")[1])

@@ -8,12 +8,11 @@ finds that predecessor, so a waiter's cost does not depend on the length of the 
 
 from __future__ import annotations
 
-from paxos.core.state_machine import CommandFailed
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
-from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY_ERROR
+from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.lease_requests import Position
-from statemachines.edge_config.wait_queues import SHARED_WAITER_PREFIX, parse_queue_key
+from statemachines.edge_config.wait_queues import SHARED_WAITER_PREFIX
 from statemachines.recipes.fenced import LeasedKey
 
 
@@ -49,35 +48,10 @@ async def read_queue_position(
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    try:
-        status = await store.position(waiter.key, holders)
-    except CommandFailed as failure:
-        if str(failure) != UNKNOWN_QUERY_ERROR:
-            raise
-        status = await _position_by_listing(store, waiter, holders)
+    status = await store.position(waiter.key, holders)
     if status.ahead is None:
         raise LeaseLost("the lease ended while waiting in the queue")
     return status
-
-
-async def _position_by_listing(
-    store: EdgeConfigClient, waiter: LeasedKey, holders: str | None
-) -> Position:
-    """Compute a position from the list of all waiters, for a node before release 0.5.0."""
-    prefix, shared = parse_queue_key(waiter.key)
-    waiters, revision = await list_keys(store, prefix)
-    if all(item.key != waiter.key for item in waiters):
-        return Position(revision, None, None, 0)
-    predecessors = [
-        item.key
-        for item in waiters
-        if item.create_revision < waiter.revision and not (shared and parse_queue_key(item.key)[1])
-    ]
-    # A waiter that takes a permit between the two reads is counted twice, which is safe.
-    holder_keys = [] if holders is None else (await list_keys(store, holders))[0]
-    return Position(
-        revision, len(predecessors), predecessors[-1] if predecessors else None, len(holder_keys)
-    )
 
 
 async def list_keys(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySummary], int]:

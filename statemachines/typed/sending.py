@@ -11,17 +11,15 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Generic, TypeVar
 
 from paxos.core.state_machine import CommandFailed, request_name
+from paxos.error_texts import SendQueueFull, SendRequestInvalid, decode_request_error, parse_failure
 from paxos.errors import (
     OutcomeUnknown,
     RequestRefused,
     ResultUnavailable,
-    decode_request_error,
 )
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 from statemachines.common.send_format import (
     EDGE_MACHINE,
-    ERROR_PREFIX,
-    QUEUE_FULL_PREFIX,
     Kind,
     StoredRejection,
     Verdict,
@@ -157,16 +155,17 @@ def queue_errors() -> Iterator[None]:
 
 
 def _convert_queue_error(failure: CommandFailed) -> Exception:
-    reason = str(getattr(failure, "reason", failure))
-    if reason.startswith(QUEUE_FULL_PREFIX):
-        note = ". A small disk lowers the limit too" if reason.endswith("(--queue-size)") else ""
-        return QueueFull(reason + note)
-    if reason.startswith(ERROR_PREFIX):
-        return RequestInvalid(reason.removeprefix(ERROR_PREFIX))
-    return RequestInvalid(
-        "only an edge of release 0.9.0 or later has a send queue, and this client is connected to"
-        " something else. Connect to the site's edge, or call submit() at the cluster"
-    )
+    match cause := parse_failure(failure):
+        case SendQueueFull():
+            note = ". A small disk lowers the limit too" if cause.detail else ""
+            return QueueFull(cause.reason + note)
+        case SendRequestInvalid():
+            return RequestInvalid(cause.detail)
+        case _:
+            return RequestInvalid(
+                "only an edge has a send queue, and this client is connected to something else."
+                " Connect to the site's edge, or call submit() at the cluster"
+            )
 
 
 class _ReceiptBase(Generic[R]):

@@ -14,6 +14,7 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import OtherCluster
 from paxos.errors import ConnectionDenied
 
 RETRY_DELAY_S: Final = 0.5
@@ -88,7 +89,7 @@ class ConnectivityTracker:
 
     def mark_disconnected(self, error: PaxosError) -> None:
         """Record that a request got no response."""
-        if isinstance(error, ConnectionDenied) and error._is_other_cluster:
+        if isinstance(error, OtherCluster):
             self._denial = error
             self._denial_notifier.notify()
         if self.is_connected:

@@ -6,11 +6,7 @@ expire in replicated time, so the worker never uses its own clock to decide that
 The task log makes that decision, rejects late results, and records each result exactly once.
 
 One *exchange* at a time carries the finished reports and claims the next tasks; see
-``statemachines.task_log.claims``. Below feature level 9, each report and claim is a command. If
-the outcome of such a claim is unknown, any claims it made expire, which costs one attempt each.
-
-Below feature level 8, the task log neither fires timers nor rebalances by itself. The worker then
-sends a heartbeat when a timer is due, and requests a replan while it is idle and others are not.
+``statemachines.task_log.claims``.
 """
 
 from __future__ import annotations
@@ -33,9 +29,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec, Wanted
 from statemachines.task_log.responses import (
     Claim,
-    Registered,
     RegistrationInvalid,
-    SchedulerUnavailable,
     TaskUnknown,
     TokenInvalid,
 )
@@ -68,10 +62,7 @@ UNREPORTED_MAX: Final = 256
 """Backpressure limit: the worker stops claiming at this many unacknowledged reports."""
 
 REPORTS_APART_S: Final = 0.1
-"""The minimum seconds between timer-driven heartbeats. One heartbeat covers all due timers."""
-
-REPLAN_S_MAX: Final = 60.0
-"""The maximum seconds between an idle worker's replan requests."""
+"""The minimum seconds between extra heartbeats. One of them covers several failures."""
 
 PAUSE_S_FIRST: Final = 1.0
 PAUSE_S_MAX: Final = 60.0
@@ -169,8 +160,6 @@ class TaskWorker:
         self._limits = log.limits
         self._heartbeat_interval_s = node.lease / fmt.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
-        # Whether the task log knows the kinds, which needs feature level 8.
-        self._has_declared_kinds = False
         # Whether one of this worker's register commands had an unknown outcome.
         self._registration_uncertain = False
         # When its handler ends, a claim moves from the slots to the pending reports until the task
@@ -178,7 +167,6 @@ class TaskWorker:
         self._slots = Slots(slots, prefetch)
         self._prefetch = prefetch
         self._report_timeout_s = report_timeout
-        self._can_exchange = False  # whether the cluster is known to be at feature level 9
         self._seen_token = 0  # the highest token received under this registration
         self._exchange_at = 0.0  # when to ask for tasks even without a report, on trio's clock
         self._linger_until = 0.0
@@ -194,14 +182,13 @@ class TaskWorker:
             self._on_report,
             self._notify_waiters,
         )
-        self._next_timer_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._is_stopped = False
         # stop() cancels this scope; it wraps waits, not commands.
         self._idle_scope = trio.CancelScope()
         self._work_wait_scope = trio.CancelScope()  # cancelled if the registration is lost
         self._free_slot_notifier = Notifier()
         self._idle_notifier = Notifier()
-        self._timer_notifier = Notifier()
+        self._load_notifier = Notifier()
         self._shutdown_notifier = Notifier()
         self._executor_error: BrokenExecutor | None = None
         self._pause_reason = ""  # why this node cannot run tasks now; empty if it can
@@ -267,8 +254,7 @@ class TaskWorker:
                 await self._wait_until_idle()
                 await self._register()
                 nursery.start_soon(self._renew_leases)
-                nursery.start_soon(self._drive_timers)
-                nursery.start_soon(self._rebalance)
+                nursery.start_soon(self._report_load_changes)
                 await self._claim_until_stopped()
                 await self._claim_awaited_tasks()
                 await self._wait_until_idle()
@@ -336,14 +322,8 @@ class TaskWorker:
             self._consecutive_failures = 0
         elif event.what == "failed":
             self._consecutive_failures += 1
-            self._set_next_timer(0)  # report now, to learn when the retry is due
+            self._load_notifier.notify()
         self._on_event(event)
-
-    def _set_next_timer(self, delay_us: int | None) -> None:
-        """Record the microseconds until the task log's next timer, or None if there is none."""
-        delay_s = math.inf if delay_us is None else delay_us / fmt.MICRO
-        self._next_timer_at = trio.current_time() + delay_s
-        self._timer_notifier.notify()
 
     async def _wait_until_idle(self) -> None:
         while self._slots.running or self._report_sender.pending:
@@ -353,11 +333,12 @@ class TaskWorker:
 
     async def _register(self) -> None:
         """Register the node, retrying until it succeeds or the worker is stopped."""
+        # With too many kinds to declare, the task log learns the missing ones from failures.
+        accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > fmt.TASK_KINDS_MAX
+        kinds = None if accepts_any_kind else list(self._handlers)
         while not self._is_stopped:
             try:
-                response = await self._register_with_kinds(0) or await self._log.register(
-                    self._node
-                )
+                response = await self._log.declare(self._node, 0, kinds, self._slots.size)
             except CommandFailed:
                 raise
             except PaxosError as error:
@@ -369,21 +350,9 @@ class TaskWorker:
                 self._registration = response.registration
                 self._seen_token = 0  # a task log that was created again has lower tokens
                 self._exchange_at = 0
-                self._set_next_timer(0)
+                self._load_notifier.notify()
                 self._on_event(WorkerEvent("registered", token=response.registration))
                 return
-
-    async def _register_with_kinds(self, registration: int) -> Registered | None:
-        """Register with the task kinds. Return None if the cluster does not support that yet."""
-        # With too many kinds to declare, the task log learns the missing ones from failures.
-        accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > fmt.TASK_KINDS_MAX
-        kinds = None if accepts_any_kind else list(self._handlers)
-        try:
-            response = await self._log.declare(self._node, registration, kinds, self._slots.size)
-        except SchedulerUnavailable:
-            return None
-        self._has_declared_kinds = True
-        return response
 
     async def _reregister(self) -> None:
         """Replace a registration that has ended.
@@ -460,18 +429,6 @@ class TaskWorker:
             for (_, token), is_claim_held in zip(claims, response.held, strict=True):
                 if not is_claim_held:
                     self._cancel_claim(token)
-        # The cluster may have been upgraded.
-        if self._slots.running and not self._has_declared_kinds:
-            await self._register_with_kinds(registration)
-        await self._detect_exchange(registration)
-
-    async def _detect_exchange(self, registration: int) -> None:
-        if self._has_declared_kinds and not self._can_exchange:
-            with suppress(SchedulerUnavailable):
-                await self._log.exchange(self._node.name, registration, fmt.COUNT_MAX, (), Wanted())
-                self._can_exchange = True
-                self._work_wait_scope.cancel()
-                self._free_slot_notifier.notify()
 
     def _report_long_waits(self) -> None:
         for token, run in self._slots.running.items():
@@ -487,22 +444,13 @@ class TaskWorker:
         capacity = self._node.capacity
         excess_failures = max(0, self._consecutive_failures - FAILURES_TOLERATED)
         load = max(self._get_external_load(), capacity - (capacity >> excess_failures))
-        response = await self._log.report(self._node.name, registration, load)
-        now, due = response.until - self._node.lease, response.next_due
-        self._set_next_timer(None if due is None or self._has_declared_kinds else due - now)
+        await self._log.report(self._node.name, registration, load)
 
-    async def _drive_timers(self) -> None:
-        """Send a heartbeat whenever a timer in the task log is due.
-
-        The task log's time advances only with commands. Without these heartbeats, a retry that is
-        due in one second would wait for the next lease extension.
-        """
+    async def _report_load_changes(self) -> None:
+        """Send an extra heartbeat after a registration or a failure, for the task placement."""
         while True:
-            with trio.move_on_at(self._next_timer_at):
-                await self._timer_notifier.wait()
-                continue  # the due time has changed
+            await self._load_notifier.wait()
             await trio.sleep(REPORTS_APART_S)
-            self._next_timer_at = math.inf
             if not self._registration:
                 continue
             try:
@@ -519,39 +467,6 @@ class TaskWorker:
         running += [(claim.task.id, claim.token) for claim, _ in self._slots.queued]
         return running + [(each.task, token) for token, each in self._report_sender.pending.items()]
 
-    async def _rebalance(self) -> None:
-        """Request replans while this node is idle and other nodes have queued tasks.
-
-        Placed tasks move only on request, so a new or fast node would otherwise stay idle. The
-        interval backs off exponentially while replans move nothing.
-        """
-        wait_s, after = self._heartbeat_interval_s, 0
-        while not self._has_declared_kinds:
-            await trio.sleep(wait_s)
-            try:
-                is_busy = self._slots.running or self._is_stopped or not self._registration
-                if is_busy or not await self._peers_have_backlog():
-                    wait_s, after = self._heartbeat_interval_s, 0
-                    continue
-                response = await self._log.replan(after)
-            except CommandFailed:
-                raise
-            except PaxosError as error:
-                self._connectivity.mark_disconnected(error)
-            else:
-                after = response.next_after or 0
-                if response.moved:
-                    wait_s = self._heartbeat_interval_s
-                elif not after:
-                    wait_s = min(2 * wait_s, REPLAN_S_MAX)
-
-    async def _peers_have_backlog(self) -> bool:
-        nodes = (await self._log.nodes("session")).nodes
-        own_nodes = [node for node in nodes if node.spec.name == self._node.name]
-        other_nodes = [node for node in nodes if node.spec.name != self._node.name]
-        is_available = all(not node.drained and not node.queued for node in own_nodes)
-        return is_available and any(node.queued for node in other_nodes)
-
     # --- claims ----------------------------------------------------------------------------------
 
     def _free_slots(self) -> int:
@@ -562,47 +477,8 @@ class TaskWorker:
         return min(slots - used_slots, UNREPORTED_MAX - len(self._report_sender.pending))
 
     async def _claim_until_stopped(self) -> None:
-        has_more = False  # whether the last claim was full, so that more tasks may be queued
-        has_probed = False
         while not self._is_stopped:
-            if self._pause_reason:
-                await self._pause()
-                continue
-            if self._can_exchange:
-                await self._exchange_until_interrupted()
-                continue
-            free_slots = min(self._free_slots(), self._limits.claim_tasks_max)
-            if free_slots < 1:
-                await self._free_slot_notifier.wait()
-                continue
-            registration = self._registration
-            try:
-                if not has_probed:
-                    await self._detect_exchange(registration)
-                    has_probed = True
-                    continue
-                if not has_more and not await self._run_until_stopped(
-                    self._wait_for_work, registration
-                ):
-                    return
-                if self._work_wait_scope.cancel_called:  # the registration or feature level changed
-                    self._work_wait_scope, has_more = trio.CancelScope(), True
-                    continue
-                response = await self._log.claim(
-                    self._node.name, registration, free_slots, self._node.lease
-                )
-            except RegistrationInvalid:
-                await self._reregister()
-            except CommandFailed:
-                raise
-            except PaxosError as error:
-                # If the command was applied, its claims are never extended, and expire.
-                self._connectivity.mark_disconnected(error)
-                await self._run_until_stopped(trio.sleep, RETRY_DELAY_S)
-            else:
-                self._connectivity.mark_connected()
-                has_more = len(response.claims) == free_slots
-                self._accept_claims(response.claims)
+            await (self._pause() if self._pause_reason else self._exchange_until_interrupted())
 
     async def _exchange_until_interrupted(self) -> None:
         """Report and claim in exchanges, until the worker stops or pauses."""
@@ -621,7 +497,7 @@ class TaskWorker:
         """Until the running tasks end, claim what they wait for. No other worker may be left."""
         self._is_draining = True
         with suppress(RegistrationInvalid):  # the running tasks are lost too
-            while self._can_exchange and self._registration and self._slots.running:
+            while self._registration and self._slots.running:
                 wanted = self._slots.wanted(self._free_slots(), self._limits.claim_tasks_max)
                 if wanted.lent:
                     await self._exchange([], wanted._replace(free=0, prefetch=0))
@@ -722,11 +598,6 @@ class TaskWorker:
         await self._run_until_stopped(self._check_not_replaced)
         await self._register()
 
-    async def _wait_for_work(self, registration: int) -> None:
-        """Wait until this node's next claim would either get a task or be rejected."""
-        with trio.CancelScope() as self._work_wait_scope:
-            await self._log.wait_work(self._node.name, registration)
-
     async def _run_until_stopped(
         self, wait: Callable[..., Awaitable[None]], *arguments: object
     ) -> bool:
@@ -739,9 +610,7 @@ class TaskWorker:
 
     def _accept_claims(self, claims: Sequence[Claim]) -> None:
         for claim in claims:
-            if not self._can_exchange:
-                self._start_task(claim)
-            elif claim.token > self._seen_token:  # both an exchange and the watch may deliver it
+            if claim.token > self._seen_token:  # both an exchange and the watch may deliver it
                 self._slots.queued.append((claim, trio.current_time() + self._slots.hold_s))
             self._seen_token = max(self._seen_token, claim.token)
         self._start_queued()
@@ -868,8 +737,7 @@ class TaskWorker:
                 # The handler's nursery raised other errors during cleanup. Drop those errors.
                 raise interrupts from None
             return Failed(spec.id, token, self._sanitize_reason(describe(error)), True)
-        accepts_details = spec.details or spec.keeps_id  # both show feature level 9
-        return Done(spec.id, token, result, work.result_details if accepts_details else b"")
+        return Done(spec.id, token, result, work.result_details)
 
     def _sanitize_reason(self, text: str) -> str:
         """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""

@@ -97,6 +97,7 @@ BOUNDARIES = (
             "paxos.core.serving.results.describe_failure",  # a mark keeps the text of a reply
             "paxos.core.state_machine",
             "paxos.core.client.urgency",
+            "paxos.error_texts",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected
             "paxos.input",
             "statemachines",

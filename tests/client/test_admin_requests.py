@@ -89,8 +89,8 @@ class ScriptedNodes:
         for frame in channel.receive_nowait():
             if channel not in greeted:
                 greeted.add(channel)
-                said = handshake.decode_hello(frame)
-                channel.send_nowait([handshake.encode(handshake.build_welcome(said, welcome))])
+                handshake.decode_hello(frame)
+                channel.send_nowait([handshake.encode(welcome)])
                 continue
             message = codec.decode_client(frame)
             self.asked.append((welcome.node, message))

@@ -9,6 +9,7 @@ import trio
 import paxos
 from paxos.cluster.lineage import derive_origin
 from paxos.core.serving.policy import POLICY_MACHINE, REVOKED, Policy, Rule, policy_command
+from paxos.error_texts import OtherCluster
 from paxos.policy.reads import follow_policy
 from paxos.support.exception_groups import unwrap_groups
 from statemachines.task_log.client import TaskLogClient
@@ -76,7 +77,7 @@ async def test_client_refuses_a_cluster_that_it_may_not_follow(first, case):
             for _ in range(2):
                 with pytest.raises(paxos.ConnectionDenied) as denied:
                     await client.config.get("key")
-                assert type(denied.value) is paxos.ConnectionDenied
+                assert type(denied.value) is OtherCluster
             assert not (await client.status())[own.urls[1]]["reachable"]
 
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import weakref
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
@@ -183,14 +183,6 @@ async def test_lost_quorum_lists_the_commands_whose_outcome_is_unknown(autojump_
             await numbers.submit_many(map(Add, count()), timeout=1)
     assert (caught.value.succeeded, len(caught.value.failures)) == (0, COMMANDS_MAX)
     assert {type(error) for _, error in caught.value.failures} == {paxos.OutcomeUnknown}
-
-
-async def test_cluster_below_feature_level_8_gets_every_command_in_order():
-    cluster = replace(paxos.memory_cluster(1), feature=7)
-    async with paxos.open_node(cluster, 1, machines=MACHINES) as node:
-        numbers = typed.Client(node.client, "numbers")
-        assert await numbers.submit_many(map(Add, range(50))) == 50
-        assert await numbers.read(Seen()) == list(range(50))
 
 
 IMPORTER = """

@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from paxos.fleet.validating_store import SchemaViolation, ValueRefused
-from statemachines.edge_config.client import LeaseEnded, LeasesUnavailable, RevisionCompacted
+from statemachines.edge_config.client import LeaseEnded, RevisionCompacted
 
 ERRORS = [
     paxos.RequestFailed("no such account", 7),
@@ -18,7 +18,6 @@ ERRORS = [
     paxos.OutcomeUnknown("no answer", "17.42"),
     RevisionCompacted(3, 9),
     LeaseEnded(5),
-    LeasesUnavailable(),
     ValueRefused([SchemaViolation("site-7/fps", "*/fps", ())]),
 ]
 

@@ -14,7 +14,6 @@ from paxos.edge import follower
 from paxos.edge.site import open_edge
 from paxos.fleet.validating_store import ValueRefused
 from statemachines.config_copy.requests import changes_since_query, digest_query, key_info_query
-from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
 from tests.edge.loopback import ANY_PORT, wait_for_value
@@ -40,19 +39,6 @@ async def test_schemas_apply_at_an_edge_that_may_read_only_its_scope(spelling, t
                 await edge.client.config.put("site-7/fps", 90)
             await edge.client.config.put("site-7/fps", 50)
             await wait_for_value(node.client, "site-7/fps", 50)
-
-
-@trio_test
-async def test_edge_follows_a_cluster_that_cannot_serve_the_list_of_schemas(tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        permissions, "_replication_path", permissions._parent_path
-    )  # as in release 0.4.0
-    secure, scope = found(tmp_path / "c"), ["site-7/", ".schemas/"]
-    async with node_of(secure) as node:
-        await Access(node.client).grant(*grants(".schemas", "site-7"))
-        async with open_edge(secure, tmp_path / "edge", scope=scope, listen=ANY_PORT) as edge:
-            await node.client.config.put("site-7/fps", 25)
-            await wait_for_value(edge.client, "site-7/fps", 25)
 
 
 @trio_test

@@ -1,10 +1,11 @@
-"""Replication of non-path keys, leases and large revisions, also with old releases."""
+"""Replication of non-path keys, leases and large revisions, also into an old copy."""
 
 from __future__ import annotations
 
 import random
 from contextlib import asynccontextmanager
 from functools import partial, wraps
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -12,10 +13,9 @@ from trio.testing import MockClock
 
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.edge import digest_check, follower, resync
 from paxos.edge.formats import detect_query_format
 from paxos.support.exception_groups import unwrap_groups
-from statemachines.common.fields import unpack_fields
-from statemachines.common.requests import request
 from statemachines.config_copy.machine import (
     INCOMPLETE_COPY_ERROR,
     MODE_REPLACE,
@@ -47,49 +47,10 @@ ALL = Range(b"a/", b"a0")
 ODD_KEYS = (b"a/", b"a//b", b"a/\xff\xfe", b"a/\0", b"a/" + b"k" * 60_000)
 
 
-class Downgradable:
-    """While ``is_old``, a state machine reads queries as release 0.5.0 does."""
-
-    is_old = False
-
-    def query(self, query):
-        return super().query(self._as_read(query))
-
-    def watch(self, query):
-        return super().watch(self._as_read(query))
-
-    def _as_read(self, query):
-        return request(*unpack_fields(query, fmt.FORMAT)) if self.is_old else query
-
-
-class Store(Downgradable, EdgeConfig):
-    pass
-
-
-class Proxy:
-    """Forwards to a relay or to its state machine."""
-
-    def __init__(self, target):
-        self._target = target
-
-    def __getattr__(self, name):
-        return getattr(self._target, name)
-
-    def query(self, query):
-        return self._target.query(query)
-
-    def watch(self, query):
-        return self._target.watch(query)
-
-
-class RelayedCopy(Downgradable, Proxy):
-    pass
-
-
 class Cluster(virtual_network.Cluster):
     def __init__(self):
         super().__init__(keep=1)
-        self.machine = Store()
+        self.machine = EdgeConfig()
 
     def apply(self, command):
         self.slot += 1
@@ -100,6 +61,17 @@ class Cluster(virtual_network.Cluster):
         finally:
             self.changed.set()
             self.changed = trio.Event()
+
+
+@asynccontextmanager
+async def following_in_format_1(*edges):
+    """Make copies like those that release 0.5.0 has stored."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (follower, resync, digest_check):
+            patch.setattr(module, "FORMAT_WITH_LEASES", fmt.FORMAT)
+        patch.setattr(follower.Follower, "_complete_copy", AsyncMock(return_value=None))
+        async with following(*edges):
+            yield
 
 
 def client_of(place):
@@ -203,52 +175,42 @@ def test_commands_for_long_keys_fit_the_command_limit():
 
 
 @with_virtual_time
-async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade():
+async def test_old_copies_of_a_relay_and_its_edge_get_the_keys_that_they_lack():
     cluster, rng = Cluster(), random.Random(3)
     relay = virtual_network.Edge(cluster, rng)
-    seen = Proxy(relay)
-    seen.machine = RelayedCopy(relay.machine)
-    seen.machine.is_old = True
-    edge = virtual_network.Edge(cluster, rng, seen)
+    edge = virtual_network.Edge(cluster, rng, relay)
     kv = kv_of(cluster)
     _, lease, _ = await kv.grant(600)
     await kv.put(Put(b"a/path", b"1", lease))
     await kv.put(Put(b"a//hidden"))
+    async with following_in_format_1(relay, edge):
+        await settle()
+    listing = client.range_query("a/p", any_key=True)
+    assert client.decode_page(edge.machine.query(listing)).items
+    with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
+        edge.machine.query(client.get_query("a//hidden"))
+    with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
+        await kv_of(edge).range(ALL)
     async with following(relay, edge):
-        assert set(virtual_network.state_of(edge.machine)) >= {"a/path"}
-        listing = client.range_query("a/p", any_key=True)
-        assert client.decode_page(edge.machine.query(listing)).items
-        with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
-            edge.machine.query(client.get_query("a//hidden"))
-        with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
-            await kv_of(edge).range(ALL)
-        seen.machine.is_old = False
         await settle()
         assert await same_keys(edge, cluster)
-    assert edge.errors == []
 
 
 @with_virtual_time
-async def test_cluster_upgrade_keeps_the_history_of_a_fully_synced_edge():
+async def test_old_copy_that_lacks_no_key_keeps_its_history():
     cluster = Cluster()
-    cluster.machine.is_old = True
     edge = virtual_network.Edge(cluster, random.Random(4))
-    async with following(edge):
+    async with following_in_format_1(edge):
         cluster.apply(client.put_command("a/1", b"1"))
         await settle()
-        watch = client.watch_query("a/1", edge.machine._store.oldest)
-        cluster.machine.is_old = False
+    assert await detect_query_format(client_of(edge), "config", virtual_network.SCOPE) == fmt.FORMAT
+    watch = client.watch_query("a/1", edge.machine._store.oldest)
+    async with following(edge):
         await settle()
         assert await same_keys(edge, cluster)
         assert client.decode_watch(edge.machine.watch(watch)).events
         with pytest.raises(KeyCompacted):  # that history could have lacked keys
             await events_after(edge, 0)
-        cluster.machine.is_old = True
-        await settle()
-        assert (
-            await detect_query_format(client_of(edge), "config", virtual_network.SCOPE)
-            == fmt.FORMAT
-        )
 
 
 def copy_of(scope, number=fmt.FORMAT_WITH_LEASES):

@@ -64,10 +64,10 @@ def test_restoring_an_embedded_nodes_backup_requires_the_machine_option(hosts: D
             assert node.client.config.get("key").value == "kept"
 
 
-def test_cluster_of_release_0_6_moves_to_a_peer_list_under_load(
+def test_cluster_of_the_latest_release_moves_to_a_peer_list_under_load(
     hosts: Deployment, tmp_path: Path
 ) -> None:
-    old, shared = release.V0_6.unpack(tmp_path), tmp_path / "shared"
+    old, shared = release.LATEST.unpack(tmp_path), tmp_path / "shared"
     options = ["--replicas", "3", "--base-port", str(hosts.port), "--storage", "sqlite"]
     assert release.run(old, ["init", str(shared), *options]).returncode == 0
     for node, name in enumerate("abc", 1):
@@ -78,9 +78,6 @@ def test_cluster_of_release_0_6_moves_to_a_peer_list_under_load(
         hosts.launch(name, command, release.environment(old))
     with hosts.writing() as writer:
         cluster, ids = hosts.healthy("abc")
-        hosts.start("d", "--cluster", cluster)
-        hosts.waits("d", "does not support peer lists")
-        hosts.wipe("d")
         for name in "abc":
             hosts.kill(name)
             writer.progresses()

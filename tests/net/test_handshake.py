@@ -42,10 +42,7 @@ def replace_fields(sent: Hello | Welcome, fields: dict[str, Any]) -> Hello | Wel
 
 numbers = st.integers(0, 2**63 - 1)
 clusters = st.text(max_size=64)
-features = st.one_of(
-    st.just({"feature": 1}),
-    st.fixed_dictionaries({"feature": st.integers(2, 9), "machines": st.text(max_size=512)}),
-)
+features = st.fixed_dictionaries({"feature": st.integers(1, 99), "machines": st.text(max_size=512)})
 hellos = st.builds(
     replace_fields,
     st.builds(Hello, clusters, st.sampled_from(Kind), numbers, numbers, numbers, numbers),
@@ -76,14 +73,9 @@ def test_handshake_round_trips(sent: Handshake) -> None:
     assert handshake.decode(handshake.encode(sent)) == sent
 
 
-def test_version_1_handshake_matches_golden_bytes() -> None:
-    small = Welcome("ab", 1, 2, 3, {2: "tcp://b", 1: "tcp://a"})
-    assert handshake.encode(Hello("ab", Kind.CLIENT, 1, 2, 3, 4)).hex() == (
-        "6d7061786f7300010196a261620101020304"
-    )
-    assert handshake.encode(small).hex() == (
-        "6d7061786f7300010295a26162010203929201a77463703a2f2f619202a77463703a2f2f62"
-    )
+def test_version_1_hello_is_told_to_upgrade() -> None:
+    with pytest.raises(handshake.ReleaseTooOld, match=r"edge 10\.0\.0\.5 is too old.*1\.0\.0"):
+        handshake.decode_hello(bytes.fromhex("6d7061786f7300010196a261620101020304"), "10.0.0.5")
     assert handshake.encode(Rejected("go \N{HOUSE BUILDING}", 1)).hex() == (
         "6d7061786f73000103676f20f09f8fa0"
     )
@@ -118,7 +110,7 @@ def test_truncated_or_extended_handshake_is_invalid(sent: Handshake) -> None:
 
 @pytest.mark.parametrize("kind", [1, 2])
 def test_unsupported_protocol_version_is_reported_regardless_of_the_body(kind: int) -> None:
-    for version in (0, PROTOCOL_VERSION + 1, 65_535):
+    for version in (0, 1, PROTOCOL_VERSION + 1, 65_535):
         with pytest.raises(VersionMismatch) as caught:
             handshake.decode(frame(version, kind, "something new"))
         assert caught.value.remote_version == version
@@ -144,32 +136,30 @@ def test_rejection_text_is_truncated_and_invalid_utf_8_is_replaced() -> None:
         b"GET / HTTP/1.1\r\n\r\n",
         b"\x00" * 100,
         b"x" * (HANDSHAKE_BYTES_MAX + 1),
-        frame(1, 0, []),
-        frame(1, 9, []),
-        frame(1, 1, []),
-        frame(1, 1, {}),
-        frame(1, 1, None),
-        frame(1, 1, ["ab", 1, 1, 1, 1, 1, 1]),
-        frame(1, 1, ["ab", 2, 1, 1, 1, 1]),
-        frame(1, 1, ["ab", True, 1, 1, 1, 1]),
-        frame(1, 1, ["ab", 1, True, 1, 1, 1]),
-        frame(1, 1, ["ab", 1, -1, 1, 1, 1]),
-        frame(1, 1, ["ab", 1, 2**63, 1, 1, 1]),
-        frame(1, 1, ["ab", 1, 1.0, 1, 1, 1]),
-        frame(1, 1, [b"ab", 1, 1, 1, 1, 1]),
-        frame(1, 1, ["a" * 65, 1, 1, 1, 1, 1]),
-        frame(1, 2, ["ab", 1, 1, 1, 1]),
+        frame(2, 0, []),
+        frame(2, 9, []),
+        frame(2, 1, []),
+        frame(2, 1, {}),
+        frame(2, 1, None),
+        frame(2, 1, ["ab", 2, 1, 1, 1, 1, 12]),
+        frame(2, 1, ["ab", True, 1, 1, 1, 1, 12]),
+        frame(2, 1, ["ab", 1, True, 1, 1, 1, 12]),
+        frame(2, 1, ["ab", 1, -1, 1, 1, 1, 12]),
+        frame(2, 1, ["ab", 1, 2**63, 1, 1, 1, 12]),
+        frame(2, 1, ["ab", 1, 1.0, 1, 1, 1, 12]),
+        frame(2, 1, [b"ab", 1, 1, 1, 1, 1, 12]),
+        frame(2, 1, ["a" * 65, 1, 1, 1, 1, 1, 12]),
+        frame(2, 2, ["ab", 1, 1, 1, 1, 12]),
         frame(2, 1, ["ab", 1, 1, 1, 1, 1]),
         frame(2, 1, ["ab", 1, 1, 1, 1, 1, "2"]),
         frame(2, 1, ["ab", 1, 1, 1, 1, 1, True]),
         frame(2, 2, ["ab", 1, 1, 1, []]),
         frame(2, 2, {}),
-        frame(1, 2, ["ab", 1, 1, 1, [], 2]),
-        frame(1, 2, ["ab", 1, 1, 1, [1]]),
-        frame(1, 2, ["ab", 1, 1, 1, [[1]]]),
-        frame(1, 2, ["ab", 1, 1, 1, [["u", 1]]]),
-        frame(1, 2, ["ab", 1, 1, 1, [[1, "u" * 513]]]),
-        frame(1, 2, ["ab", 1, 1, 1, [[1, "u"]] * (MEMBERS_MAX + 1)]),
+        frame(2, 2, ["ab", 1, 1, 1, [1], 12]),
+        frame(2, 2, ["ab", 1, 1, 1, [[1]], 12]),
+        frame(2, 2, ["ab", 1, 1, 1, [["u", 1]], 12]),
+        frame(2, 2, ["ab", 1, 1, 1, [[1, "u" * 513]], 12]),
+        frame(2, 2, ["ab", 1, 1, 1, [[1, "u"]] * (MEMBERS_MAX + 1), 12]),
     ],
 )
 def test_malformed_handshake_is_invalid(sent: bytes) -> None:
@@ -275,33 +265,38 @@ def test_unknown_fields_from_a_newer_release_are_ignored() -> None:
     more = ["config", [500, b"place".hex()], "alpha=64"]
     assert handshake.decode(frame(2, 1, [*fields, *more, "something new", [1, 2]])) == hello
     assert handshake.decode(handshake.encode(hello)) == hello
-    assert handshake.decode(frame(2, 1, [*fields[:6], 0])) == HELLO
 
 
-@pytest.mark.parametrize(("understands", "told"), [(1, 1), (2, 3), (9, 3)])
-def test_reply_includes_the_feature_level_only_if_the_peer_can_read_it(
-    understands: int, told: int
-) -> None:
-    me = replace(WELCOME, feature=3)
-    answer = handshake.build_welcome(replace(HELLO, feature=understands), me)
-    assert answer == replace(me, feature=told)
+@pytest.mark.parametrize("feature", range(1, 15))
+def test_only_operators_and_releases_that_support_level_12_are_accepted(feature: int) -> None:
+    for sent, decode, who in (
+        (HELLO, handshake.decode_hello, "node 3"),
+        (CLIENT, handshake.decode_hello, "the client, worker, gateway or edge"),
+        (WELCOME, handshake.decode_hello_response, "node 1"),
+    ):
+        message = replace(sent, feature=feature)
+        if feature >= 12 or (sent is CLIENT and feature == 2):
+            assert decode(handshake.encode(message)) == message
+        else:
+            with pytest.raises(handshake.ReleaseTooOld, match=f"^{who} is too old.* {feature},"):
+                decode(handshake.encode(message))
 
 
-@pytest.mark.parametrize(("understands", "refused"), [(1, True), (2, False), (3, False)])
+@pytest.mark.parametrize(("understands", "refused"), [(12, True), (13, False), (14, False)])
 def test_member_below_the_cluster_feature_level_is_rejected(
     understands: int, refused: bool
 ) -> None:
     hello = replace(HELLO, feature=understands)
     welcome = replace(WELCOME, feature=understands)
     for reason, node in (
-        (handshake.hello_error(hello, WELCOME, VOTERS, feature=2), 3),
-        (handshake.welcome_error(welcome, HELLO, VOTERS[1], feature=2), 1),
+        (handshake.hello_error(hello, WELCOME, VOTERS, feature=13), 3),
+        (handshake.welcome_error(welcome, HELLO, VOTERS[1], feature=13), 1),
     ):
         assert (reason is not None) == refused
         if reason is not None:
-            assert f"node {node} supports feature level 1" in reason
-            assert "the cluster requires level 2: upgrade it" in reason
-    assert handshake.hello_error(CLIENT, WELCOME, VOTERS, feature=2) is None
+            assert f"node {node} supports feature level 12" in reason
+            assert "the cluster requires level 13: upgrade it" in reason
+    assert handshake.hello_error(CLIENT, WELCOME, VOTERS, feature=13) is None
 
 
 @pytest.mark.parametrize(
@@ -310,7 +305,7 @@ def test_member_below_the_cluster_feature_level_is_rejected(
         ("config", "config, tasks", True),
         ("config, tasks", "config", True),
         ("config", "config", False),
-        ("", "config", False),  # of a release before, or a witness
+        ("", "config", False),  # its log has a roster, or it is a witness
         ("config", "", False),
     ],
 )

@@ -76,15 +76,6 @@ def test_peer_that_skipped_the_slow_commands_does_not_seem_faster():
     assert not problems(status(1, SLOW + FAST), restored)
 
 
-def test_member_of_an_earlier_release_is_listed_and_the_others_are_compared():
-    older = status(3)
-    del older["speed"]
-    (result,) = check_slow_nodes([status(1, FAST), status(2, SLOW), older])
-    assert "earlier release: node 3" in result.summary
-    assert len(result.diagnostics) == 1
-    assert not list(check_slow_nodes([status(2, SLOW), older]))
-
-
 @pytest.mark.parametrize(
     ("one_two", "one_three", "two_three", "members", "successor"),
     [

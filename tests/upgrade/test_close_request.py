@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from paxos.core.config import FEATURE_MIN
 from paxos.core.ids import CLOSE_REQUEST
 from tests.golden import release
 
@@ -20,14 +21,14 @@ executor = Executor({{}}, codec.unpack_batch, 10, 100)
 log = [OpenSession(7), Submit(1, 1, 0, "m", (b"",)), Submit(1, {CLOSE_REQUEST}, 1, "", (b"",))]
 for slot, each in enumerate(log, 1):
     batch = codec.wrap_submission(codec.encode_submission(each))
-    applied = executor.apply(slot, Value(slot, batch))
+    applied = executor.apply(slot, Value(slot, batch), {FEATURE_MIN})
 print([(r.request, int(r.status), r.data) for r in applied.results[1]])
 print(b"".join(executor._sessions.chunks()).hex())
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("recorded", release.RELEASES, ids=lambda each: each.version)
+@pytest.mark.parametrize("recorded", release.SINCE_1_0, ids=lambda each: each.version)
 def test_close_request_has_the_same_result_and_effect_in_an_earlier_release(unpacked, recorded):
     root = Path(__file__).parents[2]
     old, new = (

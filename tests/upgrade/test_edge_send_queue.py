@@ -169,17 +169,3 @@ def test_queue_of_release_0_9_continues_and_its_logged_commands_keep_their_ids(t
     _, ids, tasks = run_steps(data, url, "upgrade", "sell", "serve_and_work")
     assert (ids[:1], tasks[:1]) == (old_ids, old_tasks)
     assert len(ids) == len(set(ids)) == len(set(tasks)) == 4
-
-
-def test_release_0_9_takes_back_its_queue_and_relays_tasks_with_seeded_ids(tmp_path, unpacked):
-    old, url = release.environment(unpacked(release.V0_9)), f"tcp://127.0.0.1:{free_base_port(1)}"
-    run_steps(tmp_path, url, "sell", env=old)
-    ids, _ = run_steps(tmp_path, url, "sell", "sell_offline")
-    (after_rollback,) = run_steps(tmp_path, url, "sell", env=old)
-    assert (after_rollback[:2], len(after_rollback)) == (ids, 5)
-    run_steps(tmp_path, url, "upgrade", "sell")
-    with subprocess.Popen(
-        site_command(tmp_path, url, "serve_until_input_ends"), stdin=subprocess.PIPE
-    ):
-        (tasks,) = run_steps(tmp_path, url, "work", env=old)
-    assert len(set(tasks)) == 6

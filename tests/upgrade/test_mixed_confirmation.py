@@ -1,4 +1,4 @@
-"""Release 0.10.0 and this tree confirm each other's results, and an upgrade keeps the setting."""
+"""The latest release and this tree confirm each other's results; an upgrade keeps the setting."""
 
 from __future__ import annotations
 
@@ -16,11 +16,13 @@ from tests.selection import ROOT
 
 pytestmark = pytest.mark.slow
 
+OLD = release.LATEST.feature
+
 
 @pytest.fixture
 def old_release(unpacked):
     """The variables that make a host run the release."""
-    return {"PYTHONPATH": f"{unpacked(release.V0_10)}:{ROOT}", "PYTHONSAFEPATH": "1"}
+    return {"PYTHONPATH": f"{unpacked(release.LATEST)}:{ROOT}", "PYTHONSAFEPATH": "1"}
 
 
 def known_levels(shops):
@@ -34,7 +36,7 @@ def test_either_release_leads_under_load_and_the_setting_stays(shops, old_releas
     shops.run("policy", "--confirm", "always")  # without it, the next command leaves no trace
     shops.run("policy", "--confirm", setting)
     with shops.under_load():
-        for upgraded, expected in (("a", [FEATURE, 11, 11]), ("b", [FEATURE, FEATURE, 11])):
+        for upgraded, expected in (("a", [FEATURE, OLD, OLD]), ("b", [FEATURE, FEATURE, OLD])):
             del shops.variables[upgraded]
             shops.deploy(upgraded, ORIGINAL)
             assert known_levels(shops) == expected

@@ -33,10 +33,6 @@ pytestmark = pytest.mark.slow
 AT_A_LOWER_LEVEL = [each for each in release.SINCE_0_8 if each.feature < FEATURE]
 """A release at this tree's level has nothing to refuse; see ``test_rolling_upgrade.py``."""
 
-DOWNGRADE_ERROR = "start the version that wrote it"
-"""The older release's error text."""
-
-
 FEATURE_LEVEL_ERROR = f"but the cluster requires level {FEATURE}: upgrade it"
 """The error that this release sends to an older peer."""
 
@@ -95,31 +91,7 @@ async def assert_old_release_is_rejected(rolling: MixedCluster, node: int) -> No
 
 @pytest.mark.parametrize("storage", release.STORAGES)
 @pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
-def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
-    tmp_path: Path, release_before: Path, storage: str, has_compacted: bool
-) -> None:
-    entries = FEW_ENTRIES if has_compacted else NEVER
-    rolling = bootstrap_with_old_release(tmp_path, release_before, storage, entries=entries)
-    rolling.new.update(NODES)
-
-    async def downgrade() -> None:
-        async with running(rolling, NODES):
-            await rolling.leader()
-            await raise_feature(rolling)
-            await rolling.step(60)
-            await rolling.wait_raised()
-            if has_compacted:
-                await rolling.wait_statuses(compacted, "all nodes have compacted")
-            assert DOWNGRADE_ERROR in await start_old_release(rolling, 2)
-            await rolling.step()
-            await rolling.end_load()
-
-    trio.run(downgrade)
-
-
-@pytest.mark.parametrize("storage", release.STORAGES)
-@pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
-@pytest.mark.parametrize("recorded", AT_A_LOWER_LEVEL, ids=lambda each: each.version)
+@pytest.mark.parametrize("recorded", release.SINCE_1_0, ids=lambda each: each.version)
 def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_directory(
     tmp_path: Path,
     unpacked: Callable[[release.Release], Path],
@@ -154,7 +126,7 @@ def test_release_can_rejoin_until_the_level_is_raised_and_then_refuses_the_direc
             # The switch may cause a snapshot. The release opens its database before it
             # reads one, which marks it as in use and then as closed.
             refusal = " ".join((await start_old_release(rolling, 2, fingerprint_rows)).split())
-            if recorded in release.SINCE_0_9 and (storage, has_compacted) == ("sqlite", False):
+            if (storage, has_compacted) == ("sqlite", False):
                 is_explained = recorded.version == "1.1.0"  # 8 is the format of level 13
                 assert ("has format 8" if is_explained else "it begins with 8") in refusal
             else:
@@ -180,9 +152,10 @@ def test_release_refuses_a_cluster_that_was_created_at_a_later_level(
 
 
 def test_old_release_with_a_pre_upgrade_log_is_rejected_by_peers(
-    tmp_path: Path, release_before: Path
+    tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
-    rolling = bootstrap_with_old_release(tmp_path, release_before, "segments")
+    old, feature = unpacked(release.LATEST), release.LATEST.feature
+    rolling = bootstrap_with_old_release(tmp_path, old, "segments", feature=feature)
     rolling.new.update(NODES)
 
     async def downgrade() -> None:

@@ -1,4 +1,4 @@
-"""Backups and joins over a long link, to and from 0.10.0, which requests one chunk at a time."""
+"""Backups and joins over a long link, to and from the latest release."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ THIS_TREE = Path(paxos.__file__).parents[1]
 @pytest.mark.parametrize("sender", ["release", "tree"])
 @trio_test
 async def test_snapshot_crosses_releases(sender, scheme, unpacked, tmp_path):
-    old = unpacked(release.V0_10)
+    old = unpacked(release.LATEST)
     sending, receiving = (old, THIS_TREE) if sender == "release" else (THIS_TREE, old)
-    # 0.10.0 sends only about 50 KB/s at this distance.
-    values = {f"k{n}": os.urandom(100_000) for n in range(2 if sender == "release" else 60)}
+    values = {f"k{n}": os.urandom(100_000) for n in range(60)}
 
     def serve(code, name, *options):
         command = release.command("serve", "--data", str(tmp_path / name), *options)

@@ -8,7 +8,7 @@ from anyio.from_thread import start_blocking_portal
 
 import paxos
 from paxos import typed
-from paxos.errors import decode_request_error
+from paxos.error_texts import decode_request_error
 from paxos.testing.processes import free_base_port
 from paxos.web import error_response
 from tests.web import services

@@ -24,7 +24,7 @@ from paxos.core.acl import (
     Grant,
 )
 from paxos.core.config import FEATURE_SITES
-from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import UnknownMachine
 from paxos.support.plaintext import SECRET_COMMAND
 
 _EVERYONES_GRANTS = tuple(Grant(EVERYONE, right) for right in PLAIN_RIGHTS)
@@ -104,8 +104,8 @@ def translate_auth_error() -> Iterator[None]:
     """Translate the error from a replica that cannot authenticate the client."""
     try:
         yield
-    except CommandFailed as error:
-        if ACCESS not in str(error):
+    except UnknownMachine as error:
+        if error.detail != ACCESS:
             raise
         raise CommandError(
             Exit.REFUSED,

@@ -11,15 +11,14 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, warn
-from paxos.client.reachability import is_permanent_error
 from paxos.connect import transports_for
+from paxos.error_texts import NodeWaiting, ProbeForbidden, parse_connection_error
+from paxos.errors import ConnectionDenied
 from paxos.formation import probes
 from paxos.formation.bootstrap_rules import BootstrapRules, Formed
 from paxos.formation.messages import Probe, ProbeResponse
-from paxos.net.handshake import NOT_A_NODE_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.support.url_secrets import hide_url_secrets
-from transports.tls.session import TLS_REQUIRED_ERROR
 
 ROUND_INTERVAL_S = 0.2
 """The pause between rounds of probes. A waiting node decides at least twice a second."""
@@ -87,12 +86,12 @@ async def _bootstrap(target: Target) -> Formed:
 
 def _denials(answers: dict[str, ProbeResponse | str]) -> dict[str, str]:
     """Return the reasons if every node rejects the command's credentials, so waiting is useless."""
-    # A waiting node answers an administrator's probe, and uses the prefix only to refuse a token.
-    texts = (NOT_A_NODE_TEXT, WAITING_PREFIX, TLS_REQUIRED_ERROR)
+    # A waiting node answers an administrator's probe, and refuses only a token.
+    causes = (ConnectionDenied, ProbeForbidden, NodeWaiting)
     denials = {
         url: each
         for url, each in answers.items()
-        if isinstance(each, str) and (is_permanent_error(each) or any(t in each for t in texts))
+        if isinstance(each, str) and isinstance(parse_connection_error(each), causes)
     }
     return denials if len(denials) == len(answers) else {}
 
@@ -101,8 +100,8 @@ async def _timeout_error(target: Target, reason: str, *, has_permitted: bool) ->
     """Add the reason of a waiting node, which may know more, such as a peer that it cannot dial."""
     message = f"gave up after {target.timeout_s:g} s: {reason}"
     for response in await fetch_statuses(target):
-        if why := response.reason.partition(WAITING_PREFIX)[2]:
-            warn(hide_url_secrets(f"{response.url} is waiting: {why}"))
+        if isinstance(cause := parse_connection_error(response.reason), NodeWaiting):
+            warn(hide_url_secrets(f"{response.url} is waiting: {cause.detail}"))
     if has_permitted:
         hint = "The cluster may just have formed. It is safe to run this command again."
         return CommandError(Exit.UNKNOWN, message, hint)

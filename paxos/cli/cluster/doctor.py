@@ -33,9 +33,9 @@ from paxos.cluster.tuning import NODE_KEYS, VARIABLE_KEYS, describe_settings, re
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.embedding.workers import HOST_LOCK, WorkerFiles
+from paxos.error_texts import NodeWaiting, OtherCluster, parse_connection_error
 from paxos.formation.settings import NodeSettings, read_settings, resolve_data_path
 from paxos.logging.flight_recorder import EVENTS_FILE_NAME
-from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.authentication import (
     NodePort,
@@ -223,7 +223,7 @@ def _check_environment(
 
 
 def _is_stuck(response: NodeResponse) -> bool:
-    return WAITING_PREFIX in response.reason or FOREIGN_CLUSTER_TEXT in response.reason
+    return isinstance(parse_connection_error(response.reason), NodeWaiting | OtherCluster)
 
 
 def _check_before_start(settings: NodeSettings) -> Iterator[PreflightResult]:

@@ -12,11 +12,11 @@ from paxos.cli.outcomes import report_write_errors
 from paxos.cli.output import format_bytes, print_json, print_table
 from paxos.cli.task.options import size_callback
 from paxos.client.client import Client
-from paxos.core.config import FEATURE_KEY_QUOTA, FEATURE_QUOTAS
-from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
+from paxos.core.state_machine import CommandFailed
+from paxos.error_texts import UnknownBuiltInRequest, UnknownMachine, UnknownTypedRequest
 from paxos.errors import RequestForbidden
 from statemachines.common.quota import Usage, decode_usage, quota_command, quota_query
-from statemachines.typed.interface import NOT_KNOWN, KeyUsage, decode_key_usage, quota_request
+from statemachines.typed.interface import KeyUsage, decode_key_usage, quota_request
 
 EXAMPLES = [
     ("show the usage of the configuration store", "paxos quota"),
@@ -24,8 +24,6 @@ EXAMPLES = [
     ("keep more finished tasks", "paxos quota --machine tasks --history 1GiB"),
     ("keep more idempotency keys", "paxos quota --machine shop --keys 8GiB"),
 ]
-
-_UPGRADE_HINT = "Upgrade every node, then run `paxos upgrade`. Connect to the cluster, not an edge."
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
@@ -99,16 +97,16 @@ async def _use_storage_quota(
         else:
             _, response = await client.execute(machine, quota_command(state, history))
     except CommandFailed as error:
-        if str(error).startswith(NOT_KNOWN) and is_query:  # it is a typed state machine
+        if isinstance(error, UnknownTypedRequest) and is_query:  # it is a typed state machine
             return decode_key_usage((await client.query(machine, quota_request()))[1])
-        if str(error).startswith(NOT_KNOWN):
+        if isinstance(error, UnknownTypedRequest):
             reason = f"{machine} is a typed state machine, whose state and history have no quota"
             raise CommandError(
                 Exit.REFUSED, reason, "Use --keys for its idempotency keys."
             ) from error
-        if str(error).startswith("malformed: unknown"):
-            reason = f"quotas need a cluster at feature level {FEATURE_QUOTAS}"
-            raise CommandError(Exit.REFUSED, reason, _UPGRADE_HINT) from error
+        if isinstance(error, UnknownBuiltInRequest):
+            hint = "Name a built-in state machine, and connect to the cluster, not an edge."
+            raise CommandError(Exit.REFUSED, f"{machine} has no quota here", hint) from error
         raise
     return decode_usage(response)
 
@@ -118,19 +116,11 @@ async def _set_key_quota(client: Client, machine: str, bytes_max: int) -> KeyUsa
     try:
         decode_key_usage((await client.query(machine, quota_request()))[1])
     except (TypeError, CommandFailed) as error:
-        if isinstance(error, RequestForbidden) or str(error).startswith(UNKNOWN_MACHINE_PREFIX):
+        if isinstance(error, RequestForbidden | UnknownMachine):
             raise
-        reason = f"{machine} has no idempotency keys, or a node runs an earlier release"
+        reason = f"{machine} has no idempotency keys"
         raise CommandError(
             Exit.REFUSED, reason, "Name a typed state machine with --machine."
         ) from error
-    try:
-        _, response = await client.execute(machine, quota_request(bytes_max))
-    except CommandFailed as error:
-        if not str(error).startswith(NOT_KNOWN):
-            raise
-        reason = (
-            f"the quota of idempotency keys needs a cluster at feature level {FEATURE_KEY_QUOTA}"
-        )
-        raise CommandError(Exit.REFUSED, reason, _UPGRADE_HINT) from error
+    _, response = await client.execute(machine, quota_request(bytes_max))
     return decode_key_usage(response)

@@ -17,7 +17,7 @@ import click
 
 import transports
 from paxos.cli.access.scope import check_unscoped_grants
-from paxos.cli.connect import DENIAL_HINT, fetch_statuses, run
+from paxos.cli.connect import denial_hint, fetch_statuses, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.fleet.held_sites import describe_held_sites, read_held_sites
 from paxos.cli.help_examples import CommandWithExamples
@@ -32,10 +32,9 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.cli.styled_cell import StyledCell
-from paxos.client.reachability import is_permanent_error
+from paxos.error_texts import NodeWaiting, OtherCluster, parse_connection_error
 from paxos.fleet.backlog import describe_send_queue
 from paxos.input.quantities import duration_text
-from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.operations.confirmation import describe_code
 from paxos.operations.cut_off import wait_for_reconnection
@@ -103,9 +102,10 @@ def status(target: Target, check: bool) -> None:
         if target.json:
             print_json(without_url_secrets(document))
         reasons = {response.url: response.reason for response in responses}
-        waiting = {url: reason for url, reason in reasons.items() if WAITING_PREFIX in reason}
-        for url, reason in waiting.items():
-            cause, remedy, *_ = split_remedy(hide_url_secrets(reason).partition(WAITING_PREFIX)[2])
+        errors = {url: parse_connection_error(reason) for url, reason in reasons.items()}
+        waiting = {url: each for url, each in errors.items() if isinstance(each, NodeWaiting)}
+        for url, error in waiting.items():
+            cause, remedy, *_ = split_remedy(hide_url_secrets(error.detail))
             warn(f"{hide_url_secrets(url)} is waiting: {cause}", ERROR_STYLE, remedy)
         reasons |= dict.fromkeys(waiting, "waiting")
         hint = (
@@ -116,10 +116,10 @@ def status(target: Target, check: bool) -> None:
             hint = (
                 "A node that is waiting gives the reason and the fix above. Start any that is down."
             )
-        elif any(FOREIGN_CLUSTER_TEXT in reason for reason in reasons.values()):
+        elif any(isinstance(each, OtherCluster) for each in errors.values()):
             hint = "After a restore, set PAXOS_CLUSTER to the new ID, or use the new cluster.toml."
-        elif any(map(is_permanent_error, reasons.values())):
-            hint = DENIAL_HINT
+        else:
+            hint = denial_hint("; ".join(reasons.values())) or hint
         raise CommandError(
             Exit.UNREACHABLE, f"no replica responded ({format_url_errors(reasons)})", hint
         )

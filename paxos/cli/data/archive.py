@@ -10,7 +10,6 @@ import click
 
 from paxos.archive import admin, intervals
 from paxos.archive.errors import HistoryUnavailable
-from paxos.archive.fence import TAKE_OVER
 from paxos.archive.files import ClusterArchive
 from paxos.archive.settings import parse_archive
 from paxos.archive.store import open_store
@@ -19,6 +18,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, warn
+from paxos.error_texts import ArchiveNotOwned, parse_refusal
 from paxos.input.quantities import timestamp_text
 from paxos.operations.status import cluster_document
 
@@ -48,11 +48,11 @@ def take_over(target: Target) -> None:
     """
     files = _open(target)
     status = _wait_until(target, lambda s: s["error"] or s["has_conditional_puts"] is not None)
-    if TAKE_OVER in status["error"]:
+    if _needs_take_over(status["error"]):
         _refuse_running_owner(files)
         key = int(status["next_key"])
         _change(lambda: admin.take_over(files, key))
-        _wait_until(target, lambda s: TAKE_OVER not in s["error"])
+        _wait_until(target, lambda s: not _needs_take_over(s["error"]))
     elif status["is_failing"]:
         raise CommandError(Exit.REFUSED, f"archiving fails for another reason: {status['error']}")
     if target.json:
@@ -77,6 +77,10 @@ def accept_gaps(target: Target) -> None:
     else:
         for line in [f"accepted the gap from {a} to {b}" for a, b in gaps] or ["there is no gap"]:
             print_line(line)
+
+
+def _needs_take_over(error: str) -> bool:
+    return isinstance(parse_refusal(error), ArchiveNotOwned)
 
 
 def _refuse_running_owner(files: ClusterArchive) -> None:

@@ -28,6 +28,7 @@ async def read_held_sites(
     with trio.move_on_after(timeout_s):
         try:
             async with open_client(replace(target, endpoints=(url,), file=None)) as client:
+                client._connector.level_check.is_enabled = False  # a status works at any level
                 sites = await SiteStatusReader(client, level="local").read()
         except CommandFailed, AnswerInvalid:
             return {}  # the cluster has no configuration store that this caller may read

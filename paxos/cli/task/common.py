@@ -10,7 +10,6 @@ import trio
 
 from paxos.cli.connect import open_client
 from paxos.cli.options import Target
-from paxos.cli.task.options import now_us
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DONE, Task
 from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
@@ -28,7 +27,7 @@ async def open_task_log(
 ) -> AsyncIterator[TaskLogClient]:
     """Open a task log client for the duration of the context."""
     async with open_client(target, idle_timeout_s=idle_timeout_s) as client:
-        yield TaskLogClient(client, machine, now_us=now_us)
+        yield TaskLogClient(client, machine)
 
 
 def is_finished(task: Task) -> bool:

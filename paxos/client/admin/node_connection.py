@@ -13,7 +13,6 @@ from contextlib import asynccontextmanager
 import trio
 
 from paxos import codec
-from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.core.messages import STILL_WORKING, ClientAnswer, ClientMessage, StatusAnswer
@@ -75,9 +74,9 @@ class NodeConnection:
 
     async def do_handshake(self, cluster: str) -> None:
         """Perform the handshake."""
-        # Nodes recognize an administrative connection by this feature level, and reserve capacity
-        # for such connections.
-        self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
+        self._send(
+            handshake.encode(Hello(cluster, Kind.CLIENT, feature=handshake.OPERATOR_FEATURE))
+        )
         self._poller.wake(self._channel)
         try:
             welcome: Welcome = handshake.decode_hello_response(await self._receive_frame())

@@ -193,8 +193,8 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
         return types.LeaseNotFound(text)
     if text.startswith("malformed: unknown format"):
         return types.UpgradeNeeded(
-            "this cluster does not support the etcd API yet: upgrade all nodes and edges to release"
-            " 0.6.0 or later, then run `paxos upgrade`"
+            "this edge's copy is from release 0.5.0 or earlier, and cannot serve the etcd API:"
+            " let the edge reconnect to its cluster"
         )
     for prefix, error in _ERROR_TYPES_BY_PREFIX:
         if text.startswith(prefix):

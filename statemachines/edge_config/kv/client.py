@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final, cast
 
 from paxos.core.client.urgency import UrgentCommand
-from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.fields import Fields
@@ -97,17 +96,7 @@ class KvClient:
         compacted. Without it, this is a linearizable read. With ``brief``, an event with a large
         value may be returned as a ``LargeEvent``.
         """
-        if brief:
-            try:
-                return await self._fetch_changes(requests.BRIEF_CHANGES, key, end, after, wait)
-            except CommandFailed as failure:
-                if not str(failure).startswith("malformed: "):
-                    raise  # otherwise the node runs release 0.6.0, or the error is repeated below
-        return await self._fetch_changes(requests.CHANGES, key, end, after, wait)
-
-    async def _fetch_changes(
-        self, kind: int, key: bytes, end: bytes, after: int, wait: bool
-    ) -> Changes:
+        kind = requests.BRIEF_CHANGES if brief else requests.CHANGES
         events: list[Event] = []
         query = calls.changes_query(key, end, after, 0, kind)
         try:

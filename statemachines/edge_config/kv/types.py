@@ -270,4 +270,4 @@ class OutOfScope(KvError):
 
 
 class UpgradeNeeded(KvError):
-    """A node runs an older release, or the cluster's feature level is below 7."""
+    """The edge's copy has only paths, until the edge next reaches its cluster."""

@@ -142,18 +142,12 @@ Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
 
 REQUEST_BASE_CLASSES = (Command, Query, Watch)
 
-FORMAT_2_ERROR_SUFFIX = f" has no field {DEFAULT_VALUE_MARKER!a}"
-"""Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
-
 
 class Encoding(Enum):
-    """The ways to encode a request, in the order in which a client tries them."""
+    """The ways to encode a request. Clients send the first, and ``request_bytes`` uses both."""
 
     EXACT = auto()
     """Format 2."""
-    EXPLICIT = auto()
-    """Format 1 with every field. Below feature level 6 it is not safe for commands, because a
-    replica whose code lacks one of the fields would reject a command that the others apply."""
     COMPACT = auto()
     """Format 1 without the defaults, which a replica accepts even if it lacks their fields."""
 
@@ -237,8 +231,6 @@ def encode(request: Request, encoding: Encoding) -> bytes:
         else:
             serializer = record_serializer(cls)
             fields = without_zones(serializer.pack(request))
-            if encoding is Encoding.EXPLICIT:
-                fields = make_default_adder(serializer.schema, "")(fields)
             data = to_bytes((wire_name(cls), fields))
     except (Mismatch, ZoneError) as error:
         raise RequestInvalid(str(error)) from None

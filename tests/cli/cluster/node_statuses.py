@@ -30,6 +30,9 @@ def answer(node: int, decided: int, applied: int, role: str = "follower") -> Nod
         "unknown": [],
         "damage": [],
         "differs": {},
+        "leader": node if role == "leader" else 0,
+        "lags": {"1": 0, "2": 0, "3": 0} if role == "leader" else {},
+        "configuration": {"version": 1, "members": []},
     }
     return NodeResponse(URL.format(node), node, document, "")
 

@@ -7,17 +7,14 @@ import signal
 import socket
 import subprocess
 import sys
-from dataclasses import replace
 
 import pytest
 import trio
 from structlog.testing import capture_logs
-from trio.testing import trio_test
 
 from paxos.cli.cluster import gateway
-from paxos.gateway.server import FeatureLevelTooLow, open_gateway
 from tests.cli.replicas import END_TIMEOUT_S, paxos, replicas
-from tests.gateway.gateways import Cluster, Gateway
+from tests.gateway.gateways import Gateway
 
 
 @pytest.mark.slow
@@ -69,17 +66,6 @@ def test_missing_extra_suggests_the_install_command(module, monkeypatch):
     result = paxos("gateway")
     assert result.exit_code == 2
     assert "pip install 'multipaxos[etcd]'" in result.stderr
-
-
-@trio_test
-async def test_cluster_below_the_feature_level_is_rejected_at_startup():
-    cluster = Cluster()
-    cluster.file = replace(cluster.file, feature=6)
-    async with cluster.up() as node:
-        await node.wait_status(lambda status: status.role == "leader")
-        with pytest.raises(FeatureLevelTooLow, match="at feature level 6"):
-            async with open_gateway(cluster.file):
-                pass
 
 
 @pytest.mark.parametrize(

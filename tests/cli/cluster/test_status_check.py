@@ -23,8 +23,10 @@ MEMBERS = [
 
 
 def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse], *options: str) -> Any:
+    leader = max((each.document["leader"] for each in answers if each.document), default=0)
     for each in answers:
         if each.document is not None:
+            each.document["leader"] = leader
             each.document["configuration"] = {"version": 1, "members": MEMBERS}
             each.document.setdefault("peers", [])
 
@@ -50,11 +52,6 @@ def test_check_lists_every_problem_and_exits_1(
         assert wrong in last
     assert "3" not in last.partition("attention")[2].replace("127.0.0.1:7003", "")
     assert check(monkeypatch, answers).exit_code == 0
-
-
-def test_check_tolerates_status_from_an_older_release() -> None:
-    old = answer(1, 7, 7, "leader")
-    assert diagnose(cluster_document(None, [old]), [old]) == []
 
 
 def test_check_reports_a_failing_timer_once_and_exits_1(

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from jepsen_like.cli.simulate import simulate_command
 from jepsen_like.edge_sim import program
 from jepsen_like.edge_sim.simulation import STORE_SEED_STEP, simulate
-from paxos.edge import failures, follower, pending_writes, resync, upload_recovery
+from paxos.edge import digest_check, failures, follower, pending_writes, resync, upload_recovery
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import machine
 
@@ -54,14 +54,10 @@ async def ignore_changes(self):
     self.through = self.max_revision
 
 
-async def paths_only(*_):
-    return 1
-
-
 BUGS = {
     "keys that are not paths are not replicated": (
         "exact copy",
-        [(follower, "_negotiate_query_format", paths_only), (program, "FORMAT_WITH_LEASES", 1)],
+        [(each, "FORMAT_WITH_LEASES", 1) for each in (follower, resync, digest_check, program)],
     ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
@@ -73,7 +69,7 @@ BUGS = {
     ),
     "an oversized upload is retried": (
         "progress",
-        [(failures, "_match_oversize_error", lambda _: None)],
+        [(failures, "_is_oversized", lambda _: False)],
     ),
     "later pages lack pending writes": (
         "read-your-writes",

@@ -9,7 +9,7 @@ import pytest
 from jepsen_like.life.events import PAIRED, ROUTINE
 from jepsen_like.life.schedule import find_problem
 from tests import selection
-from tests.golden.release import LATEST, V0_10
+from tests.golden.release import LATEST
 
 ROTATION = [
     "revoke-access restore replace-host toggle-confirmation purge",
@@ -26,10 +26,10 @@ ROTATION = [
 NIGHTLY_PARTS = 12
 
 
-def run_life(directory, seed, *arguments, release=LATEST):
+def run_life(directory, seed, *arguments):
     """Require the verdict "yes", and return ``result.json``."""
     command = [sys.executable, "-m", "jepsen_like", "life", *arguments, f"--seed={seed}"]
-    command += [f"--release={release.wheel}", f"--out={directory}"]
+    command += [f"--release={LATEST.wheel}", f"--out={directory}"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{done.stdout}{done.stderr}\nThe logs are in {directory}"
     assert "life-cycle run" in (directory / "report.html").read_text()
@@ -38,9 +38,7 @@ def run_life(directory, seed, *arguments, release=LATEST):
 
 def run_script(directory, position):
     script = ROTATION[position].split()
-    # An upgrade from the latest release may raise no feature level, so one script starts earlier.
-    release = V0_10 if script[0] == "upgrade" else LATEST
-    counts = run_life(directory, position, *script, release=release)["counts"]
+    counts = run_life(directory, position, *script)["counts"]
     assert counts["events"] == len(script)
     assert counts["sales"] >= 4 * len(script)
 

@@ -5,19 +5,22 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from structlog.testing import capture_logs
 
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
 from paxos.core.messages import LogEnd
+from paxos.logging.rate_limit import INTERVAL_S
 from paxos.net.handshake import ROLLBACK_PREFIX
 from paxos.runtime.network.admission import LocalRollback, PeerRollback
 from paxos.runtime.network.connections import PeerUp
 from tests.runtime.network.connection_harness import (
+    CLIENT,
     HELLO,
     V1,
     V2,
     V3,
     Network,
     Node,
+    elapse,
     run_on_network,
 )
 from tests.waiting import until
@@ -74,40 +77,48 @@ OURS = "alpha=64 sessions_max=10 python=3.11"
 
 
 @pytest.mark.parametrize(
-    ("theirs", "feature", "let_in_as", "named"),
+    ("theirs", "is_admitted", "named"),
     [
-        (OURS, FEATURE_ROLLBACK_DETECTION, FEATURE_ROLLBACK_DETECTION, ""),
-        ("", FEATURE_ROLLBACK_DETECTION, FEATURE_ROLLBACK_DETECTION, ""),
-        (
-            "alpha=64 sessions_max=10 python=3.13",
-            FEATURE_ROLLBACK_DETECTION,
-            FEATURE_ROLLBACK_DETECTION,
-            "python is 3.13",
-        ),
-        ("alpha=32 sessions_max=10", FEATURE_MEMBERSHIP, FEATURE_MEMBERSHIP, "alpha is 32"),
-        ("alpha=64 sessions_max=9 later=1", FEATURE_ROLLBACK_DETECTION, None, "sessions_max is 9"),
+        (OURS, True, ""),
+        ("alpha=64 sessions_max=10 python=3.13", True, "python is 3.13"),
+        ("alpha=64 sessions_max=9 later=1", False, "sessions_max is 9"),
     ],
-    ids=["none", "a release before", "python", "alpha before the feature", "sessions_max"],
+    ids=["none", "python", "sessions_max"],
 )
+@pytest.mark.parametrize("cluster_level", [2, 7, 12])
 def test_shared_setting_mismatch_is_reported_with_name_and_values(
-    theirs: str, feature: int, let_in_as: int | None, named: str
+    theirs: str, cluster_level: int, is_admitted: bool, named: str
 ) -> None:
     async def test(world: Network) -> None:
         one = await world.node(1)
         one.links._handshake_handler._welcome = replace(
             one.links._handshake_handler._welcome, settings=OURS
         )
-        one.links.update_members(world.members, None, feature)
+        one.links.update_members(world.members, None, cluster_level)
         stranger = await world.stranger()
-        stranger.say(replace(HELLO, feature=FEATURE_ROLLBACK_DETECTION, settings=theirs))
-        if let_in_as is None:
+        stranger.say(replace(HELLO, feature=12, settings=theirs))
+        if not is_admitted:
             assert f"{named} on node 3 and 10 on node 1" in await stranger.refusal()
             return
         assert (await stranger.welcome()).settings == OURS
         await one.until_event(PeerUp(V3))
         (up,) = [each for each in one.events if isinstance(each, PeerUp)]
-        assert up.feature == let_in_as
+        assert up.feature == 12
         assert one.link(3).error.startswith(named)
         assert bool(one.link(3).error) is bool(named)
 
     run_on_network(test)
+
+
+def test_old_client_that_keeps_retrying_is_logged_once_and_then_counted() -> None:
+    async def test(world: Network) -> None:
+        await world.node(1)
+        for _ in range(3):
+            old = await world.stranger()
+            old.say(replace(CLIENT, feature=11))
+            assert "is too old" in await old.refusal()
+        await elapse(INTERVAL_S + 5)
+
+    with capture_logs() as logs:
+        run_on_network(test)
+    assert [each.get("more") for each in logs if each.get("code") == "release_too_old"] == [None, 2]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import structlog
 
-from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.logging import rate_limit
+from paxos.net.handshake import OPERATOR_FEATURE
 from paxos.runtime.network import admission, connections
 from paxos.runtime.network.connections import ClientDown
 from paxos.runtime.options import NodeOptions
@@ -24,7 +24,7 @@ from tests.runtime.network.connection_harness import (
 )
 from tests.waiting import until
 
-OPERATOR = replace(CLIENT, feature=FEATURE_MEMBERSHIP)
+OPERATOR = replace(CLIENT, feature=OPERATOR_FEATURE)
 CLIENTS_MAX = 3
 
 

@@ -18,10 +18,9 @@ import paxos
 from paxos import codec, service
 from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import ClusterFile, NodeEntry, bootstrap_cluster
-from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.core.messages import STILL_WORKING
 from paxos.net import handshake
-from paxos.net.handshake import Hello, Kind
+from paxos.net.handshake import OPERATOR_FEATURE, Hello, Kind
 from paxos.operations.live import LiveCluster
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import free_base_port
@@ -65,7 +64,7 @@ async def test_a_slow_upload_gets_keepalives_unless_the_client_is_an_admin(
     """The admin clients of release 0.8.0 reject a response that they did not ask for."""
     async with one_node(short_lived_path, NodeOptions()) as (_, url):
         with ExitStack() as stack:
-            hellos = replace(CLIENT, feature=FEATURE_MEMBERSHIP), CLIENT
+            hellos = replace(CLIENT, feature=OPERATOR_FEATURE), CLIENT
             admin, client = [
                 await trio.to_thread.run_sync(connect_and_handshake, stack, url, hello)
                 for hello in hellos

@@ -98,11 +98,11 @@ def test_full_send_buffer_drops_sends_atomically() -> None:
         await deaf.welcome()
         await one.until_event(PeerUp(V3))
         sent = 0
-        while one.links.send(3, [b"%d" % sent, bytes(100_000)]):
+        while one.links.send(3, [b"%d" % sent, bytes(4000)]):  # too small for fragments
             sent += 1
-            assert sent < 100
+            assert sent < 2500
         assert one.link(3).sends_dropped == 1
-        assert 1_000_000 < one.link(3).unsent_bytes <= 1_000_000 + 100_010
+        assert 1_000_000 < one.link(3).unsent_bytes <= 1_000_000 + 4012
         frames = await deaf.take(2 * sent)
         assert frames[0::2] == [b"%d" % number for number in range(sent)]
         assert one.links.send(3, [b"room again"])

@@ -1,10 +1,5 @@
-"""The connection manager fragments large frames, but only for peers that accept fragments."""
+"""The connection manager fragments large frames to peers."""
 
-from dataclasses import replace
-
-import pytest
-
-from paxos.core.config import FEATURE_FRAGMENTS
 from paxos.net.fragments import FRAGMENT_BYTES, Fragmenter
 from tests.runtime.network.connection_harness import HELLO, V3, elapse, open_network
 
@@ -12,19 +7,18 @@ FRAME = bytes(3 * FRAGMENT_BYTES)
 FRAGMENTS = Fragmenter(FRAGMENT_BYTES).split([FRAME])
 
 
-async def connect(world, feature=FEATURE_FRAGMENTS):
+async def connect(world):
     node, peer = await world.node(1), await world.stranger()
-    peer.say(replace(HELLO, feature=feature))
+    peer.say(HELLO)
     await peer.welcome()
     return node, peer
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_only_a_peer_of_an_older_release_gets_whole_frames(autojump_clock, is_older):
+async def test_large_frame_is_sent_in_fragments(autojump_clock):
     async with open_network() as world:
-        node, peer = await connect(world, FEATURE_FRAGMENTS - is_older)
+        node, peer = await connect(world)
         node.links.send(3, [FRAME])
-        assert await peer.take(1) == ([FRAME] if is_older else FRAGMENTS)
+        assert await peer.take(1) == FRAGMENTS
 
 
 async def test_fragment_is_a_sign_of_life_until_its_frame_is_complete(autojump_clock):

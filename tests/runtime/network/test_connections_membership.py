@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from paxos.core.config import FEATURE, FEATURE_BASELINE
+from paxos.core.config import FEATURE
 from paxos.core.ids import Voter
 from paxos.net.handshake import Hello, Kind
 from paxos.runtime.network import admission, connections
@@ -160,7 +160,7 @@ def test_peer_below_the_cluster_feature_level_is_rejected() -> None:
         one = await world.node(1)
         one.links.update_members(MEMBERS, 4, FEATURE)
         old = await world.stranger()
-        old.say(replace(HELLO, feature=FEATURE_BASELINE))
+        old.say(replace(HELLO, feature=12))
         assert f"level {FEATURE}" in await old.refusal()
 
     run_on_network(test)
@@ -173,9 +173,9 @@ def test_peers_exchange_their_feature_levels() -> None:
         await two.until_event(PeerUp(V1))
         assert [each.feature for each in (*one.events, *two.events)] == [FEATURE, FEATURE]  # type: ignore[union-attr]
         old = await world.stranger()
-        old.say(replace(HELLO, feature=FEATURE_BASELINE))
+        old.say(replace(HELLO, feature=12))
         await old.welcome()
         await one.until_event(PeerUp(V3))
-        assert one.events[-1].feature == FEATURE_BASELINE  # type: ignore[union-attr]
+        assert one.events[-1].feature == 12  # type: ignore[union-attr]
 
     run_on_network(test)

@@ -10,11 +10,9 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config import format as fmt
-from statemachines.recipes.barrier import Barrier, _wait_for_release, wait_at_barrier
+from statemachines.recipes.barrier import Barrier, wait_at_barrier
 from statemachines.recipes.lock import Lock
 from statemachines.recipes.semaphore import Semaphore
-from statemachines.recipes.wait_queue import list_keys
 from tests.client.flavors import MACHINES
 from tests.statemachines.recipes.waiters import keys, until_waiting
 from tests.waiting import HANG_GUARD_S, until
@@ -48,15 +46,6 @@ class CountingClient:
         if self.unheard == 0:
             raise paxos.OutcomeUnknown("no answer in time")
         return answer
-
-
-class ListingClient(CountingClient):
-    """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
-
-    async def query(self, machine: str, query: bytes, level: str) -> Any:
-        if query[2] == fmt.QUEUE_POSITION:
-            query = query[:2] + b"\x7f" + query[3:]  # unknown to this node too
-        return await super().query(machine, query, level)
 
 
 def run(scenario: Any) -> None:
@@ -126,7 +115,7 @@ def test_bytes_read_scale_linearly_with_the_number_of_waiters(recipe: str) -> No
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_waiters_with_and_without_the_position_query_share_one_queue(recipe: str) -> None:
+def test_waiters_are_served_in_turn(recipe: str) -> None:
     async def scenario(client: Any) -> None:
         served: list[int] = []
         inside: set[int] = set()
@@ -135,7 +124,7 @@ def test_waiters_with_and_without_the_position_query_share_one_queue(recipe: str
             return recipe == "shared lock" and number % 4 > 0
 
         async def contend(number: int) -> None:
-            async with RECIPES[recipe](ListingClient(client) if number % 3 else client, number):
+            async with RECIPES[recipe](client, number):
                 inside.add(number)
                 served.append(number)
                 await client.read_barrier()
@@ -301,26 +290,11 @@ def test_barrier_reads_per_caller_stay_bounded_during_a_burst() -> None:
     assert barrier_bytes_read(300, 3) <= 300 * 15_000
 
 
-class ListingBarrier(Barrier):
-    """The barrier up to release 0.5.0, in which every caller lists all waiters."""
-
-    async def _form_groups(self, store: Any, waiter: Any) -> None:
-        while True:
-            present, _ = await list_keys(store, self._prefix)
-            waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size or all(item.key != waiter.key for item in waiting):
-                break
-            await self._release_group(store, waiting[: self._size])
-        await _wait_for_release(store, waiter.key)
-
-
-def test_barrier_shared_with_older_clients_and_nodes_releases_only_whole_groups() -> None:
+def test_barrier_releases_only_whole_groups() -> None:
     async def scenario(client: Any) -> None:
-        kinds = [(Barrier, client), (ListingBarrier, client), (Barrier, ListingClient(client))]
         async with trio.open_nursery() as nursery:
-            for number in range(40):
-                kind, connection = kinds[number % 3]
-                nursery.start_soon(kind(connection, "it", 4, seconds=60)._arrive_and_wait)
+            for _ in range(40):
+                nursery.start_soon(Barrier(client, "it", 4, seconds=60)._arrive_and_wait)
         released: Counter[int] = Counter()
         async for change in client.config.watch("meeting/", after=0):
             if change.value == b"met":

@@ -6,11 +6,14 @@ have been applied, and the caller cannot know.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import trio
 
+from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import Stamp
 from statemachines.common.client import Level
@@ -30,29 +33,42 @@ async def pass_time(seconds: float) -> None:
         await trio.sleep_forever()
 
 
+def _now() -> int:
+    return EPOCH + round(trio.current_time() * MICRO)
+
+
 class Unreachable(PaxosError):
     """The request timed out, and may or may not have been applied."""
 
 
 class FakeReplica:
-    """The task log and the slot of its last command. With ``dated``, it has a wall clock."""
+    """The task log and the slot of its last command."""
 
-    feature = 1
+    feature = FEATURE
 
-    def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS, *, dated: bool = True) -> None:
-        self.dated = dated
+    def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
         self.machine = TaskLog(limits)
         self.slot = 0
         self.changed = trio.Event()
 
     def apply(self, command: bytes) -> bytes:
         """Apply a command at once."""
+        self.fire_timers()
+        return self._run(partial(self.machine.apply, command))
+
+    def fire_timers(self) -> float:
+        """Run the timers that are due, as a leader would. Return the seconds until the next."""
+        if (due := self.machine.due()) is not None and due <= _now():
+            self._run(self.machine.pass_time)
+            due = self.machine.due()
+        return math.inf if due is None else max((due - _now()) / MICRO, ROUND_TRIP_S)
+
+    def _run[T](self, step: Callable[[Stamp], T]) -> T:
         self.slot += 1
-        time = EPOCH + round(trio.current_time() * MICRO)
-        at = Stamp(self.slot, 0, time, time if self.dated else None)
+        at = Stamp(self.slot, 0, _now(), _now())
         at.feature = self.feature
         try:
-            return self.machine.apply(command, at)
+            return step(at)
         finally:
             self.changed.set()
             self.changed = trio.Event()
@@ -98,19 +114,21 @@ class FakeConnection:
         """Run a query, which may be lost."""
         assert machine == "tasks"
         await self._travel()
+        self._replica.fire_timers()
         return self._replica.slot, self._replica.machine.query(query)
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
         """Wait, across disconnections, until the watch has an event."""
         assert machine == "tasks"
         while True:
+            timer_s = self._replica.fire_timers()
             changed = self._replica.changed
             if not self.cut:
                 answer = self._replica.machine.watch(query)
                 if answer is not None:
                     await pass_time(ROUND_TRIP_S)
                     return self._replica.slot, answer
-            with trio.move_on_after(TIMEOUT_S):
+            with trio.move_on_after(min(TIMEOUT_S, timer_s)):
                 await changed.wait()
 
     async def _travel(self) -> None:

@@ -163,7 +163,7 @@ def test_details_are_refused_below_level_9_and_hidden_from_old_requests(log: Dri
     with pytest.raises(CommandFailed, match=fmt.UNKNOWN_COMMAND_ERROR):
         Driver(feature=8).submit(spec)
     log.submit(spec)
-    basic = fmt.without_details(spec)
+    basic = requests.task_spec("a", "work")
     log.submit(basic)
     assert log.get("a").spec == log.claim("n", log.node("n"))[0].task == basic
     assert (

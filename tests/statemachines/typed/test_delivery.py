@@ -16,8 +16,7 @@ from paxos.core.acl import AccessControlList
 from paxos.core.config import FEATURE
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
-from paxos.errors import RequestFailed, RequestForbidden
-from statemachines.typed.client import FALLBACK_ENCODING_CALLS
+from paxos.errors import RequestFailed
 from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.codec.serialization import form_of
 from statemachines.typed.requests.base import Encoding, encode
@@ -91,10 +90,9 @@ KINDS = pytest.mark.parametrize("kind", [typed.Command, typed.Query, typed.Watch
 
 
 @KINDS
-@pytest.mark.parametrize("feature", [6, 7, FEATURE])
 @pytest.mark.parametrize("value", [60, 600, 5])
-def test_field_value_is_preserved_when_client_and_replica_defaults_differ(kind, feature, value):
-    client = client_of(echo(kind, int, default=60), feature=feature)
+def test_field_value_is_preserved_when_client_and_replica_defaults_differ(kind, value):
+    client = client_of(echo(kind, int, default=60))
     assert call(client, echo(kind, int, default=600)(value)) == value
 
 
@@ -133,10 +131,9 @@ def test_default_nested_record_keeps_the_clients_field_defaults():
 
 
 @KINDS
-@pytest.mark.parametrize("feature", [5, 7, FEATURE])
-def test_field_unknown_to_the_replica_is_accepted_only_at_its_default(kind, feature):
+def test_field_unknown_to_the_replica_is_accepted_only_at_its_default(kind):
     ours = record("Limit", seconds=60, tries=1)
-    client = client_of(echo(kind, record("Limit", seconds=60)), feature=feature)
+    client = client_of(echo(kind, record("Limit", seconds=60)))
     assert call(client, echo(kind, ours)(ours(5))) == ours(5)
     with pytest.raises(typed.RequestNotKnown):
         call(client, echo(kind, ours)(ours(5, 2)))
@@ -174,46 +171,6 @@ def test_adding_and_resolving_defaults_round_trips(value):
     plain = form.pack(value)
     assert make_default_resolver(form.schema)(make_default_adder(form.schema)(plain)) == plain
     assert form.unpack(make_default_adder(form.schema, "")(plain)) == value
-
-
-def test_client_uses_format_2_only_once_the_cluster_reaches_feature_level_8():
-    made = echo(typed.Command, int)
-    connection = DirectConnection(typed.Machine(Empty, made), 7)
-    client = typed.BlockingClient(connection, "m")
-    for number in range(FALLBACK_ENCODING_CALLS + 1):
-        assert client.submit(made(number)) == number
-    assert connection.commands == FALLBACK_ENCODING_CALLS + 2
-    connection.at.feature = FEATURE
-    client.submit(made(0))
-    with pytest.raises(typed.RequestNotKnown, match="no class matches"):
-        client_of().submit(made(0))
-    assert connection.commands == FALLBACK_ENCODING_CALLS + 3
-
-
-def test_command_omits_default_values_below_feature_level_6():
-    made = echo(typed.Command, int, default=1)
-    connection, sent = DirectConnection(typed.Machine(Empty, made), 5), []
-    execute = connection.execute
-    connection.execute = lambda name, command: sent.append(command) or execute(name, command)
-    typed.BlockingClient(connection, "m").submit(made())
-    assert sent[-1] == typed.request_bytes(made())
-
-
-def test_client_falls_back_if_an_old_replica_denies_an_undecodable_request():
-    made = echo(typed.Command, int)
-    connection = DirectConnection(typed.Machine(Empty, made), 7)
-    execute = connection.execute
-
-    def deny_format_2(name, command):
-        if command != typed.request_bytes(made(1)):
-            raise RequestForbidden("not allowed", 1)
-        return execute(name, command)
-
-    connection.execute = deny_format_2
-    client = typed.BlockingClient(connection, "m")
-    assert client.submit(made(1)) == 1
-    with pytest.raises(RequestForbidden):
-        client.submit(made(2))
 
 
 def test_permission_hook_of_a_format_2_command_does_not_run_below_feature_level_8():

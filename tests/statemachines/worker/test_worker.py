@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import BrokenExecutor, CancelledError, ThreadPoolExecutor
-from itertools import pairwise
 
 import pytest
 import trio
@@ -167,56 +166,6 @@ def test_newly_started_worker_takes_over_tasks_queued_on_other_nodes() -> None:
     on_virtual_time(scenario)
 
 
-def test_drained_worker_does_not_request_replanning() -> None:
-    async def scenario() -> None:
-        stage = WorkerTestbed()
-        kinds: list[int] = []
-        link = FakeConnection(stage.replica)
-        link.before = lambda command: kinds.append(unpack_fields(command, fmt.FORMAT)[1])
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stage.worker({"sleep": sleeper(50)}, slots=1).run)
-            nursery.start_soon(stage.worker({}, name="edge-2", link=link).run)
-            await pass_time(1)
-            await stage.log.drain("edge-2")
-            await stage.log.submit([task_spec(f"t{number}", "sleep") for number in range(5)])
-            await pass_time(10)
-            nursery.cancel_scope.cancel()
-        assert fmt.HEARTBEAT in kinds
-        assert fmt.REPLAN not in kinds
-
-    on_virtual_time(scenario)
-
-
-@pytest.mark.slow
-def test_idle_worker_backs_off_when_replanning_moves_nothing() -> None:
-    async def scenario() -> None:
-        stage = WorkerTestbed()
-        replans: list[float] = []
-        link = FakeConnection(stage.replica)
-
-        def note(command: bytes) -> None:
-            if unpack_fields(command, fmt.FORMAT)[1] == fmt.REPLAN:
-                replans.append(trio.current_time())
-
-        link.before = note
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stage.worker({"sleep": sleeper(1000)}, slots=1).run)
-            await pass_time(1)
-            await stage.log.submit(
-                [
-                    task_spec(f"t{n}", "sleep", data_node="edge-1", data_bytes=10**15)
-                    for n in range(5)
-                ]
-            )
-            nursery.start_soon(stage.worker({}, name="edge-2", link=link).run)
-            await pass_time(40)
-            nursery.cancel_scope.cancel()
-        waits = [round(later - earlier) for earlier, later in pairwise(replans)]
-        assert waits == [2, 4, 8, 16]
-
-    on_virtual_time(scenario)
-
-
 @pytest.mark.parametrize(
     ("failures", "backoff", "not_before", "begun"), [(0, 0, 20, 20), (1, 7 * MICRO, 0, 8)]
 )
@@ -291,16 +240,15 @@ async def fail_with_long_reason(_work: Work) -> bytes:
         (return_text, 1, "the result is not bytes but str"),
         (return_oversized_result, 1, "the result is too long: 65537 bytes, the limit is 65536"),
         (fail_with_long_reason, 1, "x" * 1023 + "…"),
-        (None, 3, "all 3 attempts are used up: node edge-1 has no handler for kind work"),
     ],
 )
 def test_worker_whose_handler_fails_reports_the_reason(
-    handler: Handler | None, attempts: int, reason: str
+    handler: Handler, attempts: int, reason: str
 ) -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "work"), task_spec("b", "echo", b"still here")])
-        handlers = {"echo": echo} | ({"work": handler} if handler else {})
+        handlers = {"echo": echo, "work": handler}
         dead, done = await work_until_finished(stage, stage.worker(handlers), "a", "b")
         assert (dead.state, dead.attempt, dead.reason) == (fmt.DEAD, attempts, reason)
         assert dead.result is None

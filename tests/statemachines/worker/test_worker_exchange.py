@@ -1,4 +1,4 @@
-"""The worker at feature level 9, on virtual time."""
+"""The worker's exchanges, on virtual time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from random import Random
 import pytest
 import trio
 
-from paxos.core.config import FEATURE_TASK_ISOLATION
 from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.machine import TaskLog
@@ -29,12 +28,9 @@ from tests.statemachines.worker.testbed import (
 )
 
 
-def run(
-    scenario: Callable[[WorkerTestbed], Awaitable[None]], feature: int = FEATURE_TASK_ISOLATION
-) -> None:
+def run(scenario: Callable[[WorkerTestbed], Awaitable[None]]) -> None:
     async def main() -> None:
         stage = WorkerTestbed()
-        stage.replica.feature = feature
         with trio.fail_after(1000):
             await scenario(stage)
 
@@ -113,8 +109,7 @@ def test_abort_releases_the_running_task_without_an_attempt() -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("feature", [8, FEATURE_TASK_ISOLATION])
-def test_function_that_outlives_its_claim_keeps_its_slot(feature: int) -> None:
+def test_function_that_outlives_its_claim_keeps_its_slot() -> None:
     async def scenario(stage: WorkerTestbed) -> None:
         leftover: Future[None] = Future()
         leftover.set_running_or_notify_cancel()
@@ -133,7 +128,7 @@ def test_function_that_outlives_its_claim_keeps_its_slot(feature: int) -> None:
             await stage.finished("t1")
             worker.stop()
 
-    run(scenario, feature)
+    run(scenario)
 
 
 def test_long_wait_for_another_task_is_reported() -> None:
@@ -147,25 +142,6 @@ def test_long_wait_for_another_task_is_reported() -> None:
         assert "paxos task explain elsewhere" in event.detail
 
     run(scenario)
-
-
-def test_running_worker_starts_to_exchange_once_the_cluster_is_upgraded() -> None:
-    async def scenario(stage: WorkerTestbed) -> None:
-        link, kinds = FakeConnection(stage.replica), list[int]()
-        link.before = lambda command: kinds.append(command[2])
-        worker = one_slot_worker(stage, echo, link)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(worker.run)
-            await stage.finished(*await submit(stage, 1))
-            assert fmt.CLAIM in kinds
-            stage.replica.feature = FEATURE_TASK_ISOLATION
-            await pass_time(LEASE_S)
-            kinds.clear()
-            await stage.finished(*await submit(stage, 1, "new"))
-            assert not {fmt.CLAIM, fmt.COMPLETE} & set(kinds)
-            worker.stop()
-
-    run(scenario, 8)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
@@ -224,8 +200,7 @@ class StalledConnection(FakeConnection):
         await super()._travel()
 
 
-@pytest.mark.parametrize("feature", [1, FEATURE_TASK_ISOLATION])
-def test_idle_worker_stops_although_the_cluster_never_responds(feature: int) -> None:
+def test_idle_worker_stops_although_the_cluster_never_responds() -> None:
     async def scenario(stage: WorkerTestbed) -> None:
         link = StalledConnection(stage.replica)
         worker = one_slot_worker(stage, echo, link)
@@ -237,7 +212,7 @@ def test_idle_worker_stops_although_the_cluster_never_responds(feature: int) -> 
             nursery.cancel_scope.deadline = trio.current_time() + LEAVE_TIMEOUT_S + 1
         assert not nursery.cancel_scope.cancel_called
 
-    run(scenario, feature)
+    run(scenario)
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,14 @@ from tests.statemachines.worker.testbed import (
     work_until_finished,
 )
 
+
+def count_results(command: bytes) -> int:
+    """Return how many results a command reports, alone or in an exchange."""
+    fields = unpack_fields(command, fmt.FORMAT)
+    reports = fields[5] if fields[1] == fmt.EXCHANGE else [fields]
+    return sum(report[1] == fmt.COMPLETE for report in reports)
+
+
 # --- leases ---------------------------------------------------------------------------------------
 
 
@@ -73,10 +81,7 @@ def test_worker_keeps_its_claim_while_its_result_report_is_delayed() -> None:
         link = FakeConnection(stage.replica)
 
         def hold_up(command: bytes) -> None:
-            if (
-                unpack_fields(command, fmt.FORMAT)[1] == fmt.COMPLETE
-                and trio.current_time() < 5 * LEASE_S
-            ):
+            if count_results(command) and trio.current_time() < 5 * LEASE_S:
                 raise Unreachable("no answer in time")
 
         link.before = hold_up
@@ -156,7 +161,11 @@ def test_fully_busy_worker_cancels_its_tasks_when_its_registration_expires() -> 
         stage = WorkerTestbed()
         link = FakeConnection(stage.replica)
         await stage.log.submit([task_spec("a", "sleep", attempts=1), task_spec("b", "echo")])
-        handlers = {"sleep": sleeper(100 * LEASE_S), "echo": echo}
+
+        async def hang_once(work: Work) -> bytes:
+            return await sleeper(0 if stage.told("lost") else 100 * LEASE_S)(work)
+
+        handlers = {"sleep": hang_once, "echo": echo}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(tick_forever, stage)
             nursery.start_soon(stage.worker(handlers, link=link, slots=1).run)
@@ -166,7 +175,7 @@ def test_fully_busy_worker_cancels_its_tasks_when_its_registration_expires() -> 
             link.cut = False
             assert (await stage.finished("b")).result == b"!"
             nursery.cancel_scope.cancel()
-        assert (await stage.task("a")).state == fmt.DEAD
+        assert stage.told("lost") == ["a"]
         assert trio.current_time() < 5 * LEASE_S
 
     on_virtual_time(scenario)
@@ -257,7 +266,7 @@ def test_worker_reregisters_if_its_own_stale_registration_arrives_late() -> None
 
     class Slow(FakeConnection):
         async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-            if unpack_fields(command, fmt.FORMAT)[1] == fmt.REGISTER and not late:
+            if unpack_fields(command, fmt.FORMAT)[1] == fmt.DECLARE_WORKER and not late:
                 late.append(command)
                 raise Unreachable("no answer in time")
             return await super().execute(machine, command)
@@ -415,7 +424,7 @@ def test_result_is_durable_in_the_outbox_before_it_is_reported() -> None:
         found: list[bool] = []
 
         def look(command: bytes) -> None:
-            if unpack_fields(command, fmt.FORMAT)[1] == fmt.COMPLETE:
+            for _ in range(count_results(command)):
                 after = disk.copy()
                 after.power_cut()
                 found.append(bool(FileOutbox(OUTBOX_DIRECTORY, "edge-1", after).pending))

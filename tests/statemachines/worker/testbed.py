@@ -27,8 +27,12 @@ def node(name: str = "edge-1", capacity: int = 8) -> NodeSpec:
 
 
 def on_virtual_time(scenario: Callable[[], Awaitable[None]]) -> None:
+    async def main() -> None:
+        with trio.fail_after(1000):
+            await scenario()
+
     # A nonzero threshold, because the clock cannot see a thread that is writing or working.
-    trio.run(scenario, clock=trio.testing.MockClock(autojump_threshold=0.002))
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.002))
 
 
 class WorkerTestbed:

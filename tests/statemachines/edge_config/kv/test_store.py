@@ -54,7 +54,7 @@ def test_below_feature_level_7_reads_work_and_writes_ask_for_an_upgrade():
     assert node.call("status").revision == 1
     node.command(1, fmt.PUT, "a", b"", fmt.TEXT)
     assert node.keys() == [b"a"]
-    assert "paxos upgrade" in str(node.fails(types.UpgradeNeeded, "put", Put(b"a")))
+    node.fails(types.UpgradeNeeded, "put", Put(b"a"))
 
 
 @pytest.mark.parametrize("limits", [{}, {"scan_max": 1}, {"answer_bytes_max": 70}])
