@@ -126,8 +126,6 @@ _INTEGER_PATTERN: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % INTEGER_DIGITS
 UNKNOWN_COMMAND_ERROR: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
 
-UNKNOWN_QUERY_ERROR: Final = "malformed: unknown query"
-
 EMPTY_KEY_ERROR: Final = "bad key: it is empty"
 
 VALUE: Final = 0

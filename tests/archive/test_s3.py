@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import secrets
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -321,6 +323,20 @@ DOLLARS_PER_REQUEST = {"PUT": 5e-6, "POST": 5e-6, "LIST": 5e-6, "GET": 4e-7, "DE
 COST_SECONDS = 620
 """Two audits, so that files are merged twice and deleted once."""
 
+WRITER = """
+import sys, paxos.blocking
+with paxos.blocking.open_client(sys.argv[1].split(","), timeout=60) as client:
+    for line in sys.stdin:
+        client.config.put("key", int(line))
+        print(line, end="", flush=True)
+"""
+"""A process of its own, because only a client of release 0.8.0 can write to its cluster."""
+
+
+def write(writer, number):
+    print(number, file=writer.stdin, flush=True)
+    assert int(writer.stdout.readline()) == number
+
 
 @pytest.mark.nightly
 def test_one_write_a_second_costs_a_third_of_what_release_0_8_does(s3_port, tmp_path, monkeypatch):
@@ -335,14 +351,17 @@ def test_one_write_a_second_costs_a_third_of_what_release_0_8_does(s3_port, tmp_
             code = {"PYTHONPATH": str(unpacked), "PYTHONSAFEPATH": "1"} if name == "0.8.0" else {}
             for host in "abc":
                 hosts.launch(host, ["serve", "--archive", location], hosts.environment(host) | code)
-            hosts.healthy("abc")
-            urls = hosts.listed("abc").split(",")
-            runs[name] = proxy, stack.enter_context(paxos.blocking.open_client(urls, timeout=60))
+            command, pipe = [sys.executable, "-c", WRITER, hosts.listed("abc")], subprocess.PIPE
+            writer = subprocess.Popen(
+                command, env=os.environ | code, stdin=pipe, stdout=pipe, text=True
+            )
+            runs[name] = proxy, stack.enter_context(writer)
+            write(writer, 0)  # the cluster has formed
         started_at = time.time()
         for second in range(COST_SECONDS):
             time.sleep(max(0, started_at + second - time.time()))  # a steady rate
-            for _, client in runs.values():
-                client.config.put("key", second)
+            for _, writer in runs.values():
+                write(writer, second)
     dollars, lags = {}, {}
     for name, (proxy, _) in runs.items():
         requests = [each for each in proxy.requests if each.at > started_at]

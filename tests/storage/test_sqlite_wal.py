@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
+from paxos.core.config import FEATURE_ROLLBACK_DETECTION
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import AcceptedRecord, PeerLogRecord, Record
 from paxos.core.consensus.value import Value
@@ -132,7 +132,7 @@ def test_older_database_detects_a_missing_wal_after_the_feature_level_is_raised(
     tmp_path: Path,
 ) -> None:
     directory, record = tmp_path / "node", PeerLogRecord(Voter(1, 5), LogEnd(7, b"place"))
-    create(directory, IDENTITY, feature=FEATURE_MEMBERSHIP)
+    create(directory, IDENTITY, feature=FEATURE_ROLLBACK_DETECTION - 1)
     log = opened(directory)
     write(log, *accepted(9))
     save(log, 9)
