@@ -34,7 +34,6 @@ OTHER_SUBJECTS = {
         *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
         *("paxos/support", "statemachines/common"),
     ),
-    "tests/corpus": (),  # none of these rotate
     "tests/deploy": ("examples/deploy", "examples/shop"),
     "tests/development": (
         "paxos/peer_node.py",

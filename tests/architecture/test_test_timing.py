@@ -36,9 +36,7 @@ EXEMPT = {
     "tests.jepsen_like.harness.apps.test_stale_reads_and_leases": "likewise",
     "tests.jepsen_like.harness.apps.test_web": "likewise",
 }
-OLD_RELEASE_PROGRAMS = re.compile(
-    r"tests\.(upgrade\.\w+_program|golden\.make\w*|corpus\.programs\..+)"
-)
+OLD_RELEASE_PROGRAMS = re.compile(r"tests\.(upgrade\.\w+_program|golden\.make\w*)")
 """Standalone programs, which run under an old release and cannot rely on the helper."""
 DRAINING_CALLS = frozenset(
     {"_read", "anext", "decode_tick", "deliver", "drive", "poll", "receive_some", "recv", "wait"}

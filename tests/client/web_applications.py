@@ -1,4 +1,4 @@
-"""Checks of the web applications in ``examples``, for this release and for earlier ones."""
+"""Checks of the web applications in ``examples``, for this release and the previous one."""
 
 from __future__ import annotations
 
@@ -85,9 +85,7 @@ def check_settings_api(
         assert request("GET", url).json()["value"] == {"fps": 30}
 
 
-def check_embedded_replicas(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_health: bool = True
-) -> None:
+def check_embedded_replicas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("fastapi", "httpx"):
         pytest.importorskip(module, reason=f"{module} is in the extra dev, and not installed")
     file = cluster_file.bootstrap_cluster(
@@ -100,18 +98,14 @@ def check_embedded_replicas(
     with ExitStack() as stack:
         applications = []
         for node in file.urls:
-            # The released examples use the cluster file, and today's uses a directory of its own.
-            monkeypatch.setenv("PAXOS_NODE", str(node))
-            if has_health:
-                data = tmp_path / str(node)
-                shutil.copytree(file.data_directory(node), data / f"node-{node}")
-                shutil.copy(file.path, data)
-                monkeypatch.setenv("PAXOS_DATA", str(data))
-                monkeypatch.setenv("PAXOS_URL", file.urls[node])
-                monkeypatch.setenv("PAXOS_PEERS", ",".join(file.urls.values()))
+            data = tmp_path / str(node)
+            shutil.copytree(file.data_directory(node), data / f"node-{node}")
+            shutil.copy(file.path, data)
+            monkeypatch.setenv("PAXOS_DATA", str(data))
+            monkeypatch.setenv("PAXOS_URL", file.urls[node])
+            monkeypatch.setenv("PAXOS_PEERS", ",".join(file.urls.values()))
             applications.append(stack.enter_context(fastapi_served("web_replica")))
         for fps, request in enumerate(applications):
             assert request("PUT", "/settings/fps", json=fps).status_code == 200
             assert [other("GET", "/settings/fps").json() for other in applications] == [fps] * 3
-        if has_health:  # the released examples have no such route
-            assert any(request("GET", "/health").json()["leader"] for request in applications)
+        assert any(request("GET", "/health").json()["leader"] for request in applications)

@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ import pytest
 import yaml
 
 from tests.docs.pages import ROOT
+from tests.golden.release import LATEST
 
 DEPLOY = ROOT / "examples" / "deploy"
 DIRECTORIES = (DEPLOY, ROOT / "examples" / "shop" / "deploy")
@@ -171,8 +171,7 @@ def test_manifest_keeps_the_urls_and_immutable_fields_of_existing_clusters() -> 
         variables = {each["name"]: each.get("value") for each in container["env"]}
         return [replicas, *(variables[f"PAXOS_{name}"] for name in ("DATA", "URL", "PEERS"))]
 
-    with tarfile.open(ROOT / "tests/golden/examples-0.10.0.tar.gz") as examples:
-        released = examples.extractfile("examples/deploy/kubernetes.yaml").read()
+    released = (LATEST.source / "examples/deploy/kubernetes.yaml").read_bytes()
     assert identity((DEPLOY / "kubernetes.yaml").read_bytes()) == identity(released)
 
 

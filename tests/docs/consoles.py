@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -67,13 +68,14 @@ class Workspace:
     environment: dict[str, str]
 
 
-def workspace(directory: Path, *, from_nothing: bool) -> Workspace:
+def workspace(directory: Path, *, from_nothing: bool, tree: Path = ROOT) -> Workspace:
     """Prepare ``directory`` for a session.
 
     Args:
         directory: An empty directory.
         from_nothing: Begin in a clone of this tree, with nothing installed. Otherwise ``paxos`` is
-            installed, and ``examples`` links to the examples of this tree.
+            installed.
+        tree: The source tree that has the page, and so the ``examples`` that the session gets.
     """
     home, state = directory / "home", directory / "state"
     home.mkdir()
@@ -92,9 +94,14 @@ def workspace(directory: Path, *, from_nothing: bool) -> Workspace:
         programs = directory / "programs"
         programs.mkdir()
         environment |= clean_install.environment(programs)
-        return Workspace(home, state, clean_install.clone_into(home), environment)
-    (home / "examples").symlink_to(ROOT / "examples")
-    return Workspace(home, state, home, environment)
+    start = clean_install.clone_into(home) if from_nothing else home
+    if tree != ROOT:
+        if from_nothing:
+            shutil.rmtree(start / "examples")
+        shutil.copytree(tree / "examples", start / "examples")
+    elif not from_nothing:
+        (home / "examples").symlink_to(ROOT / "examples")
+    return Workspace(home, state, start, environment)
 
 
 class Console:
@@ -237,9 +244,9 @@ class Console:
 
 
 @contextmanager
-def console(directory: Path, *, from_nothing: bool = False) -> Iterator[Console]:
+def console(directory: Path, *, from_nothing: bool = False, tree: Path = ROOT) -> Iterator[Console]:
     """Open a session. ``workspace`` describes the arguments."""
-    session = Console(workspace(directory, from_nothing=from_nothing))
+    session = Console(workspace(directory, from_nothing=from_nothing, tree=tree))
     try:
         yield session
     finally:

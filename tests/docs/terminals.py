@@ -27,7 +27,7 @@ from tests.docs.consoles import (
     may_fail_before,
     workspace,
 )
-from tests.docs.pages import Command
+from tests.docs.pages import ROOT, Command
 from tests.docs.ports import Ports
 
 # Neither shell reads start-up files or runs its line editor, which would redraw what is typed.
@@ -133,9 +133,11 @@ class Terminal:
 
 
 @contextmanager
-def terminal(directory: Path, shell: str, *, from_nothing: bool = False) -> Iterator[Terminal]:
+def terminal(
+    directory: Path, shell: str, *, from_nothing: bool = False, tree: Path = ROOT
+) -> Iterator[Terminal]:
     """Open an interactive shell. ``workspace`` describes the other arguments."""
-    session = Terminal(workspace(directory, from_nothing=from_nothing), shell)
+    session = Terminal(workspace(directory, from_nothing=from_nothing, tree=tree), shell)
     try:
         yield session
     finally:

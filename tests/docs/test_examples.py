@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import ast
-import subprocess
-import sys
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
+from tests.docs.examples import is_program, run_python, run_test_file
 from tests.docs.pages import ROOT
 
 EXAMPLES = ROOT / "examples"
-TIMEOUT_S = 300.0
 
 EXERCISED_ELSEWHERE = {
     "conduit/api.py": ("tests/client/test_conduit_example.py", 'fastapi_served("conduit/api")'),
@@ -42,28 +38,6 @@ PROGRAMS = sorted(
 )
 
 
-def run_python(directory: Path, *arguments: str) -> None:
-    child = subprocess.run(
-        [sys.executable, *arguments],
-        cwd=directory,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
-    assert child.returncode == 0, child.stdout + child.stderr
-
-
-def is_program(source: str) -> bool:
-    """Return whether a module does more at its top level than define names."""
-    return any(
-        isinstance(statement, ast.If | ast.With | ast.For)
-        or (isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call))
-        for statement in ast.parse(source).body
-    )
-
-
 def test_no_example_that_only_defines_names_is_run_as_a_program() -> None:
     assert not is_program((EXAMPLES / "web_flask.py").read_text(encoding="utf-8"))
     assert [path for path in PROGRAMS if not is_program(path.read_text(encoding="utf-8"))] == []
@@ -85,11 +59,4 @@ def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -
 @pytest.mark.slow
 @pytest.mark.parametrize("example", TEST_FILES, ids=lambda path: path.stem)
 def test_example_test_file_passes_under_pytest(example: Path, tmp_path: Path) -> None:
-    (tmp_path / "pytest.ini").touch()  # a user's defaults instead of this project's settings
-    run_python(
-        tmp_path,
-        *("-m", "pytest", str(example), "-c", "pytest.ini", "-W", "error", "--junitxml=report.xml"),
-        *(f"--basetemp={tmp_path / 'temporary'}", "--paxos-seed=1", "--paxos-budget=10"),
-    )
-    cases = list(ElementTree.parse(tmp_path / "report.xml").iter("testcase"))
-    assert any(case.find("skipped") is None for case in cases)
+    run_test_file(example, tmp_path)

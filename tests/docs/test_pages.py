@@ -5,74 +5,24 @@ docs/internals/documentation.md describes the conventions.
 
 from __future__ import annotations
 
-import json
 import shutil
-import tomllib
 from pathlib import Path
 
 import pytest
 
-from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels, with_forced_reinstalls
-from tests.docs.consoles import Console, OutputMismatch, console
-from tests.docs.edits import after_edit, edited_file
+from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels
+from tests.docs.consoles import OutputMismatch
 from tests.docs.pages import (
     CHAPTERS,
     ROOT,
-    Block,
     PageInvalid,
-    blocks_of,
-    commands_of,
     output_matches,
     pages,
 )
-from tests.docs.terminals import Terminal, terminal
+from tests.docs.running import run_blocks, run_page
+from tests.docs.terminals import terminal
 
 READ_FIRST = ("README.md", "docs/start/tutorial.md")
-SHOWN_ONLY = frozenset({"text", "diff"})
-"""Languages of diagrams and listings, which are not run."""
-
-
-def run_page(text: str, directory: Path, *, from_nothing: bool = False) -> None:
-    """Run one page's blocks in order. Set ``from_nothing`` if the page installs ``paxos``.
-
-    Raises:
-        OutputMismatch: A block's result differs from the page.
-        PageInvalid: The page breaks the convention.
-    """
-    with console(directory, from_nothing=from_nothing) as session:
-        run_blocks(text, session)
-
-
-def run_blocks(text: str, session: Console | Terminal) -> None:
-    for block in blocks_of(text):
-        if "not run" not in block.comments:
-            _run_block(block, session)
-
-
-def _run_block(block: Block, session: Console | Terminal) -> None:
-    source = block.comments.get("file")
-    if source and block.text not in (ROOT / source).read_text(encoding="utf-8"):
-        raise OutputMismatch(f"line {block.line}: {source} says otherwise")
-    if name := edited_file(block):
-        path = session.working_directory() / name
-        before = session.ports.to_shown(path.read_text(encoding="utf-8")) if path.exists() else ""
-        path.write_text(session.ports.to_free(after_edit(block, before)), encoding="utf-8")
-    elif source:
-        return  # another test runs that file
-    elif block.language == "console":
-        session.run(with_forced_reinstalls(commands_of(block)))
-    elif block.language == "python":
-        session.run_program(block.text, block.line)
-    elif block.language == "toml":
-        tomllib.loads(block.text)
-    elif block.language == "json":
-        for line in block.text.splitlines():
-            json.loads(line)
-    elif block.language not in SHOWN_ONLY:
-        raise PageInvalid(
-            f"line {block.line}: a {block.language} block is not run by anything; make it console,"
-            f" python, toml, json, or one of {sorted(SHOWN_ONLY)}"
-        )
 
 
 def page_name(page: Path) -> str:

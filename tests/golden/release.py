@@ -1,4 +1,4 @@
-"""The recorded releases: their wheels, their examples, and data directories that they wrote.
+"""The recorded releases: their wheels, their sources, and data directories that they wrote.
 
 A wheel is unpacked into its own directory and put first on the module path of a subprocess. It is
 never imported into the test process. ``make.py`` wrote the data; recorded files are never replaced.
@@ -36,7 +36,7 @@ class Release:
 
     Attributes:
         version: Its version number.
-        commit: The commit that the wheel and the examples are built from.
+        commit: The commit that the wheel is built from.
         digest: The ``wheels.code_digest`` of the released wheel, which every rebuilt one must have.
         features: The feature levels that it introduced. It wrote the clusters in ``feature-N/``.
     """
@@ -62,9 +62,13 @@ class Release:
         """The files of its commit, such as its manual. Like ``wheel``, they need the history."""
         return wheels.get_source(self.version, self.commit)
 
-    @property
-    def examples(self) -> Path:
-        return GOLDEN / f"examples-{self.version}.tar.gz"
+    def files(self, pattern: str) -> list[str]:
+        """Return the paths in ``source`` that match, as the parameters of a test.
+
+        Without the history, that is only the pattern, so that the test reports the missing commit.
+        """
+        paths = wheels.list_files(self.commit)
+        return [path for path in paths if re.fullmatch(pattern, path)] if paths else [pattern]
 
     def unpack(self, directory: Path) -> Path:
         """Unpack the wheel below ``directory``; return the entry for the module path."""
@@ -185,12 +189,15 @@ def contents(storage: str, feature: int) -> Mapping[str, Any]:
 
 
 def main() -> None:
-    """Print the path of each wheel that the command line names."""
+    """Print the path of the wheel, or of the source, that the command line names."""
     named = {each.version: (each,) for each in RELEASES} | {"latest": (LATEST,), "all": RELEASES}
     parser = argparse.ArgumentParser(description="Build a release's wheel, and print its path.")
     parser.add_argument("version", choices=named)
+    parser.add_argument("--source", action="store_true", help="export its commit instead")
+    arguments = parser.parse_args()
     try:
-        print(*(each.wheel for each in named[parser.parse_args().version]), sep="\n")
+        for each in named[arguments.version]:
+            print(each.source if arguments.source else each.wheel)
     except wheels.WheelError as error:
         sys.exit(str(error))
 

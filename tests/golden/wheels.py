@@ -74,6 +74,15 @@ def get_source(version: str, commit: str, cache: Path = CACHE) -> Path:
     return cached
 
 
+def list_files(commit: str) -> list[str]:
+    """Return the paths in ``commit``, or none if ``get_source`` would raise ``CommitMissing``."""
+    command = ["git", "ls-tree", "-r", "--name-only", commit]
+    try:
+        return subprocess.check_output(command, cwd=ROOT, text=True, stderr=subprocess.PIPE).split()
+    except FileNotFoundError, subprocess.CalledProcessError:
+        return []
+
+
 def code_digest(wheel: Path) -> str:
     """Hash the names and contents of a wheel's files, except metadata, which names the builder."""
     digest = hashlib.sha256()

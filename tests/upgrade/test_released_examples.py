@@ -1,76 +1,70 @@
-"""The examples of each release run on this tree as they were written."""
+"""The examples of the previous release run on this tree as they were written."""
 
 from __future__ import annotations
 
-import ast
 import fcntl
+import json
 import os
-import re
+import shutil
 import subprocess
 import sys
-import tarfile
 
 import pytest
-import trio
 
 import paxos
 from paxos import cluster
 from paxos.testing.processes import free_base_port
 from tests.cli.launcher import directory_with_paxos
 from tests.client import web_applications as web
-from tests.edge.shop import Cloud, queue_status
-from tests.golden import release
+from tests.docs.examples import TIMEOUT_S, is_program, run_python, run_test_file
+from tests.golden.release import LATEST
 
 pytestmark = pytest.mark.slow
 
-PACKAGES = ("paxos", "transports", "statemachines", "jepsen_like")
+USED_BY = {
+    "conduit/conduit.py": ("examples/conduit/api.py", "import conduit"),
+    "extending/register.py": ("examples/extending/test_register.py", "from register import"),
+    "sales.py": ("examples/edge_site.py", "from sales import"),
+    "shop/app.py": ("docs/start/tutorial/http.md", "uvicorn app:app"),
+    "shop/helpers.sh": ("docs/start/tutorial/replicate.md", "helpers.sh"),
+    "shop/load.py": ("docs/start/tutorial/replicate.md", "python load.py"),
+    "shop/shop.py": ("examples/shop/test_shop.py", "from shop import"),
+    "till.py": ("docs/edge/send.md", "python examples/till.py"),
+}
+"""Files that run as a part of another example, or of a page in ``test_released_manual.py``."""
+
+SERVERS = {
+    *("conduit/api.py", "conduit/export.py", "counter_service.py", "service.sh"),
+    *("web_fastapi.py", "web_flask.py", "web_replica.py"),
+}
+"""Programs that need arguments or never end, each with its own test below."""
+
+NOT_RUN = {"deploy/rollout.sh": "It needs Compose, Kubernetes or systemd."}
+
+TEST_FILES = LATEST.files(r"examples/(.*/)?test_\w+\.py")
+PROGRAMS = [
+    path
+    for path in LATEST.files(r"examples/.*\.(py|sh)")
+    if path not in TEST_FILES
+    if path.removeprefix("examples/") not in {*USED_BY, *SERVERS, *NOT_RUN}
+]
 
 
-def read_examples(recorded):
-    """Return the source of each Python program and shell script of a release, by path."""
-    with tarfile.open(recorded.examples) as archive:
-        names = [name for name in archive.getnames() if name.endswith((".py", ".sh"))]
-        return {name: archive.extractfile(name).read().decode() for name in names}
+@pytest.fixture
+def examples(tmp_path, monkeypatch):
+    """Copy the release's examples into the test's directory, and make the web checks use them."""
+    copy = shutil.copytree(LATEST.source / "examples", tmp_path / "examples")
+    monkeypatch.setattr(web, "EXAMPLES", copy)
+    return copy
 
 
-def is_library_import(node):
-    return isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] in PACKAGES
-
-
-def behavior(name, source):
-    """Return a program without its comments, its docstrings and its imports from this library."""
-    if name.endswith(".sh"):
-        return re.sub(r"(?m)^\s*#.*\n", "", source)
-    tree = ast.parse(source)
-    tree.body = [node for node in tree.body if not is_library_import(node)]
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
-            node.value.value = ""
-    return ast.dump(tree)
-
-
-def distinct_examples(pattern):
-    """Return a case for each distinct program that matches, from the first release that has it."""
-    cases = {}
-    for recorded in [release.LATEST]:
-        for name, source in read_examples(recorded).items():
-            if re.fullmatch(pattern, name):
-                case = pytest.param(recorded, name, id=f"{recorded.version}-{name}")
-                cases.setdefault(behavior(name, source), case)
-    return pytest.mark.parametrize(("recorded", "example"), list(cases.values()))
-
-
-def test_imports_of_released_examples_resolve_to_the_same_objects_in_equal_programs():
-    """This stands in for running a program again when only its import paths have changed."""
-    first_imports = {}
-    for recorded in [release.LATEST]:
-        for name, source in read_examples(recorded).items():
-            if name.endswith(".py"):
-                statements = list(filter(is_library_import, ast.parse(source).body))
-                imported = {}
-                exec(compile(ast.Module(statements, []), name, "exec"), {}, imported)
-                first = first_imports.setdefault(behavior(name, source), imported)
-                assert imported == first, f"{name} of {recorded.version}"
+@pytest.mark.gate
+def test_every_released_example_is_run_or_has_a_reason():
+    for name in (*USED_BY, *SERVERS, *NOT_RUN):
+        assert (LATEST.source / "examples" / name).is_file()
+    for user, usage in USED_BY.values():
+        assert usage in (LATEST.source / user).read_text("utf-8")
+    assert [p for p in PROGRAMS if not is_program((LATEST.source / p).read_text("utf-8"))] == []
 
 
 @pytest.fixture
@@ -82,35 +76,35 @@ def one_dask_cluster_at_a_time(example):
         yield
 
 
-@pytest.mark.usefixtures("one_dask_cluster_at_a_time")
-@distinct_examples(r"examples/(?!web_|counter_service|till)\w+\.(py|sh)")  # those are tested below
-def test_released_example_runs_unchanged(recorded, example, tmp_path):
-    release.extract(recorded.examples, tmp_path)
-    if example.endswith(".sh"):
-        command = ["bash", example, "tcp", str(free_base_port(3))]
-    elif "/test_" in example:
-        command = [sys.executable, "-m", "pytest", example]
-    else:
-        command = [sys.executable, "-W", "error", example]
-    done = subprocess.run(
-        command,
+@pytest.mark.usefixtures("examples", "one_dask_cluster_at_a_time")
+@pytest.mark.parametrize("example", PROGRAMS)
+def test_released_example_runs_unchanged(example, tmp_path):
+    run_python(tmp_path, "-W", "error", example)
+
+
+@pytest.mark.usefixtures("examples")
+@pytest.mark.parametrize("example", TEST_FILES)
+def test_released_test_file_passes_unchanged(example, tmp_path):
+    run_test_file(tmp_path / example, tmp_path)
+
+
+@pytest.mark.usefixtures("examples")
+def test_released_shell_script_runs_unchanged(tmp_path):
+    subprocess.run(
+        ["bash", "examples/service.sh", "tcp", str(free_base_port(3))],
         cwd=tmp_path,
         env=os.environ | {"PATH": f"{directory_with_paxos(tmp_path)}:{os.environ['PATH']}"},
         stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
+        timeout=TIMEOUT_S,
+        check=True,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
-@distinct_examples(r"examples/counter_service\.py")
-def test_released_service_example_counts_on_after_a_crash(recorded, example, tmp_path):
-    release.extract(recorded.examples, tmp_path)
+@pytest.mark.usefixtures("examples")
+def test_released_service_example_counts_on_after_a_crash(tmp_path):
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     environment = os.environ | {"PAXOS_DATA": "data", "PAXOS_URL": url, "PAXOS_PEERS": url}
-    command = [sys.executable, "-W", "error", example]
+    command = [sys.executable, "-W", "error", "examples/counter_service.py"]
     totals = []
     for _ in range(2):
         with subprocess.Popen(
@@ -123,30 +117,34 @@ def test_released_service_example_counts_on_after_a_crash(recorded, example, tmp
     assert 1 == totals[0] < totals[1]
 
 
-@distinct_examples(r"examples/till\.py")
-def test_released_till_example_stores_sales_at_an_offline_edge(recorded, example, tmp_path):
-    release.extract(recorded.examples, tmp_path)
-    cloud = Cloud(tmp_path)
+CONDUIT_SESSION = """
+import subprocess, sys
+from fastapi.testclient import TestClient
+from api import app
 
-    async def sell():
-        await cloud.create_edge()
-        async with cloud.edge() as edge:
-            command = [sys.executable, "-W", "error", example, edge.url, "lamp", "piano"]
-            done = await trio.run_process(command, cwd=tmp_path, capture_stdout=True)
-            assert done.stdout == b"sale 1 is stored\nsale 2 is stored\n"
-            assert (await queue_status(edge)).pending == 2
-
-    trio.run(sell)
+with TestClient(app) as web:
+    user = {"username": "ann", "email": "ann@example.org", "password": "ann secret"}
+    token = web.post("/users", json={"user": user}).json()["user"]["token"]
+    article = {"title": "A", "description": "about", "body": "text", "tagList": []}
+    web.post("/articles", json={"article": article}, headers={"Authorization": f"Token {token}"})
+    subprocess.run([sys.executable, "-W", "error", "export.py"], check=True)
+"""
 
 
-@pytest.fixture
-def released_web_examples(tmp_path, monkeypatch):
-    """Point the tests of the web applications at the examples of 0.3.0."""
-    release.extract(release.V0_3.examples, tmp_path)
-    monkeypatch.setattr(web, "EXAMPLES", tmp_path / "examples")
+def test_released_conduit_example_exports_a_published_article(examples):
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    variables = {"CONDUIT_SECRET": "test", "PAXOS_DATA": "data", "PAXOS_URL": url}
+    output = subprocess.check_output(
+        [sys.executable, "-c", CONDUIT_SESSION],
+        cwd=examples / "conduit",
+        env=os.environ | variables | {"PAXOS_PEERS": url},
+        timeout=TIMEOUT_S,
+    )
+    article = json.loads(output)
+    assert (article["title"], article["author"]["username"]) == ("A", "ann")
 
 
-@pytest.mark.usefixtures("released_web_examples")
+@pytest.mark.usefixtures("examples")
 @pytest.mark.parametrize("framework", ["fastapi", "flask"])
 def test_released_web_example_runs_unchanged(framework, tmp_path, monkeypatch):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
@@ -159,6 +157,6 @@ def test_released_web_example_runs_unchanged(framework, tmp_path, monkeypatch):
         )
 
 
-@pytest.mark.usefixtures("released_web_examples")
+@pytest.mark.usefixtures("examples")
 def test_released_web_example_with_an_embedded_replica_runs_unchanged(tmp_path, monkeypatch):
-    web.check_embedded_replicas(tmp_path, monkeypatch, has_health=False)
+    web.check_embedded_replicas(tmp_path, monkeypatch)

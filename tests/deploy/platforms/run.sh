@@ -17,7 +17,8 @@ for tool in mmdebstrap micromamba; do
     command -v $tool >/dev/null || refuse "install $tool first"
 done
 
-released=$(cd "$repository" && "$PYTHON" -m tests.golden.release 1.1.0) # the sandbox has no history
+released=$(cd "$repository" && "$PYTHON" -m tests.golden.release latest) # the sandbox has no history
+released_source=$(cd "$repository" && "$PYTHON" -m tests.golden.release latest --source)
 mkdir -p "$cache" && cd "$cache"
 bash "$here/download.sh" "$repository"
 
@@ -29,7 +30,7 @@ for scenario in ${*:-$all}; do
     cp -a machine "$scenario"
     cp -a base.tar wheels "$scenario"
     mkdir "$scenario/repository" "$scenario/released"
-    cp "$released" "$scenario/released"
+    cp -r "$released" "$released_source/examples" "$scenario/released"
     git -C "$repository" ls-files -z | tar -c -C "$repository" --null -T - | tar -x -C "$scenario/repository"
     if "$PYTHON" "$here/sandbox.py" "$scenario" \
         "cd /repository/tests/deploy/platforms; . ./common.sh; . scenarios/$scenario.sh"; then

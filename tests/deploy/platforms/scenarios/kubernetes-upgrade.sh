@@ -1,4 +1,4 @@
-# Standalone replicas from the manifest of 1.1.0 get today's, while a client in another namespace writes.
+# Standalone replicas from the manifest of the previous release get today's, while a client in another namespace writes.
 . ./kubelet.sh
 paxos() { kubectl exec paxos-0 -- paxos "$@"; }
 elsewhere() { kubectl --namespace other exec client -- "$@"; }
@@ -7,24 +7,24 @@ identity() { paxos status --json | grep -oE '"(cluster_id|incarnation)": *[^,]+'
 step "build"
 follow image /repository
 image=$(sed -n 's/^ *image: //p' /repository/examples/deploy/kubernetes.yaml)
-tar -xf /repository/tests/golden/examples-1.1.0.tar.gz -C /released --no-same-owner
-docker build -t multipaxos:1.1.0 -f - /released <<DOCKERFILE
+version=$(basename /released/*.whl | cut -d - -f 2)
+docker build -t "multipaxos:$version" -f - /released <<DOCKERFILE
 FROM $image
 USER 0
 COPY *.whl /
 RUN pip install /*.whl
 USER 10001
 DOCKERFILE
-start_kubernetes multipaxos:1.1.0 "$image"
+start_kubernetes "multipaxos:$version" "$image"
 
-step "start 1.1.0"
+step "start $version"
 fit_to_sandbox /released/examples/deploy/kubernetes.yaml
 kubectl apply -f /released/examples/deploy/kubernetes.yaml
 kubectl create namespace other
 kubectl --namespace other run client --image "$image" --image-pull-policy Never -- sleep infinity
 wait_for_pods paxos
 retry paxos status --check
-prints '1\.1\.0' paxos --version
+prints "$version" paxos --version
 paxos config put fps 25
 before=$(identity)
 elsewhere python -c "$(<"$HERE/counter.py")" tcp://paxos.default:7001 /tmp/stop >&3 2>&3 &

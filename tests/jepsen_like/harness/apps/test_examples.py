@@ -3,7 +3,6 @@
 import shutil
 import subprocess
 import sys
-import tarfile
 
 import pytest
 
@@ -46,31 +45,6 @@ def test_planted_bug_is_found(tmp_path, file, correct, wrong, test):
     (tmp_path / source.name).write_text(source.read_text().replace(correct, wrong))
     output = run_pytest(tmp_path, test, "--paxos-budget=200")
     assert " fails: " in output and "FAULT" in output, output
-
-
-RECEIPT_TEST = """
-from app import app
-from fastapi.testclient import TestClient
-
-def test_receipt(paxos_node):
-    with TestClient(app) as web:
-        web.post("/stock/lamp?count=1")
-        web.post("/orders?email=ann&sku=lamp")
-        while not web.get("/orders").json()[0]["receipts"]:
-            pass
-"""
-
-
-def test_shop_of_the_last_release_still_works_and_is_told_why_it_cannot_be_simulated(tmp_path):
-    with tarfile.open(ROOT / "tests" / "golden" / "examples-1.0.0.tar.gz") as archive:
-        for name in ("app.py", "shop.py"):
-            (member,) = (each for each in archive if each.name.endswith(f"shop/{name}"))
-            (tmp_path / name).write_bytes(archive.extractfile(member).read())
-    (tmp_path / "test_receipt.py").write_text(RECEIPT_TEST)
-    shutil.copy(ROOT / "examples" / "shop" / "test_faults.py", tmp_path)
-    assert "1 passed" in run_pytest(tmp_path, "test_receipt.py")
-    output = run_pytest(tmp_path, "test_faults.py")
-    assert "uses a blocking client" in output and "paxos.blocking.open_client()" in output
 
 
 COMPARES_LISTS = """

@@ -1,0 +1,85 @@
+"""Every command and program in the manual of the previous release runs on this tree."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels
+from tests.docs.consoles import OutputMismatch
+from tests.docs.pages import CHAPTERS, ROOT, blocks_of, commands_of
+from tests.docs.running import run_blocks, run_page
+from tests.docs.terminals import terminal
+from tests.golden.release import LATEST
+from tests.upgrade.upgrade_steps import CHANGED_OUTPUT, UPGRADE_STEPS, Edit
+
+pytestmark = pytest.mark.slow
+
+PAGES = LATEST.files(r"README\.md|docs/.*\.md")
+TUTORIAL = [str(page.relative_to(ROOT)) for page in CHAPTERS]
+
+
+def edited(text: str, edits: list[Edit]) -> str:
+    for old, new, _ in edits:
+        assert text.count(old) == 1, old
+        text = text.replace(old, new)
+    return text
+
+
+def released_page(name: str) -> str:
+    return (LATEST.source / name).read_text("utf-8")
+
+
+def upgraded_page(name: str) -> str:
+    return edited(released_page(name), UPGRADE_STEPS.get(name, []) + CHANGED_OUTPUT.get(name, []))
+
+
+def programs_in(text: str) -> list[object]:
+    """Return what a reader types, without the output that the page shows."""
+    return [
+        [command.text for command in commands_of(block)]
+        if block.language == "console"
+        else block.text
+        for block in blocks_of(text)
+        if "not run" not in block.comments
+    ]
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in PAGES if name not in (*CLEAN_INSTALL_PAGES, *TUTORIAL)]
+)
+def test_released_page_runs(name: str, tmp_path: Path) -> None:
+    run_page(upgraded_page(name), tmp_path, tree=LATEST.source)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", CLEAN_INSTALL_PAGES)
+def test_released_page_installs_this_tree_and_runs(first: str, tmp_path: Path) -> None:
+    require_wheels()
+    with terminal(tmp_path, "bash", from_nothing=True, tree=LATEST.source) as session:
+        for name in TUTORIAL if first in TUTORIAL else [first]:
+            try:
+                run_blocks(upgraded_page(name), session, LATEST.source)
+            except OutputMismatch as error:
+                error.add_note(f"in {name}")
+                raise
+
+
+@pytest.mark.gate
+def test_every_released_page_is_run() -> None:
+    source = LATEST.source
+    found = {"README.md", *(str(page.relative_to(source)) for page in source.glob("docs/**/*.md"))}
+    assert set(PAGES) == found
+    assert {*CLEAN_INSTALL_PAGES, *TUTORIAL, *UPGRADE_STEPS, *CHANGED_OUTPUT} <= found
+
+
+@pytest.mark.gate
+def test_every_edit_of_a_released_program_is_a_step_in_the_changelog() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8").partition(f"\n## {LATEST.version}")[0]
+    for steps in UPGRADE_STEPS.values():
+        for step in steps:
+            assert step.reason in " ".join(changelog.split())
+    for name, edits in CHANGED_OUTPUT.items():
+        page = released_page(name)
+        assert programs_in(edited(page, edits)) == programs_in(page), name
