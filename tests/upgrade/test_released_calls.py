@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tomllib
@@ -32,6 +33,8 @@ CONSTRUCTORS = ("__init__", "__new__")
 # Old names that the previous release still accepted, and that ``CHANGELOG.md`` lists as removed.
 REMOVED_FLAGS = {"paxos edge --pass-on"}
 REMOVED_METHODS = (".schemas.misfits", ".schemas.try_out")
+REMOVED_ARGUMENTS = {"open_edge": {"tell"}, "barrier": {"timeout"}}
+NOW_REQUIRED = {"barrier": {"name", "count"}}  # without them, it was ``read_barrier``
 
 
 def report_of(module, environment, names=()):
@@ -55,12 +58,13 @@ def names():
     return found
 
 
-def accepts(now, before):
+def accepts(path, now, before):
     """Return whether every call that was valid for one signature is valid for the other."""
+    name = re.split("[.:]", path)[-1]
     return (
         now["by place"][: len(before["by place"])] == before["by place"]
-        and set(now["all"]) >= set(before["all"])
-        and set(now["required"]) <= set(before["required"])
+        and set(now["all"]) >= set(before["all"]) - REMOVED_ARGUMENTS.get(name, set())
+        and set(now["required"]) <= set(before["required"]) | NOW_REQUIRED.get(name, set())
     )
 
 
@@ -91,7 +95,7 @@ def test_supported_names_of_the_previous_release_accept_the_same_calls(unpacked,
         name for name in before.keys() - api.keys() if not name.endswith(REMOVED_METHODS)
     } == set()
     signatures = {name: had for name, had in before.items() if had is not None and name in api}
-    assert [n for n, had in signatures.items() if not (api.get(n) and accepts(api[n], had))] == []
+    assert [n for n, had in signatures.items() if not (api[n] and accepts(n, api[n], had))] == []
 
 
 @pytest.mark.slow
