@@ -51,7 +51,6 @@ from statemachines.edge_config.lease_requests import (
     revoke_command,
 )
 from statemachines.edge_config.requests import (
-    IMPORT_BYTES_MAX,
     changes_since_query,
     compact_command,
     compare_and_set_command,
@@ -59,7 +58,6 @@ from statemachines.edge_config.requests import (
     get_query,
     history_query,
     import_commands,
-    import_parts,
     json_value,
     put_command,
     range_query,
@@ -112,7 +110,6 @@ from statemachines.edge_config.types import (
 from statemachines.edge_config.wait_queues import QUEUE_MARKER
 
 __all__ = [
-    "IMPORT_BYTES_MAX",
     "AnswerInvalid",
     "CompareAndSetResult",
     "Condition",
@@ -164,7 +161,6 @@ __all__ = [
     "get_query",
     "history_query",
     "import_commands",
-    "import_parts",
     "json_value",
     "put_command",
     "range_query",

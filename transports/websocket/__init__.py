@@ -7,8 +7,6 @@ tasks. This transport therefore costs much more than TCP: use it for edges and c
 the replicas of one data center.
 """
 
-from transports.websocket.channel import WebSocketChannel
-from transports.websocket.sender import message_bytes_max
 from transports.websocket.transport import WebSocketTransport
 
-__all__ = ["WebSocketChannel", "WebSocketTransport", "message_bytes_max"]
+__all__ = ["WebSocketTransport"]
