@@ -79,7 +79,7 @@ class Disk:
 
 
 VOTERS = {node: Voter(node, incarnation=1) for node in (1, 2, 3)}
-MEMBERS = Configuration(version=1, quorums=Quorums.majority(VOTERS.values()), feature=11)
+MEMBERS = Configuration(version=1, quorums=Quorums.majority(VOTERS.values()), feature=12)
 # Tiny limits, so that a few commands cause a snapshot, and its transfer takes several chunks.
 LIMITS = replace(DEFAULT_LIMITS, snapshot_entries=4, kept_entries=0, snapshot_chunk_bytes=100)
 disks = {node: Disk() for node in VOTERS}

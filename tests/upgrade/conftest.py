@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.golden import release
+from tests.upgrade.upgrade_steps import copy_with_edits
 
 
 @pytest.fixture(scope="session")
@@ -29,3 +30,11 @@ def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[release.Rele
 def release_before(unpacked: Callable[[release.Release], Path]) -> Path:
     """Return the module path entry of 0.2.0, the oldest release that can be upgraded."""
     return unpacked(release.V0_2)
+
+
+@pytest.fixture(scope="session")
+def released_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the source of the previous release, with the edits in ``upgrade_steps.py``."""
+    tree = tmp_path_factory.mktemp("released-tree")
+    copy_with_edits(release.LATEST.source, tree)
+    return tree

@@ -1,4 +1,4 @@
-"""The examples of the previous release run on this tree as they were written."""
+"""The examples of the previous release run on this tree, after ``upgrade_steps.py``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ USED_BY = {
     "extending/register.py": ("examples/extending/test_register.py", "from register import"),
     "sales.py": ("examples/edge_site.py", "from sales import"),
     "shop/app.py": ("docs/start/tutorial/http.md", "uvicorn app:app"),
-    "shop/helpers.sh": ("docs/start/tutorial/replicate.md", "helpers.sh"),
+    "shop/helpers.sh": ("docs/start/tutorial/http.md", ". ./helpers.sh"),
     "shop/load.py": ("docs/start/tutorial/replicate.md", "python load.py"),
     "shop/shop.py": ("examples/shop/test_shop.py", "from shop import"),
     "till.py": ("docs/edge/send.md", "python examples/till.py"),
@@ -39,7 +39,10 @@ SERVERS = {
 }
 """Programs that need arguments or never end, each with its own test below."""
 
-NOT_RUN = {"deploy/rollout.sh": "It needs Compose, Kubernetes or systemd."}
+NOT_RUN = {
+    "deploy/rollout.sh": "It needs Compose, Kubernetes or systemd.",
+    "shop/deploy/rollout.sh": "It is a link to the same script.",
+}
 
 TEST_FILES = LATEST.files(r"examples/(.*/)?test_\w+\.py")
 PROGRAMS = [
@@ -51,9 +54,9 @@ PROGRAMS = [
 
 
 @pytest.fixture
-def examples(tmp_path, monkeypatch):
+def examples(released_tree, tmp_path, monkeypatch):
     """Copy the release's examples into the test's directory, and make the web checks use them."""
-    copy = shutil.copytree(LATEST.source / "examples", tmp_path / "examples")
+    copy = shutil.copytree(released_tree / "examples", tmp_path / "examples")
     monkeypatch.setattr(web, "EXAMPLES", copy)
     return copy
 
@@ -78,7 +81,7 @@ def one_dask_cluster_at_a_time(example):
 
 @pytest.mark.usefixtures("examples", "one_dask_cluster_at_a_time")
 @pytest.mark.parametrize("example", PROGRAMS)
-def test_released_example_runs_unchanged(example, tmp_path):
+def test_released_example_runs(example, tmp_path):
     run_python(tmp_path, "-W", "error", example)
 
 

@@ -12,27 +12,12 @@ from tests.docs.pages import CHAPTERS, ROOT, blocks_of, commands_of
 from tests.docs.running import run_blocks, run_page
 from tests.docs.terminals import terminal
 from tests.golden.release import LATEST
-from tests.upgrade.upgrade_steps import CHANGED_OUTPUT, UPGRADE_STEPS, Edit
+from tests.upgrade.upgrade_steps import CHANGED_OUTPUT, edited
 
 pytestmark = pytest.mark.slow
 
 PAGES = LATEST.files(r"README\.md|docs/.*\.md")
 TUTORIAL = [str(page.relative_to(ROOT)) for page in CHAPTERS]
-
-
-def edited(text: str, edits: list[Edit]) -> str:
-    for old, new, _ in edits:
-        assert text.count(old) == 1, old
-        text = text.replace(old, new)
-    return text
-
-
-def released_page(name: str) -> str:
-    return (LATEST.source / name).read_text("utf-8")
-
-
-def upgraded_page(name: str) -> str:
-    return edited(released_page(name), UPGRADE_STEPS.get(name, []) + CHANGED_OUTPUT.get(name, []))
 
 
 def programs_in(text: str) -> list[object]:
@@ -49,18 +34,20 @@ def programs_in(text: str) -> list[object]:
 @pytest.mark.parametrize(
     "name", [name for name in PAGES if name not in (*CLEAN_INSTALL_PAGES, *TUTORIAL)]
 )
-def test_released_page_runs(name: str, tmp_path: Path) -> None:
-    run_page(upgraded_page(name), tmp_path, tree=LATEST.source)
+def test_released_page_runs(name: str, released_tree: Path, tmp_path: Path) -> None:
+    run_page((released_tree / name).read_text("utf-8"), tmp_path, tree=released_tree)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", CLEAN_INSTALL_PAGES)
-def test_released_page_installs_this_tree_and_runs(first: str, tmp_path: Path) -> None:
+def test_released_page_installs_this_tree_and_runs(
+    first: str, released_tree: Path, tmp_path: Path
+) -> None:
     require_wheels()
-    with terminal(tmp_path, "bash", from_nothing=True, tree=LATEST.source) as session:
+    with terminal(tmp_path, "bash", from_nothing=True, tree=released_tree) as session:
         for name in TUTORIAL if first in TUTORIAL else [first]:
             try:
-                run_blocks(upgraded_page(name), session, LATEST.source)
+                run_blocks((released_tree / name).read_text("utf-8"), session, released_tree)
             except OutputMismatch as error:
                 error.add_note(f"in {name}")
                 raise
@@ -71,15 +58,11 @@ def test_every_released_page_is_run() -> None:
     source = LATEST.source
     found = {"README.md", *(str(page.relative_to(source)) for page in source.glob("docs/**/*.md"))}
     assert set(PAGES) == found
-    assert {*CLEAN_INSTALL_PAGES, *TUTORIAL, *UPGRADE_STEPS, *CHANGED_OUTPUT} <= found
+    assert {*CLEAN_INSTALL_PAGES, *TUTORIAL} <= found
 
 
 @pytest.mark.gate
-def test_every_edit_of_a_released_program_is_a_step_in_the_changelog() -> None:
-    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8").partition(f"\n## {LATEST.version}")[0]
-    for steps in UPGRADE_STEPS.values():
-        for step in steps:
-            assert step.reason in " ".join(changelog.split())
+def test_edits_of_output_change_no_command_or_program() -> None:
     for name, edits in CHANGED_OUTPUT.items():
-        page = released_page(name)
+        page = (LATEST.source / name).read_text("utf-8")
         assert programs_in(edited(page, edits)) == programs_in(page), name

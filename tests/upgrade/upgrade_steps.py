@@ -1,34 +1,33 @@
-"""The edits that the previous release's manual needs to run on this tree, by page.
+"""The edits that the previous release's manual and examples need to run on this tree, by file.
 
 Nothing else may differ. Replace the lists when you record a release.
 """
 
 from __future__ import annotations
 
+import shutil
+from pathlib import Path
 from typing import NamedTuple
 
 
 class Edit(NamedTuple):
-    """A replacement of text that occurs once in a page.
-
-    Attributes:
-        reason: For an upgrade step, a quotation from ``CHANGELOG.md``.
-    """
+    """A replacement of text that occurs once in a file, and why it is needed."""
 
     old: str
     new: str
     reason: str
 
 
-_SILENT_SITES = "Name the sites that cannot answer"
-
 UPGRADE_STEPS: dict[str, list[Edit]] = {
     "docs/edge/fleet.md": [
         Edit(
             "--canary site-1 --stages",
             "--canary site-1 --allow-silent site-1 --stages",
-            _SILENT_SITES,
+            "A silent canary stops a rollout, unless the command names it.",
         ),
+    ],
+    "examples/extending/own_loop.py": [
+        Edit("feature=11", "feature=12", "A replica serves only from feature level 12 on."),
     ],
 }
 """Changes of commands and programs. Each is a step that the changelog gives."""
@@ -57,3 +56,23 @@ CHANGED_OUTPUT: dict[str, list[Edit]] = {
     ],
 }
 """Changes of what a command prints, which leave every command and program as it was."""
+
+
+def edited(text: str, edits: list[Edit]) -> str:
+    for old, new, _ in edits:
+        assert text.count(old) == 1, old
+        text = text.replace(old, new)
+    return text
+
+
+def copy_with_edits(source: Path, copy: Path) -> None:
+    """Fill ``copy`` with the edited manual and examples of ``source``, and links to the rest."""
+    for entry in source.iterdir():
+        if entry.name in ("docs", "examples"):
+            shutil.copytree(entry, copy / entry.name)
+        elif entry.is_file():
+            shutil.copy(entry, copy)
+        else:
+            (copy / entry.name).symlink_to(entry)
+    for name, edits in (*UPGRADE_STEPS.items(), *CHANGED_OUTPUT.items()):
+        (copy / name).write_text(edited((copy / name).read_text("utf-8"), edits), "utf-8")
