@@ -12,17 +12,18 @@ from tests.selection import ROOT
 # Stands in for the interpreter and for .ci/release. A job fails if its last argument is in a file.
 PROGRAM = """#!/usr/bin/env bash
 [ "${2:-}" != tests.release_subjects ] || exec "$REAL_PYTHON" -BS "$@"
+[ $# -gt 0 ] || set -- dist
 for each; do
     case $each in
         --passed=*) echo test_passes >>"${each#*=}" ;;
-        ci | all | proof | --tier=alone | *.py) echo "ran $each" ;;
+        ci | dist | proof | --tier=alone | *.py) echo "ran $each" ;;
     esac
 done
 eval "${MEANWHILE:-}"
 ! grep -qe "${!#}" failing
 """
 FILES = ["tests/core/client/test_retry.py", "tests/core/test_a.py", "tests/core/test_b.py"]
-ON_ANY_CHANGE = ["ci", "proof", "all"]
+ON_ANY_CHANGE = ["ci", "proof", "dist"]
 EVERYTHING = [*ON_ANY_CHANGE, "--tier=alone", *FILES[1:], FILES[0]]
 COPIED = [".ci/release-jobs", "tests/release_subjects.py", "tests/selection.py"]
 
