@@ -42,6 +42,13 @@ CHANGED_OUTPUT: dict[str, list[Edit]] = {
     "docs/internals/verification.md": [
         Edit("... membership changes\n", "... membership changes; ...\n", "It counts more."),
     ],
+    "docs/operate/acl.md": [
+        Edit(
+            "granted: everyone read\n",
+            "...\ngranted: everyone read\n",
+            "The first grant also keeps the rights of nodes and administrators.",
+        ),
+    ],
     "docs/operate/tls.md": [
         Edit(
             "copy ca/tls/revoked.txt to the machine of every node\n"
