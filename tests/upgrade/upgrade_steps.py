@@ -25,6 +25,11 @@ UPGRADE_STEPS: dict[str, list[Edit]] = {
             "--canary site-1 --allow-silent site-1 --stages",
             "A silent canary stops a rollout, unless the command names it.",
         ),
+        Edit(
+            'canary=["site-7"], soak=0',
+            'canary=["site-7"], sites=["site-7", "site-8"], soak=0',
+            "A site that stays bad stops a rollout, so the program leaves out sites 9 and 10.",
+        ),
     ],
     "examples/extending/own_loop.py": [
         Edit("feature=11", "feature=12", "A replica serves only from feature level 12 on."),
