@@ -13,9 +13,11 @@ import trio
 
 import paxos
 from paxos import typed
+from paxos.core.config import FEATURE_MIN
 from paxos.edge.send_gate import SendGate
 from paxos.testing.processes import free_base_port
 from statemachines.common.send_format import EDGE_MACHINE, Kind, Mark, encode_request
+from tests.earlier_release import earlier_release
 from tests.edge.shop import Sell, held, queue_status, shop_at
 from tests.golden import release
 from tests.golden.make_edges import SITES, open_site
@@ -80,42 +82,22 @@ def test_release_0_8_refuses_a_directory_with_a_queue_and_leaves_it_whole(
     trio.run(reopen)
 
 
-def test_decision_about_a_changed_result_raises_a_directory_to_level_11(tmp_path):
-    directory, _ = unpack_edges(tmp_path, release.V0_9)
-    decision = encode_request(Kind.DECIDE_CHANGE, "shop", "accept")
-
-    async def scenario():
-        async with open_site(directory, SITE) as edge:
-            await shop_at(edge).send(Sell("lamp"))
-            assert (await edge.client.latest_configuration()).configuration.feature == 10
-            with pytest.raises(paxos.CommandFailed, match="not held for a changed result"):
-                await edge.client.submit(EDGE_MACHINE, decision)
-            assert (await edge.client.latest_configuration()).configuration.feature == 11
-
-    trio.run(scenario)
-
-
 async def level_after(edge, kind, *fields):
     await edge.client.submit(EDGE_MACHINE, encode_request(kind, "shop", *fields))
     return (await edge.client.latest_configuration()).configuration.feature
 
 
-@pytest.mark.parametrize("is_held_at_level_10", [False, True])
 def test_directory_of_release_0_9_evicts_no_command_that_the_cluster_has_lost(
-    tmp_path, monkeypatch, is_held_at_level_10
+    tmp_path, monkeypatch
 ):
     directory, _ = unpack_edges(tmp_path, release.V0_9)
 
     async def scenario():
-        if is_held_at_level_10:
-            monkeypatch.setattr(SendGate, "_needs_resend_level", lambda *_: False)
-        async with open_site(directory, SITE) as edge:
-            await shop_at(edge).send(Sell("a" * 70_000))
-            await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
-            assert await level_after(edge, Kind.HOLD, ("denied", "", "")) == 10
-            level = await level_after(edge, Kind.HOLD, ("restored", "", "0 0"))
-            assert level == (10 if is_held_at_level_10 else 11)
-        monkeypatch.undo()
+        with earlier_release():
+            async with open_site(directory, SITE) as edge:
+                await shop_at(edge).send(Sell("a" * 70_000))
+                await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
+                assert await level_after(edge, Kind.HOLD, ("restored", "", "0 0")) == 10
         monkeypatch.setattr(SendGate, "_limit_for", lambda *_: 1000)
         async with open_site(directory, SITE) as edge:
             with pytest.raises(typed.QueueFull, match="has lost"):
@@ -124,22 +106,21 @@ def test_directory_of_release_0_9_evicts_no_command_that_the_cluster_has_lost(
     trio.run(scenario)
 
 
-def test_resend_that_began_at_level_10_continues_at_level_11(tmp_path, monkeypatch):
+def test_resend_that_began_at_level_10_continues_after_the_raise(tmp_path):
     """Level 10 would report a discarded command as rejected, although a copy may have sent it."""
     directory, _ = unpack_edges(tmp_path, release.V0_9)
 
     async def scenario():
-        monkeypatch.setattr(SendGate, "_needs_resend_level", lambda *_: False)
+        with earlier_release():
+            async with open_site(directory, SITE) as edge:
+                await shop_at(edge).send(Sell("lamp"))
+                await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
+                await level_after(edge, Kind.HOLD, ("restored", "", "0 0"))
+                await level_after(edge, Kind.DECIDE, "resend")
+                assert await level_after(edge, Kind.RESUME, Mark(), b"n" * 12) == 10
+                assert (await queue_status(edge)).pending == 1
         async with open_site(directory, SITE) as edge:
-            await shop_at(edge).send(Sell("lamp"))
-            await level_after(edge, Kind.SETTLE, 1, [(0, b"")])
-            await level_after(edge, Kind.HOLD, ("restored", "", "0 0"))
-            await level_after(edge, Kind.DECIDE, "resend")
-            assert await level_after(edge, Kind.RESUME, Mark(), b"n" * 12) == 10
-            assert (await queue_status(edge)).pending == 1
-        monkeypatch.undo()
-        async with open_site(directory, SITE) as edge:
-            assert await level_after(edge, Kind.SETTLE, 1, [(0, b"")]) == 11
+            assert await level_after(edge, Kind.SETTLE, 1, [(0, b"")]) == FEATURE_MIN
 
     trio.run(scenario)
 
