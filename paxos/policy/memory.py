@@ -1,7 +1,7 @@
 """What a node remembers of the policy and of its own settings, and the file that holds it.
 
-The log alone is not enough. A restarted node may not have applied the latest change yet, a witness
-applies nothing, and below feature level 10 nothing is replicated.
+The log alone is not enough. A restarted node may not have applied the latest change yet, and a
+witness applies nothing.
 """
 
 from __future__ import annotations
