@@ -74,12 +74,18 @@ def node_with(file, *commands, name="stock"):
 def restock(file):
     # The last command of a run is accepted on disk, but not yet marked as decided there.
     with node_with(file, Restock) as node:
-        assert typed.BlockingClient(node.client, "stock").submit(Restock(100)) == 100
+        _, result = node.client.execute("stock", typed.request_bytes(Restock(100)))
+    assert typed.from_bytes(result) == 100
 
 
 def count(file, *commands):
     with node_with(file, *commands) as node:
-        return typed.BlockingClient(node.client, "stock").read(Count())
+        return read_count(node)
+
+
+def read_count(node):
+    """Use the request format of that time. A typed client needs feature level 8."""
+    return typed.from_bytes(node.client.query("stock", typed.request_bytes(Count()))[1])
 
 
 def contents(file):
@@ -160,7 +166,7 @@ def test_added_state_machine_never_applies_commands_that_were_rejected(file, old
 def test_command_can_be_removed_once_a_snapshot_covers_it(file):
     restock(file)
     with node_with(file, Restock) as node:
-        assert typed.BlockingClient(node.client, "stock").read(Count()) == 100
+        assert read_count(node) == 100
         node.client.take_snapshot(node.url)
     assert count(file, command("AddStock")) == 100
 

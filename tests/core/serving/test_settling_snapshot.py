@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.deploy_sim.cluster import make_configuration
-from paxos.core.config import FEATURE
 from paxos.core.effects import SaveSnapshot
 from paxos.core.events import SnapshotNotSaved
 from paxos.core.messages import Reconfigure, Status
@@ -38,7 +37,7 @@ class FillableCluster(Cluster):
 
 @pytest.mark.parametrize("parts", ["v--", "-v-", "--v"])
 def test_last_voter_serves_after_a_power_failure_at_the_report(parts):
-    cluster = FillableCluster("vvv", feature=FEATURE)
+    cluster = FillableCluster("vvv", is_default=True)
     cluster.is_full = True
     cluster.shrink_to(parts)
     assert not cluster.settles_within(SNAPSHOT_RETRY_HEARTBEATS // 2)
@@ -59,7 +58,7 @@ def test_last_voter_serves_after_a_power_failure_at_the_report(parts):
     [("vvvl", "v-vv", (3, 4)), ("vvvl", "-vvv", (2, 4)), ("vvvvv", "vvv--", (2, 3))],
 )
 def test_any_new_majority_serves_after_a_power_failure_at_the_report(before, after, survivors):
-    cluster = FillableCluster(before, feature=FEATURE)
+    cluster = FillableCluster(before, is_default=True)
     cluster.shrink_to(after)
     assert cluster.settles_within(SNAPSHOT_RETRY_HEARTBEATS)
     cluster.cut_power(*cluster.codes)

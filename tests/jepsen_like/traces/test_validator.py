@@ -4,7 +4,6 @@ import pytest
 
 from jepsen_like.deploy_sim.cluster import RARE
 from jepsen_like.traces.relation import Relation
-from paxos.core.config import FEATURE
 from paxos.core.consensus.acceptor import Acceptor
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import BALLOT_ZERO
@@ -139,7 +138,7 @@ def test_quorum_arithmetic_of_the_replica_is_not_trusted(monkeypatch):
 
 
 def test_replica_that_ignores_the_setting_deviates(monkeypatch):
-    cluster = Cluster(feature=FEATURE)
+    cluster = Cluster(is_default=True)
     for node in cluster.codes:
         cluster.deploy(node, b"a")
         cluster.wait(10)
@@ -151,7 +150,7 @@ def test_replica_that_ignores_the_setting_deviates(monkeypatch):
 
 def test_replica_that_never_takes_part_deviates(monkeypatch):
     monkeypatch.setattr(coordinator.Confirmation, "_enable", lambda _: False)
-    cluster = Cluster(feature=FEATURE)
+    cluster = Cluster(is_default=True)
     assert cluster.ask() == done(b".")
     assert cluster.traces.deviation.rule == "confirm_before_release"
 
@@ -159,7 +158,7 @@ def test_replica_that_never_takes_part_deviates(monkeypatch):
 @pytest.mark.parametrize("is_default", [False, True])
 def test_replica_that_misreads_the_policy_deviates(is_default, monkeypatch):
     monkeypatch.setattr(Policy, "always_confirms", False)
-    cluster = Cluster(feature=FEATURE) if is_default else make_active()
+    cluster = Cluster(is_default=True) if is_default else make_active()
     cluster.ask()
     assert cluster.traces.deviation.rule == "confirm_before_release"
 
