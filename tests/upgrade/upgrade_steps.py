@@ -32,7 +32,19 @@ UPGRADE_STEPS: dict[str, list[Edit]] = {
         ),
     ],
     "examples/extending/own_loop.py": [
-        Edit("feature=11", "feature=12", "A replica serves only from feature level 12 on."),
+        Edit(
+            "import paxos\n",
+            "import paxos\nfrom paxos.upgrade.executor import OldExecutor\n",
+            "Its log begins at feature level 11.",
+        ),
+        Edit("limits=LIMITS,\n", "limits=LIMITS, executor_class=OldExecutor\n", "The same."),
+        Edit("[peer], feature=MEMBERS.feature", "[peer], feature=13", "The peers support 13."),
+        Edit("[node], feature=MEMBERS.feature", "[node], feature=13", "The same."),
+        Edit(
+            "start(2)\n",
+            "start(2)\nwhile now.monotonic < 5: step()\n",
+            "It handles no `Redirect`, so it waits for the raise to level 12.",
+        ),
     ],
 }
 """Changes of commands and programs. Each is a step that the changelog gives."""
