@@ -281,7 +281,7 @@ class HostUnknown(NoReplicaReachable):
 _CONNECTION_ERRORS: _Table[NoReplicaReachable] = _compile(
     {
         # First, because a waiting node may quote the errors of its own connections.
-        NodeWaiting: r"(?:\S+: )?waiting: (.*)",
+        NodeWaiting: r"(?:[^;(]*?: )??waiting: (.*)",
         PeerRolledBack: r"this data directory went back",
         OtherCluster: r".*(?:belongs to cluster|a node of cluster)",
         TokenRejected: r".*invalid token",

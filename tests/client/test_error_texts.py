@@ -85,6 +85,7 @@ def test_refusal_gets_its_class(text, expected):
         ("connection refused", errors.NoReplicaReachable),
         (f"{handshake.WAITING_PREFIX}tcp://b: invalid token", texts.NodeWaiting),
         (f"tcp://a:1: {handshake.WAITING_PREFIX}x", texts.NodeWaiting),
+        (f"tcp://a:1: unknown client: {handshake.WAITING_PREFIX}x", texts.NodeWaiting),
         (f"{handshake.ROLLBACK_PREFIX}: x", texts.PeerRolledBack),
         (f"node 1 {handshake.FOREIGN_CLUSTER_TEXT} ab", texts.OtherCluster),
         (str(handshake.ReleaseTooOld("node 1", 11)), texts.UpgradeRequired),
