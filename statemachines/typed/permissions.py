@@ -73,7 +73,7 @@ class Permissions(NamedTuple):
             command: The command.
             of_inner: Returns the permissions of the command that an edge has sent within it.
         """
-        if b"\0" in command[:32]:
+        if b"\0" in command[:32]:  # or it cannot be a built-in one
             name = next((n for n in BUILT_IN_COMMANDS if is_named(command, n)), None)
             if name in self.rules.built_in_commands:
                 if name in _FIXED_PERMISSIONS:
@@ -114,10 +114,11 @@ class Permissions(NamedTuple):
 
     def of_query(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions of a query or watch."""
-        if is_named(query, OUTBOX_WATCH):
-            return _RELAY_PERMISSIONS
-        if is_named(query, MARK_QUERY):
-            return ()
+        if b"\0" in query[:32]:
+            if is_named(query, OUTBOX_WATCH):
+                return _RELAY_PERMISSIONS
+            if is_named(query, MARK_QUERY):
+                return ()
         classes = self.version.generation.hooks.custom_acl_reads
         parsed = parse_if_known(query, classes)
         if parsed is None:

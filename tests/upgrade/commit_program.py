@@ -17,13 +17,13 @@ from tests.golden.any_release import find
 from tests.statemachines.typed.programs import GRAMMAR, PROGRAMS_PER_STATE, Run, Theater, outcome
 from tests.upgrade.old_schemas import at_level
 
-requests = find("statemachines.typed.requests.base:", "statemachines.typed.requests:")
+formats = find("statemachines.typed.requests.base:", "statemachines.typed.requests:")
 
 
 def run(machine, requests, snapshot_interval):
     at_level(machine, 10)
     for slot, request in enumerate(requests, 1):
-        data = requests.encode(request, requests.Encoding.EXACT)
+        data = formats.encode(request, formats.Encoding.EXACT)
         if isinstance(request, typed.Query):
             result = outcome(machine.query, data)
         else:

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
-from statemachines.typed.codec.serialization import from_bytes
+from tests.golden.any_release import find
 from tests.statemachines.typed.programs import (
     BLOCKS,
     PROGRAMS_PER_STATE,
@@ -27,6 +27,8 @@ from tests.statemachines.typed.programs import (
     outcome,
 )
 from tests.statemachines.typed.reference_index import ReferenceIndex, rank
+
+from_bytes = find("statemachines.typed.codec.serialization:from_bytes", "paxos.typed:from_bytes")
 
 Number = int | float | bool | None
 BERLIN = ZoneInfo("Europe/Berlin")

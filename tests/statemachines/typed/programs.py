@@ -28,7 +28,9 @@ import yaml
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
 from statemachines.common import key_index
-from statemachines.typed.codec.serialization import from_bytes
+from tests.golden.any_release import find
+
+from_bytes = find("statemachines.typed.codec.serialization:from_bytes", "paxos.typed:from_bytes")
 
 PROGRAMS_PER_STATE = 25
 

@@ -14,9 +14,9 @@ from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import CommandFailed, RequiredPermission, Stamp, typed
 from paxos.core.acl import AccessControlList
 from paxos.core.config import FEATURE
-from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed
+from paxos.upgrade.authorizer import OldAuthorizer
 from statemachines.typed.codec.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.codec.serialization import form_of
 from statemachines.typed.requests.base import Encoding, encode
@@ -182,7 +182,7 @@ def test_permission_hook_of_a_format_2_command_does_not_run_below_feature_level_
         def apply(self, state, at):
             pass
 
-    authorizer = Authorizer(
+    authorizer = OldAuthorizer(
         {"m": typed.Machine(Empty, Guarded)}, SessionTable(1), AccessControlList()
     )
     command = encode(Guarded(), Encoding.EXACT)
