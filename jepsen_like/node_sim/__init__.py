@@ -1,37 +1,12 @@
-"""The deterministic simulation of whole nodes: ``python -m jepsen_like simulate --profile nodes``.
+"""The deterministic simulation of real nodes and clients, with one profile for each subject.
 
-It runs ``paxos.open_node`` and ``paxos.open_client`` in ``jepsen_like.world``, with the production
-write-ahead log and snapshot files on a simulated disk. The main simulator has its own event loop,
-connections and snapshot tasks, so only this profile runs those of ``paxos.runtime``.
+The nodes run in ``jepsen_like.world``, with their real event loop, connections and write-ahead log.
+All profiles share three modules:
 
-Clients append to lists and read them, through the leader, a follower or an embedded node. The
-faults are clean stops, kills and power cuts, also between two disk operations and during recovery;
-stalled, reset and half-open connections, and partitions; full disks, short writes and failed
-fsyncs; and damage to one node's files. An operator transfers leadership, takes backups, adds,
-removes and replaces members, and wipes a node as soon as its removal is reported. ``interruption``
-and ``episodes`` have the faults that need exact timing. In the end, all nodes lose power once more.
-The properties are:
+- ``context`` runs one seed, and records its events and its violation.
+- ``hosts`` has the machines: their disks, and the crashes and restarts of their processes.
+- ``votes`` checks what each node sends and recovers against what its log has synced.
 
-- *durable votes*: A ``Prepare``, ``Promise`` or ``Accepted`` leaves only after the log has synced
-  its record.
-- *complete recovery*: A node starts with every ballot that its log has synced in any life. Each
-  such vote is held, compacted or reported as unknown. An undamaged log finds no corruption.
-- *covered compaction*: A node compacts only slots that one of its durable snapshots covers.
-- *equal replicas*: All replicas apply the same command to the same state at each log position.
-- *linearizable history*: Writes and linearizable reads are consistent with one order per key.
-- *fresh reads*: A session read has what its client has seen. A read with ``max_age`` also has every
-  write that was acknowledged before the age that it reports.
-- *durable writes*: In the end, each acknowledged write is present once, at the position that its
-  result named, and no refused write is. Every read has seen a prefix of the final list.
-- *safe recovery*: If ``paxos recover`` would call a set of survivors safe, or a quorum, they have
-  every acknowledged write.
-- *safe removal*: When a change is reported as settled, a write quorum of its full voters has stored
-  every earlier slot as decided.
-- *no unexplained failure*: A running node stops only for a failed fsync. A start fails only for
-  that, a full disk, or damage that may hide a promise. Nothing else reports corrupt data.
-- *progress*: After the faults, every client writes, membership changes end, and every member
-  repairs its log, stores new slots and is connected to all others. A node reports a full disk, and
-  the others continue without it.
-
-Read ``simulation`` first. A violation is not shrunk.
+Each subpackage is the profile of ``python -m jepsen_like simulate`` with its name, and its
+docstring lists the faults and the properties. A violation is not shrunk.
 """

@@ -1,18 +1,19 @@
-"""The world of one run, with its plan, its trace and its counts of events."""
+"""The world of one run, with its trace and its counts of events."""
 
 from __future__ import annotations
 
 import logging
+import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Awaitable, Callable, Iterator, MutableMapping
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import structlog
 import trio
 
-from jepsen_like.node_sim.plan import generate_plan
-from jepsen_like.outcome import Violation
+from jepsen_like.outcome import Outcome, Violation
+from jepsen_like.world.cluster import ClientPlacement
 from jepsen_like.world.simulation import Simulation
 
 PROGRESS_TIMEOUT_S = 20.0
@@ -32,17 +33,43 @@ class RunContext(Simulation):
 
     Attributes:
         hits: How often each event has occurred. A node's log events count under their codes.
-        has_faults: Whether faults may still begin.
+        has_faults: Whether faults may still begin, including crashes of a node that is starting.
         damaged_host: The name of the one host whose files may be damaged in this run, or "".
     """
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
         super().__init__(seed)
-        self.plan = generate_plan(seed)
+        self.placement = ClientPlacement()
         self.hits: Counter[str] = Counter()
         self.has_faults = True
         self.damaged_host = ""
         self._trace = trace
+
+    def play(
+        self, scenario: Callable[[], Awaitable[None]], check: Callable[[], None] = lambda: None
+    ) -> Outcome:
+        """Run a scenario. ``check`` then runs outside trio, and may raise ``Violation``."""
+        with self._capturing_logs():
+            self.run(scenario)
+        self.record("world", "digest", self.digest)
+        try:
+            check()
+            self.raise_error()
+        except Violation as violation:
+            return Outcome(self.seed, violation.name, str(violation), dict(self.hits))
+        return Outcome(self.seed, "", "", dict(self.hits))
+
+    def raise_error(self) -> None:
+        """Raise what has ended the run, if anything, as a ``Violation``."""
+        error = self.error
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        if isinstance(error, Violation):
+            raise error
+        if error is not None:
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            text = f"at {self.now:.4f} s, {frame.name} raised {error!r}"
+            raise Violation("no unexplained failure", text) from error
 
     def record(self, who: str, event: str, detail: object = "") -> None:
         """Count an event, and add it to the trace."""
@@ -65,7 +92,7 @@ class RunContext(Simulation):
             await trio.sleep(interval_s)
 
     @contextmanager
-    def capturing_logs(self) -> Iterator[None]:
+    def _capturing_logs(self) -> Iterator[None]:
         """Record the library's log events instead of printing them."""
         previous = structlog.get_config() if structlog.is_configured() else None
         structlog.configure(

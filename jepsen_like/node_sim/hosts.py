@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Awaitable, Callable
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Literal, cast
+from typing import Literal
 
 import trio
 
-import paxos
 from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.journal import MACHINE_NAME, Journal
 from jepsen_like.node_sim.votes import DIRECTORY, CheckedLog, CheckedTransport, VoteChecker
-from jepsen_like.outcome import Violation
 from jepsen_like.sim.nodes.log_damage import DamageKind, LogDamage
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.cluster import node_url, simulate_options
 from jepsen_like.world.network import Outage
 from jepsen_like.world.process import Process
-from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
@@ -44,8 +41,8 @@ _RECOVERY_STEPS = 16
 """About how many disk operations a start takes."""
 
 
-class Host:
-    """One node, in all its lives.
+class Host(ABC):
+    """One node, in all its lives. It starts at once. A profile's subclass says what it runs.
 
     Attributes:
         node: The running node, or None while it is down or starting.
@@ -55,13 +52,13 @@ class Host:
         damage: Knows whether its files were damaged.
     """
 
-    def __init__(self, hosts: Hosts, cluster: ClusterFile, node: NodeId) -> None:
+    def __init__(self, context: RunContext, cluster: ClusterFile, node: NodeId) -> None:
         self.id, self.name, self.url = node, f"node-{node}", node_url(node)
         self.cluster = cluster
         self.is_witness = cluster.node(node).part == "witness"
         self.node: Node | None = None
         self.is_retired = self.is_lost = False
-        self._hosts, self._context = hosts, hosts.context
+        self._context = context
         self._rng = stream(self._context.seed, "host", node)
         self._disk = ModelDisk()
         self.damage = LogDamage(self._disk, DIRECTORY, cluster.identity(node))
@@ -125,16 +122,14 @@ class Host:
         """Open the log, and return the options of the node in ``process``."""
         self._log = log = CheckedLog(self._disk, self.cluster.identity(self.id), self.checker)
         options = simulate_options(options, process, log, self._context.read_wall_clock_us)
-        transport = CheckedTransport(
-            self._context, process, self.checker, lambda: self._hosts.on_send(self)
-        )
+        transport = CheckedTransport(self._context, process, self.checker, self.on_send)
         return replace(options, transport_for=transport.select)
 
     async def _run(self, process: Process) -> None:
         self._stop_scope = trio.CancelScope()
         try:
             with self._stop_scope:
-                await self._serve(process)
+                await self.serve(process)
         except (StorageFailed, StorageFull, DataDamaged) as error:
             if not process.is_dead:
                 # A full or damaged disk may prevent a start, but must not stop a running node.
@@ -149,18 +144,18 @@ class Host:
         if not process.is_dead:
             self._end_process()
 
-    async def _serve(self, process: Process) -> None:
-        machines = {MACHINE_NAME: partial(self._hosts.make_machine, self.name)}
-        async with paxos.open_node(machines=machines) as node:
-            if not process.is_dead:
-                self.node, self._lacks_space_to_start = cast("Node", node), False
-                self.checker.check_recovered(self.node.replica)
-                process.start_soon(partial(self._report_release, self.node))
-                await self._hosts.run_application(self, process, self.node.client)
-            await trio.sleep_forever()
+    @abstractmethod
+    async def serve(self, process: Process) -> None:
+        """Run the node with ``make_options`` until cancelled, and call ``on_started``."""
 
-    async def _report_release(self, node: Node) -> None:
-        self._hosts.on_released(self, (await node.released()).version)
+    def on_started(self, process: Process, node: Node) -> None:
+        """Check a node that has recovered from its log, and publish it as ``node``."""
+        if not process.is_dead:
+            self.node, self._lacks_space_to_start = node, False
+            self.checker.check_recovered(node.replica)
+
+    def on_send(self) -> None:  # noqa: B027 - optional
+        """Called whenever the node has sent frames."""
 
     def _end_process(self) -> None:
         self.node = None
@@ -270,64 +265,3 @@ class Host:
     def free_disk(self) -> None:
         """Undo ``fill_disk``."""
         self._disk.capacity = None
-
-
-class Hosts:
-    """All hosts of a run. It is the world's ``Placement``.
-
-    Args:
-        context: The run.
-        run_application: Runs in the process of each node, with the node's own client.
-
-    Attributes:
-        on_send: Called whenever a node has sent frames.
-        on_released: Called with a node that reports that its directory may be deleted, and with the
-            version of the configuration that it names.
-    """
-
-    def __init__(
-        self,
-        context: RunContext,
-        run_application: Callable[[Host, Process, Client], Awaitable[None]],
-    ) -> None:
-        self.context, self.run_application = context, run_application
-        self.on_send: Callable[[Host], None] = lambda _: None
-        self.on_released: Callable[[Host, int], None] = lambda *_: None
-        self._hosts: dict[str, Host] = {}
-        self._machines: list[tuple[str, Journal]] = []
-
-    @property
-    def active(self) -> list[Host]:
-        """The hosts that are not retired."""
-        return [host for host in self._hosts.values() if not host.is_retired]
-
-    def add(self, cluster: ClusterFile, node: NodeId) -> None:
-        """Create a node's data directory, and start the node."""
-        host = Host(self, cluster, node)
-        self._hosts[host.name] = host
-
-    def make_machine(self, host: str) -> Journal:
-        """Return a state machine for a host, and keep it for ``compare_machines``."""
-        self._machines.append((host, machine := Journal(self.context.plan.ballast_bytes)))
-        return machine
-
-    def compare_machines(self) -> None:
-        """Raise ``Violation`` if two state machines have ever differed at one log position."""
-        first: dict[tuple[int, int], tuple[int, str]] = {}
-        for host, machine in self._machines:
-            for position, checksum in machine.checksums.items():
-                expected, other = first.setdefault(position, (checksum, host))
-                if checksum != expected:
-                    text = f"{host} and {other} have different states after slot {position[0]}"
-                    raise Violation("equal replicas", text)
-
-    def place_client(self, target: Any, near: str | int | None) -> tuple[Any, str | None]:
-        """See ``Placement``."""
-        return target, node_url(near) if isinstance(near, int) else near
-
-    def place_node(
-        self, process: Process, options: StartOptions
-    ) -> tuple[ClusterFile, NodeId, StartOptions]:
-        """See ``Placement``."""
-        host = self._hosts[process.name]
-        return host.cluster, host.id, host.make_options(process, options)

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.plan import SEGMENT_BYTES
 from jepsen_like.sim.nodes.log_damage import LogDamage
 from jepsen_like.sim.nodes.synced_votes import SyncedVotes
 from jepsen_like.world.network import Channel, SimulatedTransport
@@ -28,6 +27,9 @@ from paxos.storage.segments import SegmentStorage
 from paxos.testing.disk import ModelDisk
 
 DIRECTORY = Path("/data")
+
+SEGMENT_BYTES = 192 * 1024
+"""Little more than a node needs in order to vote, so that a short run fills several segments."""
 
 _VOTE_TAGS = frozenset(
     codec.encode(each)[:1]

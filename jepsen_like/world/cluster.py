@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from jepsen_like.world.process import Process
 from paxos.cluster import ClusterFile, NodeEntry
@@ -33,6 +34,20 @@ def make_cluster(size: int) -> ClusterFile:
     """Return a cluster of ``size`` voters with the default settings."""
     nodes = tuple(node_entry(node) for node in range(1, size + 1))
     return ClusterFile(_PATH, CLUSTER_ID, nodes, {}, storage="memory", feature=FEATURE)
+
+
+class ClientPlacement:
+    """The ``Placement`` of a run whose clients name their own nodes."""
+
+    def place_client(self, target: Any, near: str | int | None) -> tuple[Any, str | None]:
+        """See ``Placement``."""
+        return target, node_url(near) if isinstance(near, int) else near
+
+    def place_node(
+        self, process: Process, options: StartOptions
+    ) -> tuple[ClusterFile, NodeId, StartOptions]:
+        """See ``Placement``. A subclass may give a process a node."""
+        raise process.refuse("paxos.open_node", "this run has no node for it")
 
 
 def simulate_options(

@@ -12,12 +12,13 @@ import structlog
 from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import simulate_command
-from jepsen_like.node_sim import context, hosts, nemesis, plan
-from jepsen_like.node_sim.simulation import simulate
+from jepsen_like.node_sim import hosts
+from jepsen_like.node_sim.nodes import context, nemesis, plan
+from jepsen_like.node_sim.nodes.simulation import simulate
 
 PRINT_TRACES = """
 import sys
-from jepsen_like.node_sim.simulation import simulate
+from jepsen_like.node_sim.nodes.simulation import simulate
 for seed in sys.argv[1:]:
     simulate(int(seed), lambda line: print(seed, line))
 assert "jepsen_like.harness.apps" not in sys.modules

@@ -10,10 +10,10 @@ import pytest
 import trio
 
 import paxos
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Hosts
-from jepsen_like.node_sim.journal import encode_append
-from jepsen_like.node_sim.workload import Workload
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.nodes.journal import encode_append
+from jepsen_like.node_sim.nodes.workload import Workload
 from jepsen_like.outcome import Violation
 from paxos.core.state_machine import Stamp
 
@@ -36,7 +36,7 @@ class ScriptedClient:
 
 def make_workload(last_read: list[int]) -> Workload:
     """Acknowledge the writes 0 and 1, refuse 2, leave 3 unknown, and then read."""
-    workload = Workload(RunContext(0, None))
+    workload = Workload(PlannedRun(0, None))
     client = ScriptedClient(1, 2, paxos.RequestRefused(""), paxos.OutcomeUnknown(""), last_read)
     for _ in range(4):
         trio.run(workload.append, PROCESS, client, "a")
@@ -73,7 +73,7 @@ def test_stale_linearizable_read_is_a_violation():
 
 
 def test_different_commands_at_one_position_are_a_violation():
-    hosts = Hosts(RunContext(0, None), None)
+    hosts = Hosts(PlannedRun(0, None), None)
     for name in ("node-1", "node-2"):
         hosts.make_machine(name).apply(encode_append("a", 0, b"same"), Stamp(7, 0, 0))
     hosts.compare_machines()

@@ -8,12 +8,13 @@ from dataclasses import replace
 import pytest
 import trio
 
-from jepsen_like.node_sim import context, hosts, nemesis, plan
-from jepsen_like.node_sim.simulation import simulate
+from jepsen_like.node_sim import hosts, votes
+from jepsen_like.node_sim.nodes import context, nemesis, plan
+from jepsen_like.node_sim.nodes.simulation import simulate
 from paxos.testing.disk import ModelDisk
 
-STATE_BYTES = 2 * plan.SEGMENT_BYTES
-CAPACITY = 2 * STATE_BYTES + 3 * plan.SEGMENT_BYTES + 100_000
+STATE_BYTES = 2 * votes.SEGMENT_BYTES
+CAPACITY = 2 * STATE_BYTES + 3 * votes.SEGMENT_BYTES + 100_000
 
 
 class SmallDisk(ModelDisk):

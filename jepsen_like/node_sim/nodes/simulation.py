@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import traceback
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -12,15 +11,16 @@ from typing import Final, cast
 import trio
 
 import paxos
-from jepsen_like.node_sim.audit import DiskAudit
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.episodes import Episodes
-from jepsen_like.node_sim.hosts import Host, Hosts
-from jepsen_like.node_sim.journal import KEYS, MACHINE_NAME
-from jepsen_like.node_sim.nemesis import Nemesis
-from jepsen_like.node_sim.operator import Operator
-from jepsen_like.node_sim.workload import PAUSE_S_MAX, Workload
-from jepsen_like.outcome import Outcome, Violation
+from jepsen_like.node_sim.hosts import Host
+from jepsen_like.node_sim.nodes.audit import DiskAudit
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.episodes import Episodes
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.nodes.journal import KEYS, MACHINE_NAME
+from jepsen_like.node_sim.nodes.nemesis import Nemesis
+from jepsen_like.node_sim.nodes.operator import Operator
+from jepsen_like.node_sim.nodes.workload import PAUSE_S_MAX, Workload
+from jepsen_like.outcome import Outcome
 from jepsen_like.world.cluster import node_url
 from jepsen_like.world.process import Process
 from paxos.client.client import Client
@@ -68,22 +68,15 @@ def summary(hits: Counter[str]) -> str:
 
 def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
-    context = RunContext(seed, trace)
+    context = PlannedRun(seed, trace)
     scenario = _Scenario(context)
-    with context.capturing_logs():
-        context.run(scenario.run)
-    context.record("world", "digest", context.digest)
-    try:
-        scenario.check()
-    except Violation as violation:
-        return Outcome(seed, violation.name, str(violation), dict(context.hits))
-    return Outcome(seed, "", "", dict(context.hits))
+    return context.play(scenario.run, scenario.check)
 
 
 class _Scenario:
     """The phases of a run."""
 
-    def __init__(self, context: RunContext) -> None:
+    def __init__(self, context: PlannedRun) -> None:
         self._context = context
         self._workload = Workload(context)
         context.placement = self._hosts = Hosts(context, self._run_embedded_client)
@@ -131,14 +124,7 @@ class _Scenario:
     def check(self) -> None:
         """Raise the run's violation, if it has one."""
         self._hosts.compare_machines()
-        if isinstance(error := self._context.error, Violation):
-            raise error
-        if error is not None:
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
-            frame = traceback.extract_tb(error.__traceback__)[-1]
-            text = f"at {self._context.now:.4f} s, {frame.name} raised {error!r}"
-            raise Violation("no unexplained failure", text) from error
+        self._context.raise_error()
         self._workload.check_final_lists(self._final_lists)
         self._workload.check_history()
 

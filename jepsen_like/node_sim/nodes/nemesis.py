@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import trio
 
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Crash, Host, Hosts
-from jepsen_like.node_sim.plan import SEGMENT_BYTES
+from jepsen_like.node_sim.hosts import Crash, Host
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.votes import SEGMENT_BYTES
 from jepsen_like.sim.nodes.log_damage import DAMAGE_KINDS
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Outage
@@ -30,7 +31,7 @@ _HALF_OPEN_SHARE = 0.15
 class Nemesis:
     """Injects random faults, with a preference for the leader."""
 
-    def __init__(self, context: RunContext, hosts: Hosts) -> None:
+    def __init__(self, context: PlannedRun, hosts: Hosts) -> None:
         self._context, self._hosts = context, hosts
         self._rng = stream(context.seed, "nemesis")
 

@@ -20,9 +20,6 @@ DiskFault = Literal["none", "random damage", "decisive damage", "lasting full di
 LARGE_VALUE_BYTES = 40 * 1024
 """Enough for fragments, and for a batch that a power cut can tear in many places."""
 
-SEGMENT_BYTES = 192 * 1024
-"""Little more than a node needs in order to vote, so that a short run fills several segments."""
-
 _SHAPES = {"v": 1, "vv": 1, "vvv": 13, "vvw": 3, "vvvvv": 1}
 """The weights of the founding members, where ``v`` is a voter and ``w`` is a witness."""
 

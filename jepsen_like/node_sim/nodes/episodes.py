@@ -6,10 +6,11 @@ from functools import partial
 
 import trio
 
-from jepsen_like.node_sim.audit import DiskAudit
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Host, Hosts
-from jepsen_like.node_sim.workload import Acknowledgment, Workload
+from jepsen_like.node_sim.hosts import Host
+from jepsen_like.node_sim.nodes.audit import DiskAudit
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.nodes.workload import Acknowledgment, Workload
 from jepsen_like.sim.nodes.log_damage import DAMAGE_KINDS
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.network import Outage
@@ -27,7 +28,7 @@ class Episodes:
     """The scripted faults. Each begins with all members running."""
 
     def __init__(
-        self, context: RunContext, hosts: Hosts, workload: Workload, audit: DiskAudit
+        self, context: PlannedRun, hosts: Hosts, workload: Workload, audit: DiskAudit
     ) -> None:
         self._context, self._hosts, self._workload, self._audit = context, hosts, workload, audit
         self._rng = stream(context.seed, "episodes")

@@ -8,11 +8,12 @@ from dataclasses import replace
 import trio
 
 import paxos
-from jepsen_like.node_sim.audit import DiskAudit
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Host, Hosts
-from jepsen_like.node_sim.interruption import Interruptions
-from jepsen_like.node_sim.plan import Change
+from jepsen_like.node_sim.hosts import Host
+from jepsen_like.node_sim.nodes.audit import DiskAudit
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.nodes.interruption import Interruptions
+from jepsen_like.node_sim.nodes.plan import Change
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.cluster import node_entry
 from jepsen_like.world.network import Outage
@@ -33,7 +34,7 @@ class Operator:
         configuration: The configuration after the last finished step.
     """
 
-    def __init__(self, context: RunContext, hosts: Hosts, audit: DiskAudit) -> None:
+    def __init__(self, context: PlannedRun, hosts: Hosts, audit: DiskAudit) -> None:
         self.configuration = context.plan.cluster.configurations().latest
         self._waits_for = "the membership change has not begun"
         self._context, self._hosts, self._audit = context, hosts, audit

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from jepsen_like.node_sim.audit import DiskAudit
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Host, Hosts
+from jepsen_like.node_sim.hosts import Host
+from jepsen_like.node_sim.nodes.audit import DiskAudit
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
 from jepsen_like.world.network import Outage
 from paxos.core.config import Configuration
 
@@ -21,7 +22,7 @@ SUCCESSOR_STALL_S = 0.35
 class Interruptions:
     """Cuts off the leader of a change, and checks disaster recovery before it returns."""
 
-    def __init__(self, context: RunContext, hosts: Hosts, audit: DiskAudit) -> None:
+    def __init__(self, context: PlannedRun, hosts: Hosts, audit: DiskAudit) -> None:
         self._context, self._hosts, self._audit = context, hosts, audit
 
     def at_decision(self, configuration: Configuration) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from itertools import combinations
 
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.hosts import Hosts
-from jepsen_like.node_sim.workload import Workload
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.hosts import Hosts
+from jepsen_like.node_sim.nodes.workload import Workload
 from paxos.core.config import Governing
 from paxos.core.ids import NodeId
 from paxos.operations.disaster_recovery import RecoveredState, RecoverySource, merge_sources
@@ -16,7 +16,7 @@ from paxos.operations.membership_plans import PlanRefused
 class DiskAudit:
     """Reads the disks as they would be if all processes were killed now. It changes nothing."""
 
-    def __init__(self, context: RunContext, hosts: Hosts, workload: Workload) -> None:
+    def __init__(self, context: PlannedRun, hosts: Hosts, workload: Workload) -> None:
         self._context, self._hosts, self._workload = context, hosts, workload
 
     def check_recovery(self) -> None:

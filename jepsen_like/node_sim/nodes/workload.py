@@ -13,9 +13,9 @@ import trio
 import paxos
 from jepsen_like.checkers.linearizability import check
 from jepsen_like.history import Entry, EntryType
-from jepsen_like.node_sim.context import RunContext
-from jepsen_like.node_sim.journal import KEYS, MACHINE_NAME, encode_append
-from jepsen_like.node_sim.plan import LARGE_VALUE_BYTES
+from jepsen_like.node_sim.nodes.context import PlannedRun
+from jepsen_like.node_sim.nodes.journal import KEYS, MACHINE_NAME, encode_append
+from jepsen_like.node_sim.nodes.plan import LARGE_VALUE_BYTES
 from jepsen_like.outcome import Violation
 from jepsen_like.world.process import Process
 from paxos.client.client import Client
@@ -53,7 +53,7 @@ class Workload:
         large_share: The share of writes with a large value.
     """
 
-    def __init__(self, context: RunContext) -> None:
+    def __init__(self, context: PlannedRun) -> None:
         self.last_write_s: dict[str, float] = {}
         self.acknowledged_slot = 0
         self.acknowledgments: list[Acknowledgment] = []
