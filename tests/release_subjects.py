@@ -16,10 +16,10 @@ CORE = ("paxos/core",)
 MORE_SUBJECTS = {
     "tests/formation": CORE,
     "tests/jepsen_like/deploy_sim": CORE,
-    "tests/jepsen_like/edge_sim": (*CORE, "paxos/edge", "statemachines/config_copy"),
     "tests/jepsen_like/explore": CORE,
     "tests/jepsen_like/harness": (*CORE, "jepsen_like/sim", "jepsen_like/world"),
-    "tests/jepsen_like/node_sim": CORE,
+    "tests/jepsen_like/node_sim": (*CORE, "jepsen_like/node_sim"),
+    "tests/jepsen_like/node_sim/edges": ("paxos/edge", "statemachines/config_copy"),
     "tests/jepsen_like/traces": (*CORE, "jepsen_like/sim", "spec"),
     "tests/mutation": (*CORE, "paxos/runtime", "jepsen_like/sim", "jepsen_like/node_sim"),
 }

@@ -56,6 +56,7 @@ OTHER_SUBJECTS = {
     "tests/jepsen_like/explore": ("paxos/core/consensus", "paxos/core/serving/reads"),
     "tests/jepsen_like/live": ("paxos/runtime", "paxos/support/clocks.py"),
     "tests/jepsen_like/node_sim": ("paxos/runtime", "paxos/storage", "jepsen_like/world"),
+    "tests/jepsen_like/node_sim/edges": ("jepsen_like/node_sim",),
     "tests/jepsen_like/sim": ("paxos/core", "paxos/storage", "jepsen_like/sim"),
     "tests/mutation": ("tests/mutants",),
     "tests/operations": (*DURABILITY, "paxos/cli/data"),

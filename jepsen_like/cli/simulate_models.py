@@ -13,8 +13,8 @@ import click
 
 from jepsen_like.cli.exits import ExitCode, format_verdict
 from jepsen_like.deploy_sim import simulation as deployments
-from jepsen_like.edge_sim import simulation as edges
 from jepsen_like.formation_sim import simulation as formation
+from jepsen_like.node_sim.edges import simulation as edges
 from jepsen_like.node_sim.nodes import simulation as nodes
 from jepsen_like.outcome import Outcome
 from jepsen_like.time_limit import time_limit

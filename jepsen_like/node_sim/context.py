@@ -35,6 +35,7 @@ class RunContext(Simulation):
         hits: How often each event has occurred. A node's log events count under their codes.
         has_faults: Whether faults may still begin, including crashes of a node that is starting.
         damaged_host: The name of the one host whose files may be damaged in this run, or "".
+        expected_codes: Those of the ``CORRUPTION_CODES`` that the workload causes on purpose.
     """
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
@@ -43,6 +44,7 @@ class RunContext(Simulation):
         self.hits: Counter[str] = Counter()
         self.has_faults = True
         self.damaged_host = ""
+        self.expected_codes: tuple[str, ...] = ()
         self._trace = trace
 
     def play(
@@ -113,6 +115,7 @@ class RunContext(Simulation):
             self.record(name, code, fields)
             if fields.get("temporary"):
                 self.hits[f"temporary {code}"] += 1
-            if code in CORRUPTION_CODES and (code, name) != ("snapshot_corrupt", self.damaged_host):
+            is_damage = (code, name) == ("snapshot_corrupt", self.damaged_host)
+            if code in CORRUPTION_CODES and not (is_damage or code in self.expected_codes):
                 self.violate("no unexplained failure", f"{name} logs {code}: {fields}")
         raise structlog.DropEvent

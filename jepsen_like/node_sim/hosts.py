@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Literal
@@ -16,10 +16,11 @@ from jepsen_like.node_sim.votes import DIRECTORY, CheckedLog, CheckedTransport, 
 from jepsen_like.sim.nodes.log_damage import DamageKind, LogDamage
 from jepsen_like.sim.rng import stream
 from jepsen_like.world.cluster import node_url, simulate_options
-from jepsen_like.world.network import Outage
+from jepsen_like.world.network import Channel, Outage
 from jepsen_like.world.process import Process
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
+from paxos.core.consensus.records import Record
 from paxos.core.ids import NodeId
 from paxos.operations.disaster_recovery import RecoverySource
 from paxos.runtime.disk.log_writer import min_free_bytes
@@ -33,9 +34,6 @@ from paxos.testing.disk import ModelDisk
 
 Crash = Literal["kill", "power cut"]
 
-RESTART_DELAY_S = 0.3
-"""How long a node stays down after it has exited by itself."""
-
 _RECOVERY_CRASH_PROBABILITY = 0.15
 _RECOVERY_STEPS = 16
 """About how many disk operations a start takes."""
@@ -43,6 +41,13 @@ _RECOVERY_STEPS = 16
 
 class Host(ABC):
     """One node, in all its lives. It starts at once. A profile's subclass says what it runs.
+
+    Args:
+        context: The run.
+        cluster: The node's cluster file.
+        node: The node's ID.
+        name: The name of the host and its process, if that is not ``node-ID``.
+        original: The host whose disk this one starts with a copy of, if any.
 
     Attributes:
         node: The running node, or None while it is down or starting.
@@ -52,15 +57,25 @@ class Host(ABC):
         damage: Knows whether its files were damaged.
     """
 
-    def __init__(self, context: RunContext, cluster: ClusterFile, node: NodeId) -> None:
-        self.id, self.name, self.url = node, f"node-{node}", node_url(node)
+    restart_delay_s = 0.3
+    """How long a node stays down after it has exited by itself."""
+
+    def __init__(
+        self,
+        context: RunContext,
+        cluster: ClusterFile,
+        node: NodeId,
+        name: str = "",
+        original: Host | None = None,
+    ) -> None:
+        self.id, self.name, self.url = node, name or f"node-{node}", node_url(node)
         self.cluster = cluster
         self.is_witness = cluster.node(node).part == "witness"
         self.node: Node | None = None
         self.is_retired = self.is_lost = False
         self._context = context
-        self._rng = stream(self._context.seed, "host", node)
-        self._disk = ModelDisk()
+        self._rng = stream(self._context.seed, "host", name or node)
+        self._disk: ModelDisk = ModelDisk() if original is None else original._disk.copy()
         self.damage = LogDamage(self._disk, DIRECTORY, cluster.identity(node))
         self.checker = VoteChecker(
             self._context, self.name, self.damage, is_witness=self.is_witness
@@ -70,13 +85,17 @@ class Host(ABC):
         self._refusals = 0
         self._lacks_space_to_start = False
         self._is_held_down = False
-        self._disk.random_bytes = stream(self._context.seed, "file IDs", node).randbytes
+        self._disk.random_bytes = stream(self._context.seed, "file IDs", name or node).randbytes
         self._disk.copies_on_write = self._rng.random() < 0.3
         self._stop_scope = trio.CancelScope()
-        self._down_s = RESTART_DELAY_S
+        self._down_s = self.restart_delay_s
         self._power_outage: Outage | None = None
         self._excuses: set[type[Exception]] = set()  # the errors that this life's faults explain
-        segments.create(DIRECTORY, cluster.identity(node), disk=self._disk)
+        if original is None:
+            segments.create(DIRECTORY, cluster.identity(node), disk=self._disk)
+        else:
+            self._disk.kill()  # the original's process does not hold the copy's lock
+            self._disk.capacity = None
         self._context.start(self.name, self._run)
 
     # --- observations ---
@@ -118,11 +137,25 @@ class Host(ABC):
 
     # --- the process ---
 
+    def preload(self, records: Sequence[Record]) -> None:
+        """Write records to the log before the node's first start, as a restore does."""
+        log = CheckedLog(self._disk, self.cluster.identity(self.id), self.checker, lambda _: None)
+        log.load()
+        for record in records:
+            log.reserve()
+            log.append([record])
+            log.sync()
+        log.close()
+
     def make_options(self, process: Process, options: StartOptions) -> StartOptions:
         """Open the log, and return the options of the node in ``process``."""
-        self._log = log = CheckedLog(self._disk, self.cluster.identity(self.id), self.checker)
+        self._log = log = CheckedLog(
+            self._disk, self.cluster.identity(self.id), self.checker, self.on_synced
+        )
         options = simulate_options(options, process, log, self._context.read_wall_clock_us)
-        transport = CheckedTransport(self._context, process, self.checker, self.on_send)
+        transport = CheckedTransport(
+            self._context, process, self.checker, self.on_send, self.on_accept
+        )
         return replace(options, transport_for=transport.select)
 
     async def _run(self, process: Process) -> None:
@@ -157,12 +190,18 @@ class Host(ABC):
     def on_send(self) -> None:  # noqa: B027 - optional
         """Called whenever the node has sent frames."""
 
+    def on_accept(self, channel: Channel) -> None:  # noqa: B027 - optional
+        """Called with each connection that the node is about to accept."""
+
+    def on_synced(self, records: Sequence[Record]) -> None:  # noqa: B027 - optional
+        """Called with the records that the node's log has just made durable."""
+
     def _end_process(self) -> None:
         self.node = None
         self._disk.crash_at(self._disk.steps)  # cancelled tasks must not clean up their files
         self._context.process(self.name).kill()
         self._context.timers.call_later(self._down_s, self._restart)
-        self._down_s = RESTART_DELAY_S
+        self._down_s = self.restart_delay_s
 
     def _restart(self) -> None:
         if self.is_retired or self.is_lost or self._is_held_down:
@@ -217,7 +256,7 @@ class Host(ABC):
     def hold_down(self) -> None:
         """Kill the process, and do not restart it before ``release``."""
         self._is_held_down = True
-        self.crash("kill", RESTART_DELAY_S)
+        self.crash("kill", self.restart_delay_s)
 
     def release(self) -> None:
         """Undo ``hold_down``."""
@@ -234,7 +273,7 @@ class Host(ABC):
     def retire(self) -> None:
         """Destroy the node and its disk."""
         self.is_retired = True
-        self.crash("kill", RESTART_DELAY_S)
+        self.crash("kill", self.restart_delay_s)
 
     def at_disk_step(self, steps: int, crash: Callable[[], None]) -> None:
         """Call ``crash``, which must kill this node, after so many more disk operations."""

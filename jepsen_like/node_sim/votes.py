@@ -17,6 +17,7 @@ from paxos import codec
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import AcceptedRecord, Record, Recovered
 from paxos.core.ids import Slot
+from paxos.core.limits import Limits
 from paxos.core.messages import Accepted, Prepare, Promise
 from paxos.core.replica import Replica
 from paxos.net.fragments import FRAGMENT_BYTES, Fragmenter
@@ -30,6 +31,11 @@ DIRECTORY = Path("/data")
 
 SEGMENT_BYTES = 192 * 1024
 """Little more than a node needs in order to vote, so that a short run fills several segments."""
+
+SMALL_LIMITS = Limits(
+    command_bytes_max=64 * 1024, submission_bytes_max=96 * 1024, batch_bytes_max=64 * 1024
+)
+"""Limits under which the largest vote fits such a segment."""
 
 _VOTE_TAGS = frozenset(
     codec.encode(each)[:1]
@@ -134,10 +140,16 @@ class VoteChecker:
 class CheckedLog(SegmentStorage):
     """The production log, which also tells a ``VoteChecker`` what it has done."""
 
-    def __init__(self, disk: ModelDisk, identity: Identity, checker: VoteChecker) -> None:
+    def __init__(
+        self,
+        disk: ModelDisk,
+        identity: Identity,
+        checker: VoteChecker,
+        on_synced: Callable[[Sequence[Record]], None],
+    ) -> None:
         lock, _ = lock_directory(disk, DIRECTORY, identity)
         super().__init__(disk, DIRECTORY, identity, lock, SEGMENT_BYTES)
-        self._checker = checker
+        self._checker, self._on_synced = checker, on_synced
         self._unsynced: list[Record] = []
 
     def load(self) -> Loaded:
@@ -155,6 +167,7 @@ class CheckedLog(SegmentStorage):
         """See ``Storage``."""
         super().sync()
         self._checker.on_synced(self._unsynced)
+        self._on_synced(self._unsynced)
         self._unsynced = []
 
     def compact(self, through: Slot) -> None:
@@ -164,7 +177,7 @@ class CheckedLog(SegmentStorage):
 
 
 class CheckedTransport(SimulatedTransport):
-    """A node's transport, which shows a ``VoteChecker`` every frame, and then calls ``on_send``."""
+    """A node's transport, which shows a ``VoteChecker`` every frame that it sends."""
 
     def __init__(
         self,
@@ -172,9 +185,10 @@ class CheckedTransport(SimulatedTransport):
         process: Process,
         checker: VoteChecker,
         on_send: Callable[[], None],
+        on_accept: Callable[[Channel], None],
     ) -> None:
         super().__init__(context.network, process.endpoint, self._watch)
-        self._checker, self._on_send = checker, on_send
+        self._checker, self._on_send, self._on_accept = checker, on_send, on_accept
 
     def listen(  # type: ignore[override]
         self, url: str, doorbell: Poller, accept: Callable[[Any], None]
@@ -183,6 +197,7 @@ class CheckedTransport(SimulatedTransport):
 
         def on_accept(channel: Channel) -> None:
             self._watch(channel)
+            self._on_accept(channel)
             accept(channel)
 
         return super().listen(url, doorbell, on_accept)

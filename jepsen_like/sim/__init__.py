@@ -14,11 +14,10 @@ Each simulator in ``jepsen_like`` replaces a different part of the system, so th
 - ``explore`` is a model checker. It tries every schedule of the consensus code, but only in tiny
   clusters.
 - ``deploy_sim`` tests the confirmation of results, while replicas run code that differs.
-- ``edge_sim`` tests edges and their uploads. It models the cluster.
 - ``formation_sim`` tests how clusters form and nodes join, with an operator's mistakes. It models
   Multi-Paxos.
-- ``node_sim`` tests whole nodes and clients, including ``paxos.runtime``, which this package
-  replaces. It runs them in ``jepsen_like.world``, as users' application tests do.
+- ``node_sim`` tests whole nodes, edges and clients, including ``paxos.runtime``, which this
+  package replaces. It runs them in ``jepsen_like.world``, as users' application tests do.
 
 Two more use real processes, sockets and disks, so a seed does not repeat their timing:
 

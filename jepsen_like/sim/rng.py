@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 
 
-def stream(seed: int, purpose: str, *numbers: int) -> random.Random:
+def stream(seed: int, purpose: str, *keys: int | str) -> random.Random:
     """Return the stream of one purpose, such as ``stream(seed, "loss", sender, to)``."""
     # A string seed is hashed with SHA-512, not `hash`, so it is equal in every process.
-    return random.Random("/".join((str(seed), purpose, *map(str, numbers))))
+    return random.Random("/".join((str(seed), purpose, *map(str, keys))))

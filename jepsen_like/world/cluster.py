@@ -9,6 +9,7 @@ from typing import Any
 
 from jepsen_like.world.process import Process
 from paxos.cluster import ClusterFile, NodeEntry
+from paxos.cluster.model import PartName
 from paxos.core.config import FEATURE
 from paxos.core.ids import NodeId
 from paxos.service import StartOptions
@@ -18,6 +19,8 @@ CLUSTER_ID = "5" * 32
 
 _PATH = Path("/dev/null/cluster.toml")
 """No directory can exist beside it, so a node writes no real file."""
+
+_PARTS: dict[str, PartName] = {"v": "voter", "w": "witness", "l": "learner"}
 
 
 def node_url(node: NodeId) -> str:
@@ -30,9 +33,9 @@ def node_entry(node: NodeId) -> NodeEntry:
     return NodeEntry(node, node_url(node), f"node-{node}", incarnation=node)
 
 
-def make_cluster(size: int) -> ClusterFile:
-    """Return a cluster of ``size`` voters with the default settings."""
-    nodes = tuple(node_entry(node) for node in range(1, size + 1))
+def make_cluster(shape: str) -> ClusterFile:
+    """Return a cluster with default settings, and a voter, witness or learner for each initial."""
+    nodes = tuple(replace(node_entry(n), part=_PARTS[each]) for n, each in enumerate(shape, 1))
     return ClusterFile(_PATH, CLUSTER_ID, nodes, {}, storage="memory", feature=FEATURE)
 
 

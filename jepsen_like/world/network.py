@@ -133,6 +133,8 @@ class Channel:
 
     def _transmit(self, frames: list[Any] | None) -> None:
         delay_s = self._network.draw_latency_s(self.own_host, self.other_host)
+        if frames is not None and self._network.extra_delay_s is not None:
+            delay_s += self._network.extra_delay_s(self, frames)
         self._in_flight.append((trio.current_time() + delay_s, frames))
         if len(self._in_flight) == 1:
             self._network.timers.call_later(delay_s, self._deliver)
@@ -175,6 +177,7 @@ class Network:
         listeners: The latest listener at each address. Its endpoint may be closed.
         deliveries: How many times frames have arrived.
         on_delivery: Called with the two hosts and the frames, or None for the end of a connection.
+        extra_delay_s: Returns an additional delay for frames that a channel sends.
     """
 
     def __init__(self, seed: int, timers: Timers) -> None:
@@ -182,6 +185,7 @@ class Network:
         self.listeners: dict[str, Listener] = {}
         self.deliveries = 0
         self.on_delivery: Callable[[str, str, list[Any] | None], None] | None = None
+        self.extra_delay_s: Callable[[Channel, list[Any]], float] | None = None
         self.channel_numbers = itertools.count()
         self._seed = seed
         self._latency_s_max = stream(seed, "latency").choice(LATENCIES_S)

@@ -160,7 +160,15 @@ def test_record_of_another_version_does_not_count(checkout):
 
 
 def test_change_of_the_core_reruns_the_simulators_and_the_mutants():
-    simulators = ("sim", "explore", "deploy_sim", "edge_sim", "node_sim", "harness/apps", "traces")
+    simulators = (
+        "sim",
+        "explore",
+        "deploy_sim",
+        "node_sim",
+        "node_sim/edges",
+        "harness/apps",
+        "traces",
+    )
     changed = "paxos/core/replica.py"
     for job in ("formation", "mutation", *(f"jepsen_like/{name}" for name in simulators)):
         assert release_subjects.subject_of_folder(f"tests/{job}", [changed]) == {changed}, job
@@ -170,7 +178,9 @@ def test_change_of_the_core_reruns_the_simulators_and_the_mutants():
     "changed", ["paxos/edge/sender.py", "statemachines/config_copy/machine.py"]
 )
 def test_change_of_the_edge_reruns_its_simulator(changed):
-    assert release_subjects.subject_of_folder("tests/jepsen_like/edge_sim", [changed]) == {changed}
+    assert release_subjects.subject_of_folder("tests/jepsen_like/node_sim/edges", [changed]) == {
+        changed
+    }
 
 
 def test_additional_subjects_exist():

@@ -103,7 +103,7 @@ class Nodes:
             )
 
     def _make_cluster(self) -> ClusterFile:
-        cluster, rng = make_cluster(len(self.hosts)), stream(self._simulation.seed, "cluster")
+        cluster, rng = make_cluster("v" * len(self.hosts)), stream(self._simulation.seed, "cluster")
         if rng.random() >= _SNAPSHOT_PROBABILITY:
             return cluster
         limits = replace(cluster.limits, snapshot_entries=rng.choice((8, 30)), kept_entries=4)

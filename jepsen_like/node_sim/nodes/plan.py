@@ -59,11 +59,6 @@ def generate_plan(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = stream(seed, "plan")
     [shape] = rng.choices(list(_SHAPES), list(_SHAPES.values()))
-    cluster = make_cluster(len(shape))
-    nodes = tuple(
-        replace(entry, part="witness") if role == "w" else entry
-        for entry, role in zip(cluster.nodes, shape, strict=True)
-    )
     is_large_state = rng.random() < 0.04
     limits = Limits(
         command_bytes_max=64 * 1024,
@@ -93,7 +88,7 @@ def generate_plan(seed: int) -> Plan:
         disk_faults += ["random damage", "random damage", "decisive damage", "decisive damage"]
     disk_fault = rng.choice(disk_faults)
     return Plan(
-        replace(cluster, nodes=nodes, limits=limits, serving=serving),
+        replace(make_cluster(shape), limits=limits, serving=serving),
         change,
         disk_fault,
         faults_s=rng.uniform(2, 5)

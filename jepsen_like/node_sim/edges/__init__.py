@@ -1,17 +1,17 @@
-"""The deterministic simulation of edges: ``python -m jepsen_like simulate --profile edges``.
+"""The profile ``edges``: edges that follow a cluster, upload to it, and send it commands.
 
-It runs the production follower, uploader, sender, reporter, listings and state machines on trio's
-virtual clock. It models the cluster's consensus and ACL, the clients and the edge's disk, which
-``jepsen_like.sim`` and the storage tests cover. There are no relays, and a violation is not shrunk.
+Each edge is a real node with the production follower, uploader, sender and reporter. The cluster is
+a real node too, with one voter, because the other profiles cover consensus. There are no relays.
+Read ``simulation`` first, then either scenario.
 
 In one seed of five, programs write to the configuration store, under lost and late messages,
-crashes, full disks, full quotas, compaction and invalid certificates. The properties are:
+crashes, power cuts, full disks, full quotas, compaction and invalid certificates. The properties:
 
 - Every acknowledged write is applied once and in order, or saved whole as a conflict.
 - ``get``, ``list`` and ``effective`` show every acknowledged write.
 - The copy never goes back, and has the cluster's keys and revisions as of its own revision.
 - The copy has every setting that is older than its reported age, even behind a lagging replica.
-- The edge never stops, and catches up within 10 minutes of the last fault, under sustained writes.
+- The edge catches up within 10 minutes of the last fault, under sustained writes.
 
 In the other seeds, programs ``send`` commands to a typed machine, and an operator resends, skips
 and dismisses. Commands are rejected, crash, or cause each kind of hold. The faults are lost and
@@ -31,7 +31,8 @@ it. The properties are:
   uncertain only if the directory was copied.
 - *justified hold*: An edge reports a restore or a copy only after one of them.
 - *correct receipt*: A receipt waits for the cluster, and then reports what the cluster did.
-- *queues drain*: The edge never stops, and every queue is empty within 20 minutes of the last
-  fault. An operator helps only with conflicts, changed results, oversized commands and too many
-  rejections.
+- *queues drain*: Every queue is empty within 20 minutes of the last fault. An operator helps only
+  with conflicts, changed results, oversized commands and too many rejections.
+
+In both, an edge that stops violates *no unexplained failure*.
 """

@@ -11,12 +11,14 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final, NoReturn
 
-from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.send_shop import REJECTION_REASONS, SHOP, Refund, Sell
-from jepsen_like.edge_sim.send_world import Cloud, SendingEdge
+from jepsen_like.node_sim.edges.cloud import Cloud
+from jepsen_like.node_sim.edges.edge import AMPLE_QUEUE_BYTES, Edge
+from jepsen_like.node_sim.edges.shop import REJECTION_REASONS, SHOP, Refund, Sell
+from jepsen_like.outcome import Violation
 from paxos import typed
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import OutcomeUnknown
+from statemachines.common import send_format
 from statemachines.common.send_format import (
     HISTORY_CONFLICTS,
     Action,
@@ -34,8 +36,6 @@ from statemachines.typed.requests.base import decode_request
 from statemachines.typed.sending import decode_rejections
 
 DAY_US: Final = 24 * 3600 * 10**6
-AMPLE_QUEUE_BYTES: Final = 2**30
-"""The size of a queue that never needs the space of settled commands."""
 
 FEW_RUNS: Final = 2
 """A limit on the runs in a mark that a few crashes exceed."""
@@ -71,9 +71,10 @@ class DirectoryChecker:
 
     Attributes:
         is_lost: Whether its disk has died.
+        mark_read_from: The ``Cloud.restores`` of the cluster whose mark the edge has last read.
     """
 
-    def __init__(self, edge: SendingEdge, site: SiteRecord) -> None:
+    def __init__(self, edge: Edge, site: SiteRecord) -> None:
         self.edge, self.is_lost = edge, False
         self._site, self._cloud = site, site.cloud
         self._commands: list[Sell] = []  # the command with number n is at index n - 1
@@ -86,12 +87,16 @@ class DirectoryChecker:
         self._accepted: set[int] = set()  # the numbers whose result may change in this resend
         self._revoked: set[int] = set()  # the numbers that were listed as rejections
         self._queue_id = b""
+        self.mark_read_from = -1
         site.directories.append(self)
-        edge.observe = self._observe
+        edge.on_applied = self._on_applied
 
     def copy(self) -> DirectoryChecker:
-        """Copy the directory."""
-        other = DirectoryChecker(self.edge.copy_directory(), self._site)
+        """Copy the directory to a host that is held down."""
+        edge = self.edge
+        copy = Edge(edge.run, f"{edge.site}-copy", edge.get_cluster, edge.queue_bytes_max, edge)
+        copy.hold_down()
+        other = DirectoryChecker(copy, self._site)
         other._commands, other._rejections = list(self._commands), dict(self._rejections)
         other._settled_max, other._queue_id = self._settled_max, self._queue_id
         other._given_up, other._decision = set(self._given_up), self._decision
@@ -117,11 +122,15 @@ class DirectoryChecker:
 
     # --- after each command of the edge's log -----------------------------------------------------
 
+    def _on_applied(self, command: bytes) -> None:
+        if command.startswith(send_format.PREFIX):
+            self._observe(send_format.decode_request(command))
+
     def _observe(self, request: tuple[Any, ...]) -> None:
         match request:
             case Kind.SEND, _, data:
                 self._commands.append(decode_request(data, _CLASSES))
-                self._site.accepted_at[self._commands[-1].id] = self._cloud.now_us()
+                self._site.accepted_at[self._commands[-1].id] = self.edge.run.read_wall_clock_us()
                 self._queue_id = self._queue_id or self._head().queue_id
             case Kind.DISMISS, _, numbers:
                 self._rejections = {n: r for n, r in self._rejections.items() if n not in numbers}
@@ -159,7 +168,7 @@ class DirectoryChecker:
         self._record(f"operator decided: {action} if changed")
         number = self._settled + 1
         later = {each.id: n for n, each in enumerate(self._commands[number:], number + 1)}
-        applied = later.keys() & self._cloud.shop.machine.state.sales
+        applied = later.keys() & set(self._cloud.sales)
         if applied - self._site.shared:  # the other copy may upload the shared ones
             self._fail("faithful resend", number, f"is held, but sales {sorted(applied)} have run")
         self._accepted.add(number)
@@ -170,7 +179,7 @@ class DirectoryChecker:
             self._final_rejections.update(later.values())
 
     def _check_hold(self, cause: str, why: str) -> None:
-        self.edge.run.record(self.edge.site, f"queue held: {cause}", why=why)
+        self.edge.run.record(self.edge.site, f"queue held: {cause}", why)
         is_copied = len(self._site.directories) > 1
         # An edge that has forgotten the runs of a very old mark takes the restore for a copy.
         has_cause = self._cloud.restores or (cause == HoldCause.COPIED and is_copied)
@@ -182,7 +191,10 @@ class DirectoryChecker:
                 self._fail("no silent loss", number, "was not kept for a day")
 
     def _may_have_expired(self, number: int) -> bool:
-        age_us = self._cloud.now_us() - self._site.accepted_at[self._commands[number - 1].id]
+        age_us = (
+            self.edge.run.read_wall_clock_us()
+            - self._site.accepted_at[self._commands[number - 1].id]
+        )
         return age_us >= DAY_US or self.edge.queue_bytes_max < AMPLE_QUEUE_BYTES
 
     def _note_decision(self, action: str) -> None:
@@ -279,8 +291,7 @@ class DirectoryChecker:
             if command.id not in self._site.rejected | self._site.given_up:
                 self._fail("no silent loss", number, "was rejected, but never listed")
             return
-        slots = [each.applied_in.get(command.id) for each in self._cloud.shops]
-        results = [command.result_at(slot) for slot in slots if slot is not None]
+        results = [command.result_at(slot) for slot in sorted(self._cloud.slots_of(command.id))]
         if not results or result not in (None, *results):
             self._fail("correct receipt", number, f"reports {result!r}; the cluster gave {results}")
         self._record("receipt checked")
@@ -290,7 +301,7 @@ class DirectoryChecker:
     def check_applied(self) -> None:
         """Check that the cluster has applied this directory's commands at most once, in order."""
         numbers_by_id = {each.id: number for number, each in enumerate(self._commands, 1)}
-        sales = self._cloud.shop.machine.state.sales
+        sales = self._cloud.sales
         applied = [numbers_by_id[each] for each in sales if each in numbers_by_id]
         for number, count in Counter(applied).items():
             if count > 1:
@@ -311,10 +322,15 @@ class DirectoryChecker:
         if self._commands:
             self._check_rejections()
         site = self._site
-        known = {*self._cloud.shop.machine.state.sales, *site.rejected, *site.given_up}
+        known = {*self._cloud.sales, *site.rejected, *site.given_up}
         for number, command in enumerate(self._commands, 1):
             if command.id not in known:
                 self._fail("no silent loss", number, "is not applied, and nobody was told")
+
+    def queue_status(self) -> send_format.QueueStatus:
+        """Return the summary of the shop's queue."""
+        rows = send_format.decode_status(self.edge.machine.query(encode_request(Kind.STATUS)))
+        return rows[0] if rows else send_format.QueueStatus(SHOP, 0, 0, None, 0, None)
 
     def has_new_id(self) -> bool:
         """Return whether the queue was found to be a copy, and now has a mark of its own."""
@@ -322,9 +338,9 @@ class DirectoryChecker:
 
     def has_drained(self) -> bool:
         """Return whether the queue is empty, and has been compared with the current cluster."""
-        status = self.edge.queue_status()
+        status = self.queue_status()
         has_uploaded = bool(self._commands and self._head().digest)
-        is_current = not has_uploaded or self.edge.mark_read_from == self._cloud.restores
+        is_current = not has_uploaded or self.mark_read_from == self._cloud.restores
         return is_current and not (status.pending or status.pending_bytes or status.hold)
 
 

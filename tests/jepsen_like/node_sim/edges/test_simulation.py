@@ -1,4 +1,4 @@
-"""The edge simulator: it is deterministic, passes the production code, and finds planted bugs."""
+"""The profile ``edges``: it is deterministic, passes, and finds planted bugs."""
 
 from __future__ import annotations
 
@@ -9,9 +9,18 @@ import trio
 from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import simulate_command
-from jepsen_like.edge_sim import program
-from jepsen_like.edge_sim.simulation import STORE_SEED_STEP, simulate
-from paxos.edge import digest_check, failures, follower, pending_writes, resync, upload_recovery
+from jepsen_like.node_sim.edges import store_workload
+from jepsen_like.node_sim.edges.simulation import STORE_SEED_STEP, simulate
+from paxos.edge import (
+    digest_check,
+    failures,
+    follower,
+    pending_writes,
+    resync,
+    upload_recovery,
+    uploader,
+)
+from paxos.errors import PayloadTooLarge
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import machine
 
@@ -54,10 +63,19 @@ async def ignore_changes(self):
     self.through = self.max_revision
 
 
+def retry_oversized(error):
+    if isinstance(error, PayloadTooLarge):
+        return failures.FailureCause.UNREACHABLE
+    return failures.classify_error(error)
+
+
 BUGS = {
     "keys that are not paths are not replicated": (
         "exact copy",
-        [(each, "FORMAT_WITH_LEASES", 1) for each in (follower, resync, digest_check, program)],
+        [
+            (each, "FORMAT_WITH_LEASES", 1)
+            for each in (follower, resync, digest_check, store_workload)
+        ],
     ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
@@ -69,7 +87,7 @@ BUGS = {
     ),
     "an oversized upload is retried": (
         "progress",
-        [(failures, "_is_oversized", lambda _: False)],
+        [(uploader, "classify_error", retry_oversized)],
     ),
     "later pages lack pending writes": (
         "read-your-writes",
@@ -92,7 +110,7 @@ BUGS = {
         ],
     ),
     "an invalid certificate stops the edge": (
-        "progress",
+        "no unexplained failure",
         [
             (
                 follower,

@@ -1,4 +1,4 @@
-"""An etcd client of the cluster, which writes what releases up to 0.5.0 cannot replicate.
+"""An etcd client of the cluster.
 
 It uses keys that are not paths, leases, and sometimes one revision that needs several responses.
 """
@@ -10,11 +10,15 @@ from typing import Final, cast
 
 import trio
 
-from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.world import Cluster, Edge, RunContext, StateMachineHost
+from jepsen_like.node_sim.edges.edge import Edge
+from jepsen_like.node_sim.edges.run import EdgeRun
+from jepsen_like.outcome import Violation
+from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
+from paxos.edge.follower import CONFIG_MACHINE
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, RangeResult, Txn, TxnResult
+from statemachines.edge_config.machine import EdgeConfig
 
 NON_PATH_KEYS: Final = (
     b"defaults/",
@@ -29,16 +33,14 @@ BULK_TRANSACTION_COUNT: Final = 9
 """With 128 keys each, their deletion exceeds the 1,024 items of one response or command."""
 
 
-async def write(
-    run: RunContext, cluster: Cluster, rng: random.Random, with_bulk_keys: bool
-) -> None:
+async def write(run: EdgeRun, client: Client, rng: random.Random, with_bulk_keys: bool) -> None:
     """Write until cancelled. If ``with_bulk_keys``, also create many keys once and delete them."""
 
-    def apply(command: bytes, event: str) -> None:
+    async def apply(command: bytes, event: str) -> None:
         try:
-            cluster.apply(command)
+            await client.submit(CONFIG_MACHINE, command)
         except CommandFailed as failure:
-            run.record("cluster", "etcd request refused", why=failure)
+            run.record("cluster", "etcd request refused", failure)
         else:
             run.record("cluster", event)
 
@@ -48,30 +50,34 @@ async def write(
             with_bulk_keys = False
             for number in range(BULK_TRANSACTION_COUNT):
                 puts = [Put(BULK_PREFIX + bytes((number, each))) for each in range(128)]
-                apply(calls.write_command(Txn(success=puts)), "odd key written")
+                await apply(calls.write_command(Txn(success=puts)), "odd key written")
             await trio.sleep(rng.choice([0, 30]))
-            apply(calls.write_command(DeleteRange(BULK_PREFIX, b"defaults/b0")), "large revision")
+            await apply(
+                calls.write_command(DeleteRange(BULK_PREFIX, b"defaults/b0")), "large revision"
+            )
         key, value = rng.choice(NON_PATH_KEYS), rng.randbytes(2)
-        apply(calls.write_command(Put(key, value, rng.choice([0, LEASE_ID]))), "odd key written")
+        await apply(
+            calls.write_command(Put(key, value, rng.choice([0, LEASE_ID]))), "odd key written"
+        )
         others = [
             *[calls.encode(requests.GRANT, 3600, LEASE_ID)] * 3,
             calls.encode(requests.REVOKE, LEASE_ID),
             calls.write_command(DeleteRange(rng.choice(NON_PATH_KEYS))),
         ]
-        apply(rng.choice(others), "etcd request applied")
+        await apply(rng.choice(others), "etcd request applied")
 
 
-def check_reads(edge: Edge) -> None:
+def check_reads(edge: Edge, store: EdgeConfig) -> None:
     """Check that an etcd client reads the same keys, values and leases at a settled edge."""
     query = calls.read_query(Txn(success=[Range(key) for key in NON_PATH_KEYS]))
 
-    def read(host: StateMachineHost) -> object:
+    def read(machine: EdgeConfig) -> object:
         try:
-            result = calls.decode_result(host.machine.query(query))
+            result = calls.decode_result(machine.query(query))
         except CommandFailed as failure:
             return failure
         return [cast(RangeResult, each).kvs for each in cast(TxnResult, result).results]
 
-    found, expected = read(edge), read(edge.cluster)
+    found, expected = read(edge.machine), read(store)
     if found != expected:
         raise Violation("exact copy", f"etcd clients read {found} at {edge.site}, not {expected}")

@@ -8,17 +8,24 @@ write the keys below ``shared/``, with distinct values of any size, which provok
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, Final
 
 import trio
 
-from jepsen_like.edge_sim.world import COMMAND_BYTES_MAX, Edge, LocalClient
+from jepsen_like.node_sim.edges.cluster import COMMAND_BYTES_MAX, StoreHistory
+from jepsen_like.node_sim.edges.edge import Edge
+from jepsen_like.outcome import Violation
+from jepsen_like.sim.rng import stream
+from jepsen_like.world.process import Process
 from paxos.client.freshness import Answer
 from paxos.client.sync.wrappers import run_sync
-from paxos.core.state_machine import CommandFailed
+from paxos.core.client.events import Failed
+from paxos.edge.follower import CONFIG_MACHINE
 from paxos.edge.saved_conflicts import read_conflict
 from paxos.edge.staleness import elapsed_us
+from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import is_setting_key
 from statemachines.config_copy.requests import (
     CopyStatus,
@@ -38,46 +45,44 @@ STALENESS_TOLERANCE_US: Final = 10
 SHARED_KEYS: Final = ("shared/a", "shared/b")
 
 
-class Violation(Exception):
-    """A property does not hold."""
-
-    def __init__(self, name: str, text: str) -> None:
-        super().__init__(f"{name}: {text}")
-        self.name, self.text = name, text
-
-
 class SiteWorkload:
     """Writes and reads at one edge, and checks the results."""
 
-    def __init__(self, edge: Edge) -> None:
+    def __init__(self, edge: Edge, history: StoreHistory) -> None:
         self.edge = edge
         self.is_writing = True
-        self._rng = edge.run.rng
+        self._history = history
+        self._rng = stream(edge.run.seed, "program", edge.site)
         self._device_prefix = f"{edge.site}/cam"
+        self._submitted: dict[bytes, dict[str, bytes | None]] = {}  # the changes of each command
         self._site_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
         self._expected_values: dict[str, bytes] = {}  # their result
         # The key of each acknowledged shared value.
         self._shared_key_by_value: dict[bytes, str] = {}
         self._revision = 0
-        edge.check = self._check_revision
+        edge.on_applied = self._on_applied
         edge.check_staleness = self._check_staleness
 
     def _edge_status(self) -> CopyStatus:
         return decode_status(self.edge.machine.query(status_query()))
 
-    async def run(self) -> None:
+    async def run(self, _: Process) -> None:
         """Write and read until ``is_writing`` is cleared."""
-        while self.is_writing:
-            # An edge accepts no clients before its first copy.
-            if self._edge_status().position.cluster_id:
-                if "disk full" not in self.edge.faults:
-                    self._rng.choice(
-                        [self._write_site_keys, self._write_site_keys, self._write_shared_key]
-                    )()
-                await self._read()
-            await trio.sleep(self._rng.random() * self._rng.choice([0.1, 2, 20]))
+        async with self.edge.connect() as local:
+            while self.is_writing:
+                # An edge accepts no clients before its first copy.
+                if self._edge_status().position.cluster_id:
+                    is_shared = self._rng.random() < 1 / 3
+                    commands = self._make_shared_write() if is_shared else self._make_site_writes()
+                    for outcome in await local.submit_many(CONFIG_MACHINE, commands):
+                        if isinstance(outcome, Failed):
+                            text = f"{self.edge.site} rejects a write: {outcome.reason}"
+                            raise Violation("progress", text)
+                    with suppress(RequestRefused):  # the edge is down
+                        await self._read(ConfigStore(local))
+                await trio.sleep(self._rng.random() * self._rng.choice([0.1, 2, 20]))
 
-    def _write_site_keys(self) -> None:
+    def _make_site_writes(self) -> list[bytes]:
         rng = self._rng
         keys = [
             f"{self._device_prefix}/{number}" for number in range(rng.choice([1, SITE_KEY_COUNT]))
@@ -94,33 +99,33 @@ class SiteWorkload:
         ]
         if len(set(commands)) < len(commands):
             self.edge.run.record(self.edge.site, "equal writes in one batch")
-        self._submit(commands)
-        for write in batch:
-            changes = {
-                key: value for key, value in write.items() if value or key in self._expected_values
-            }
+        self._submitted |= zip(commands, batch, strict=True)
+        return commands
+
+    def _make_shared_write(self) -> list[bytes]:
+        rng = self._rng
+        size = rng.choice([0, 0, 0, COMMAND_BYTES_MAX - rng.randrange(300), 2 * COMMAND_BYTES_MAX])
+        value = f"{self.edge.site} {len(self._submitted)} ".encode().ljust(size, b"x")
+        command = client.put_command(key := rng.choice(SHARED_KEYS), value)
+        self._submitted[command] = {key: value}
+        return [command]
+
+    def _on_applied(self, command: bytes) -> None:
+        """Count a write as acknowledged once it is in the log, because its reply may be sent."""
+        self._check_revision()
+        if (write := self._submitted.get(command)) is None:
+            return
+        self.edge.run.record(self.edge.site, "write acknowledged")
+        if write.keys() <= set(SHARED_KEYS):
+            self._shared_key_by_value |= {value: key for key, value in write.items() if value}
+        elif changes := {k: v for k, v in write.items() if v or k in self._expected_values}:
+            self._site_writes.append(changes)
             self._expected_values = {
                 key: value for key, value in (self._expected_values | changes).items() if value
             }
-            if changes:
-                self._site_writes.append(changes)
 
-    def _write_shared_key(self) -> None:
-        rng = self._rng
-        size = rng.choice([0, 0, 0, COMMAND_BYTES_MAX - rng.randrange(300), 2 * COMMAND_BYTES_MAX])
-        value = f"{self.edge.site} {len(self._shared_key_by_value)} ".encode().ljust(size, b"x")
-        self._shared_key_by_value[value] = rng.choice(SHARED_KEYS)
-        self._submit([client.put_command(self._shared_key_by_value[value], value)])
-
-    def _submit(self, commands: list[bytes]) -> None:
-        for result in self.edge.apply(commands):
-            if isinstance(result, CommandFailed):
-                raise Violation("progress", f"{self.edge.site} rejects a write: {result}")
-            self.edge.run.record(self.edge.site, "write acknowledged")
-
-    async def _read(self) -> None:
-        local: Any = LocalClient(self.edge)
-        config, method = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
+    async def _read(self, config: ConfigStore) -> None:
+        method, count = self._rng.choice(["get", "list", "effective"]), len(self._site_writes)
         expected = self._expected_values
         if method == "get":
             key = f"{self._device_prefix}/{self._rng.randrange(SITE_KEY_COUNT)}"
@@ -133,10 +138,12 @@ class SiteWorkload:
         found = {
             each.key: each.value for each in entries if each.key.startswith(self._device_prefix)
         }
+        if len(self._site_writes) > count:
+            return  # a write that had timed out has completed meanwhile
         if found != expected:
             text = f"{method} at {self.edge.site} returned {found}, not {expected}"
             raise Violation("read-your-writes", text)
-        self.edge.run.record(self.edge.site, "read checked", how=method)
+        self.edge.run.record(self.edge.site, "read checked", method)
 
     def _check_revision(self) -> None:
         """Check that the copy never goes back, and equals the cluster's state at its revision."""
@@ -149,7 +156,7 @@ class SiteWorkload:
         for prefix in metadata.scope:
             state = {
                 item[KEY]: item[REVISION] if item[VALUE] is not None else 0
-                for item in self.edge.cluster.changes[prefix]
+                for item in self._history.changes[prefix]
                 if item[REVISION] <= metadata.revision
             }
             if self._key_revisions(prefix) != {key: at for key, at in state.items() if at}:
@@ -157,7 +164,7 @@ class SiteWorkload:
 
     def _check_staleness(self, age: int) -> None:
         """Check that the copy has every setting that was written more than ``age`` us ago."""
-        metadata, cluster, site = self._edge_status().position, self.edge.cluster, self.edge.site
+        metadata, cluster, site = self._edge_status().position, self._history, self.edge.site
         for revision in range(metadata.revision + 1, len(cluster.revisions)):
             keys = [item[KEY] for item in cluster.revisions[revision]]
             if any(key.startswith(metadata.scope) and is_setting_key(key) for key in keys):
@@ -186,13 +193,13 @@ class SiteWorkload:
             and all(
                 item[REVISION] <= copy.position.revision or not is_setting_key(item[KEY])
                 for prefix in self.edge.scope
-                for item in self.edge.cluster.changes[prefix]
+                for item in self._history.changes[prefix]
             )
         )
 
     def check_uploads(self) -> None:
         """Check that every acknowledged write was applied once and in order, or else saved."""
-        site, cluster = self.edge.site, self.edge.cluster
+        site, cluster = self.edge.site, self._history
         applied = [
             site_changes
             for changes in cluster.revisions
@@ -226,4 +233,4 @@ class SiteWorkload:
                 )
 
     async def _query_cluster(self, _machine: str, query: bytes, *_: object) -> Answer:
-        return Answer(0, self.edge.cluster.machine.query(query))
+        return Answer(0, self._history.machine.query(query))

@@ -11,24 +11,33 @@ from unittest import mock
 
 import trio
 
-from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.send_checker import (
-    AMPLE_QUEUE_BYTES,
+from jepsen_like.node_sim.edges.cloud import Cloud
+from jepsen_like.node_sim.edges.cluster import COMMAND_BYTES_MAX, Cluster
+from jepsen_like.node_sim.edges.edge import AMPLE_QUEUE_BYTES, Edge
+from jepsen_like.node_sim.edges.faults import LATE_COMMANDS_S, EdgeFaults
+from jepsen_like.node_sim.edges.run import EdgeRun
+from jepsen_like.node_sim.edges.send_checker import (
     DAY_US,
     FEW_RUNS,
     DirectoryChecker,
     SiteRecord,
 )
-from jepsen_like.edge_sim.send_shop import SHOP, TASK, TASK_KIND, Behavior, Refund, Sell
-from jepsen_like.edge_sim.send_world import (
-    SHOP_ERRORS,
-    Cloud,
-    SendingEdge,
-    SiteClient,
-    simulated_gates,
+from jepsen_like.node_sim.edges.shop import (
+    PATHS,
+    SHOP,
+    TASK,
+    Behavior,
+    Code,
+    Refund,
+    Sell,
 )
-from jepsen_like.edge_sim.world import COMMAND_BYTES_MAX, RunContext
+from jepsen_like.outcome import Violation
+from jepsen_like.sim.rng import stream
+from jepsen_like.world.process import Process
 from paxos import typed
+from paxos.client.client import Client
+from paxos.client.freshness import Answer
+from paxos.core.serving.confirmation.gate import DISAGREEMENT_TEXT
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import sender
 from paxos.errors import OutcomeUnknown, RequestInvalid, RequestRefused
@@ -49,32 +58,29 @@ DRAIN_TIMEOUT_S: Final = 1200.0
 SPLIT_TIMEOUT_S: Final = 60
 """How long a restore waits for an operator to make a copied directory independent."""
 
-LATE_COMMANDS_S: Final = 35.0
-"""The time after which no request is still in flight."""
-
 REQUIRED_EVENTS: Final = (
     *("command sent", "queue full", "receipt checked", "result not kept", "rejection listed"),
-    *("rejection dismissed", "uncertain outcome listed", "stalled write completed"),
+    *("rejection dismissed", "uncertain outcome listed", "restored during a decision"),
     *("cluster crash", "cluster restored", "days passed", "lost command was no longer kept"),
     *("running edge copied", "stopped edge copied", "original directory lost"),
-    *("copy took a new ID", "copy took its former ID"),
-    *(f"queue held: {cause}" for cause in HoldCause),
+    *("copy took a new ID", "copy took its former ID", "send timed out"),
+    *(f"queue held: {cause}" for cause in HoldCause if cause != HoldCause.OUTDATED),
     *("operator decided: resend if restored", "operator decided: skip if restored"),
     *("operator decided: resend if copied", "operator decided: skip if held"),
     *(f"operator decided: {action} if changed" for action in ("accept", "accept-all", "skip")),
 )
 
 
-async def run_scenario(run: RunContext) -> None:
+async def run_scenario(run: EdgeRun, _: Process) -> None:
     """Send commands under faults, wait until every queue has drained, and check the result."""
-    with _small_limits(run), simulated_gates(run.rng):
+    with _small_limits(run):
         async with trio.open_nursery() as nursery:
             await _Scenario(run, nursery).run()
             nursery.cancel_scope.cancel()
 
 
 @contextmanager
-def _small_limits(run: RunContext) -> Iterator[None]:
+def _small_limits(run: EdgeRun) -> Iterator[None]:
     """Lower some limits, so that a few dozen commands reach them."""
     limits = [
         ("BLOCK_BYTES", [block_list], [1, 300, 300]),
@@ -105,12 +111,13 @@ class _Scenario:
             decide only where the edge cannot go on by itself.
     """
 
-    def __init__(self, run: RunContext, nursery: trio.Nursery) -> None:
+    def __init__(self, run: EdgeRun, nursery: trio.Nursery) -> None:
         rng = self._rng = run.rng
         self._run, self._nursery = run, nursery
         self.has_faults = True
-        shop_error = rng.choice(SHOP_ERRORS) if rng.random() < 0.15 else ""
-        self._cloud = Cloud(run, shop_error, has_refunds=rng.random() < 0.5)
+        code = rng.choice([Code.WITHOUT_REFUNDS, Code.WITH_REFUNDS])
+        self._cloud = Cloud(run, Code.NO_SHOP if rng.random() < 0.15 else code)
+        self._edge_faults = EdgeFaults(run)
         self._faults = [each for each in FAULTS if rng.random() < 0.7] or ["crash"]
         if rng.random() < 0.3:  # the hardest cases combine a copy with several restores
             self._faults += ["directory copied", "cluster restored", "cluster restored"] * 3
@@ -119,6 +126,7 @@ class _Scenario:
         self._refund_share, self._oversized_share = rng.choice([0, 0.1]), rng.choice([0, 0, 0.03])
         self._ids = count(1)
         self._has_worker = True
+        self._fault_nursery = nursery
         self._programs: list[_SiteProgram] = []
         self._uncopied: list[_SiteProgram] = []
 
@@ -132,24 +140,26 @@ class _Scenario:
         )
 
     def _start(self, checker: DirectoryChecker) -> _SiteProgram:
-        self._programs.append(_SiteProgram(self, checker))
-        self._nursery.start_soon(self._programs[-1].serve)
-        return self._programs[-1]
+        self._programs.append(program := _SiteProgram(self, checker))
+        self._run.start(program.name, program.run)
+        return program
 
     async def run(self) -> None:
-        rng, cloud = self._rng, self._cloud
+        run, rng, cloud = self._run, self._rng, self._cloud
+        await cloud.update_acl()
         for number in range(rng.choice([1, 1, 1, 2])):
             queue_bytes_max = rng.choice([AMPLE_QUEUE_BYTES, AMPLE_QUEUE_BYTES, 2000, 6000])
-            edge = SendingEdge(self._run, cloud, f"site-{number}", queue_bytes_max)
+            edge = Edge(run, f"site-{number}", lambda: cloud.cluster, queue_bytes_max)
             self._uncopied.append(self._start(DirectoryChecker(edge, SiteRecord(cloud))))
         self._nursery.start_soon(self._relay_tasks)
-        async with trio.open_nursery() as faults:
+        async with trio.open_nursery() as self._fault_nursery:
             for _ in range(rng.randint(4, 14)):
                 await trio.sleep(rng.random() * rng.choice([1, 20]))
-                cloud.shop_error = "" if rng.random() < 0.3 else cloud.shop_error
-                faults.start_soon(self._inject_fault, rng.choice(self._faults))
-        cloud.shop_error, self.has_faults = "", False
-        cloud.shop.deploy(has_refunds=True)
+                if cloud.code is Code.NO_SHOP and rng.random() < 0.3:
+                    await cloud.deploy(Code.WITHOUT_REFUNDS)
+                self._fault_nursery.start_soon(self._inject_fault, rng.choice(self._faults))
+        self.has_faults = run.has_faults = False
+        await cloud.deploy(Code.WITH_REFUNDS)
         survivors = [each for each in self._programs if not each.checker.is_lost]
         await _wait_until_drained([each.checker for each in survivors])
         self._check_applied()
@@ -164,9 +174,8 @@ class _Scenario:
     async def _relay_tasks(self) -> None:
         while True:
             await trio.sleep(self._rng.random() * 20)
-            shop = self._cloud.shop
-            if self._has_worker and shop.machine.watch(outbox.watch_query((TASK_KIND,))):
-                shop.apply(outbox.removal_command(TASK_KIND, shop.slot))
+            if self._has_worker:
+                await self._cloud.relay_tasks()
 
     async def _inject_fault(self, kind: str) -> None:
         """Inject one fault, and return when it has ended."""
@@ -175,19 +184,18 @@ class _Scenario:
         self._run.record(edge.site if kind in (*EDGE_FAULTS, "crash") else "cluster", kind)
         duration_s = rng.random() * 30
         match kind:
-            case "crash":
-                edge.crash()
             case "cluster crash":
-                cloud.shop.restart()
-                cloud.is_down = True
-                await trio.sleep(duration_s / 10)
-                cloud.is_down = False
+                await cloud.restart(duration_s / 10)
             case "deployment":
-                cloud.shop.deploy(has_refunds=rng.random() < 0.6)
+                await cloud.deploy(
+                    Code.WITH_REFUNDS if rng.random() < 0.6 else Code.WITHOUT_REFUNDS
+                )
             case "denial":
-                cloud.shop.denied_paths.add(path := rng.choice(["", "vault"]))
+                cloud.denied_paths.append(paths := rng.choice([PATHS, PATHS[1:]]))
+                await cloud.update_acl()
                 await trio.sleep(duration_s)
-                cloud.shop.denied_paths.discard(path)
+                cloud.denied_paths.remove(paths)
+                await cloud.update_acl()
             case "no worker":
                 self._has_worker = False
                 await trio.sleep(duration_s)
@@ -195,20 +203,22 @@ class _Scenario:
             case "directory copied":
                 await self._copy_directory(duration_s)
             case "cluster restored":
-                self._restore(entries_lost=rng.randrange(rng.choice([4, 15, 60])))
+                await self._restore(slots_lost=rng.randrange(rng.choice([4, 15, 60])))
             case "days passed":
-                cloud.skipped_us += int(rng.choice([0.6, 1.1, 20]) * DAY_US)
+                self._run.skipped_us += int(rng.choice([0.6, 1.1, 20]) * DAY_US)
             case _:
-                edge.faults.add(kind)
-                await trio.sleep(duration_s)
-                edge.faults.discard(kind)
+                await self._edge_faults.inject(edge, kind, duration_s)
 
-    def _restore(self, entries_lost: int) -> None:
-        rng, cloud = self._rng, self._cloud
+    async def _restore(self, slots_lost: int) -> None:
         self._check_applied()
-        cloud.restore(entries_lost)
-        if cloud.shop.is_new and rng.random() < 0.5:
-            cloud.shop_error = rng.choice(SHOP_ERRORS)  # to before its first deployment
+        await self._cloud.restore(slots_lost)
+
+    async def before_decision(self) -> None:
+        """Sometimes lose more than the hold names, while its operator decides about it."""
+        if self.has_faults and "cluster restored" in self._faults and self._rng.random() < 0.3:
+            self._run.record("cluster", "restored during a decision")
+            self._fault_nursery.start_soon(self._restore, self._rng.randrange(20))
+            await trio.sleep(0.001)
 
     async def _copy_directory(self, delay_s: float) -> None:
         """Copy a site's directory, and later start the copy beside the original or in its place."""
@@ -217,16 +227,17 @@ class _Scenario:
         rng = self._rng
         original = self._uncopied.pop(rng.randrange(len(self._uncopied)))
         if is_stopped := rng.random() < 0.5:
-            original.edge.crash()
+            original.edge.crash("kill", rng.random() * 5)
         self._run.record(
             original.edge.site, f"{'stopped' if is_stopped else 'running'} edge copied"
         )
         copy = original.checker.copy()
-        copied_at = self._cloud.shop.slot
+        copied_at = self._cloud.slot
         await trio.sleep(rng.choice([0, delay_s]))
         if rng.random() < 0.4:
             self._run.record(original.edge.site, "original directory lost")
             original.destroy()
+        copy.edge.release()
         self._start(copy)
         if "cluster restored" in self._faults and rng.random() < 0.5:
             await self._restore_after_split(original.checker, copy, copied_at)
@@ -239,7 +250,7 @@ class _Scenario:
             await trio.sleep(1)
             if original.has_new_id() or copy.has_new_id():
                 self._run.record("cluster", "cluster restored")
-                self._restore(max(0, self._cloud.shop.slot - self._rng.randint(0, copied_at)))
+                await self._restore(max(0, self._cloud.slot - self._rng.randint(0, copied_at)))
                 return
 
 
@@ -251,45 +262,50 @@ async def _wait_until_drained(checkers: list[DirectoryChecker]) -> None:
                 await trio.sleep(LATE_COMMANDS_S)
                 if all(each.has_drained() for each in checkers):
                     return
-    stuck = {
-        each.edge.site: each.edge.queue_status() for each in checkers if not each.has_drained()
-    }
+    stuck = {each.edge.site: each.queue_status() for each in checkers if not each.has_drained()}
     raise Violation("queues drain", f"{DRAIN_TIMEOUT_S:.0f} s after all faults: {stuck}")
 
 
 class _SiteProgram:
     """The program and the operator at one edge. Receipts outlive the edge's process."""
 
+    _client: Client
+    _shop: typed.Client
+
     def __init__(self, scenario: _Scenario, checker: DirectoryChecker) -> None:
         self.checker, self.edge = checker, checker.edge
-        self._scenario, self._rng = scenario, self.edge.run.rng
-        self._client = SiteClient(self.edge)
-        connection: Any = self._client
-        self._shop = typed.Client(connection, SHOP)
+        self.name = f"{self.edge.site}-program"
+        self._scenario, self._rng = scenario, stream(self.edge.run.seed, self.name)
         self._receipts: list[tuple[typed.Receipt[str], Sell]] = []
-        self._scope = trio.CancelScope()
+        self.edge.on_connect = self._watch_mark_reads
 
-    async def serve(self) -> None:
-        """Run the edge until its directory is lost."""
-        try:
-            with self._scope:
-                await self.edge.serve(self._run_process)
-        except* Violation:
-            raise
-        except* Exception as errors:
-            raise Violation("queues drain", f"{self.edge.site} stopped: {errors!r}") from errors
-
-    def destroy(self) -> None:
-        """Stop the edge for good."""
-        self.checker.is_lost = True
-        self._scope.cancel()
-
-    async def _run_process(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._client.run_gate)
-            await trio.sleep(0.01)  # the gate exists before the edge accepts clients
+    async def run(self, _: Process) -> None:
+        """Send commands and operate the edge, until its directory is lost."""
+        async with self.edge.connect() as self._client, trio.open_nursery() as nursery:
+            self._shop = typed.Client(self._client, SHOP)
             nursery.start_soon(self._send_commands)
             nursery.start_soon(self._operate)
+
+    def destroy(self) -> None:
+        """Stop the edge and its program for good."""
+        self.checker.is_lost = True
+        self.edge.retire()
+        self.edge.run.process(self.name).kill()
+
+    def _watch_mark_reads(self, client: Client, cluster: Cluster) -> None:
+        """Delay the edge's reads of its mark, and refuse some as replicas that disagree do."""
+        read = client.read
+
+        async def read_mark(machine: str, query: bytes, **options: Any) -> Answer:
+            answer = await read(machine, query, **options)
+            if machine == SHOP:
+                if self._rng.random() < 0.05:
+                    raise RequestRefused(f"{DISAGREEMENT_TEXT} a command")
+                self.checker.mark_read_from = cluster.number
+                await trio.sleep(self._rng.choice([0, 0, 3]))  # the mark may move
+            return answer
+
+        client.read = read_mark  # type: ignore[method-assign]
 
     async def _send_commands(self) -> None:
         rng = self._rng
@@ -303,7 +319,7 @@ class _SiteProgram:
                 await trio.sleep_forever()
 
     async def _send(self, command: Sell) -> None:
-        record = partial(self.edge.run.record, self.edge.site, sale=command.id)
+        record = partial(self.edge.run.record, self.name, detail=f"sale {command.id}")
         try:
             receipt = await self._shop.send(command)
         except typed.QueueFull:
@@ -315,12 +331,12 @@ class _SiteProgram:
         except OutcomeUnknown, RequestRefused:
             record("send timed out")
         else:
-            record("command sent", number=receipt.number, behavior=command.behavior)
+            record("command sent", detail=(command.id, receipt.number, command.behavior))
             self._receipts.append((receipt, command))
 
     async def check_all_receipts(self) -> None:
         """Check every receipt, none of which may still be waiting."""
-        with trio.move_on_after(1):
+        with trio.move_on_after(1 + len(self._receipts) / 10):  # each takes a round trip
             for receipt in self._receipts:
                 await self.checker.check_receipt(*receipt)
             return
@@ -330,13 +346,15 @@ class _SiteProgram:
         rng = self._rng
         while True:
             await trio.sleep(rng.random() * 15)
-            status = self.edge.queue_status()
+            status = self.checker.queue_status()
             # The disk may be full, or the hold may have changed meanwhile.
             with suppress(OutcomeUnknown, RequestRefused, CommandFailed):
                 if status.hold and (action := self._choose_action(status.hold[0])):
                     is_change = status.hold[0] == HoldCause.CHANGED
                     kind = Kind.DECIDE_CHANGE if is_change else Kind.DECIDE
                     command = encode_request(kind, SHOP, action)
+                    if status.hold[0] == HoldCause.RESTORED:
+                        await self._scenario.before_decision()
                     await self._client.execute(EDGE_MACHINE, command)
                 is_full = status.hold and status.hold[0] == HoldCause.REJECTIONS
                 if is_full:
