@@ -25,6 +25,10 @@ EPOCH_S = 1_893_456_000
 SPIN_STEPS = 1_000
 """After this many task steps at one virtual time, time advances, so that busy polling ends."""
 
+SPIN_RESOLUTION_S = 1e-6
+"""Closer times count as one. Code whose clock has whole microseconds may sleep for a rounding error
+again and again, which on a real clock ends at once."""
+
 Main = Callable[[Process], Awaitable[None]]
 
 
@@ -66,6 +70,7 @@ class Simulation(trio.abc.Instrument):
         self._outside = Process(self, "world", 0, None)  # runs the timers and trio's callbacks
         self._owners: dict[Task, Process] = {}
         self._current = self._outside
+        self._this_time = 0.0
         self._steps_at_this_time = 0
         self._spin_jump_s = 0.0
 
@@ -217,16 +222,17 @@ class Simulation(trio.abc.Instrument):
             self._switch_to(process)
         self.steps += 1
         self._steps_at_this_time += 1
-        if (now := self._clock.current_time()) != self.now:
-            self._spin_jump_s = 0.0
-        elif self._steps_at_this_time < SPIN_STEPS:
-            return
-        else:
+        now = self._clock.current_time()
+        if now - self._this_time >= SPIN_RESOLUTION_S:
+            self._this_time, self._steps_at_this_time, self._spin_jump_s = now, 0, 0.0
+        elif self._steps_at_this_time >= SPIN_STEPS:
             self._spin_jump_s = min(2 * self._spin_jump_s or 0.001, 1.0)
             self._clock.jump(self._spin_jump_s)
-            now = self._clock.current_time()
-        self.now, self._steps_at_this_time = now, 0
-        self.on_time()
+            self._this_time = now = self._clock.current_time()
+            self._steps_at_this_time = 0
+        if now != self.now:
+            self.now = now
+            self.on_time()
 
     def _switch_to(self, process: Process) -> None:
         seams.running.process = self._current = process
