@@ -1,9 +1,9 @@
 """Storage quotas: how many bytes of state and of history a built-in state machine may hold.
 
-All state is in memory on every replica, so a limit on the number of entries is not enough. From
-feature level ``FEATURE_QUOTAS`` on, a state machine discards its oldest history beyond
-``history_bytes``, and rejects commands that add data while its state is at or above
-``state_bytes``. The quota is replicated state. Both built-in machines accept the same request::
+All state is in memory on every replica, so a limit on the number of entries is not enough. A state
+machine discards its oldest history beyond ``history_bytes``, and rejects commands that add data
+while its state is at or above ``state_bytes``.
+The quota is replicated state. Both built-in machines accept the same request::
 
     QUOTA, state_bytes or nil, history_bytes or nil  (command: nil keeps the limit)  -> usage
     QUOTA                                            (query)                         -> usage

@@ -52,10 +52,11 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, cast
 
-from paxos.core.config import FEATURE_SEND
+from paxos.core.config import FEATURE_MIN
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common import send_format
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.old_rules import old_rules
 from statemachines.common.snapshot_records import (
     SnapshotDamaged,
     UncomparedSplitter,
@@ -115,12 +116,6 @@ It deletes a key that cannot exist, so earlier releases ignore it.
 PART_ITEMS_MAX: Final = 1000
 """The maximum number of items in one ``STAGE_PART`` command."""
 
-FEATURE_UPLOAD_LIMIT: Final = 6
-"""The feature level from which an edge rejects a write that is too large to upload.
-
-An older data directory keeps its level, because its log must replay with the same results.
-"""
-
 UPLOAD_BYTES_MAX: Final = 2 * 1024 * 1024
 """The size limit of an upload: a cluster's default ``command_bytes_max``."""
 
@@ -151,8 +146,6 @@ class ConfigCopy(EdgeConfig):
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
-        # An edge has no peers to agree with, so it limits its history at any feature level.
-        self._enforces_quota = True
         self._store.compacted_deletions = DeletionLog(0)
         self._cluster_id = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
@@ -162,6 +155,7 @@ class ConfigCopy(EdgeConfig):
         # The first revision at which the copy is complete.
         self._first_complete_revision: int | None = None
         self._command_hash = b""  # the hash of the current command
+        self._upload_bytes_max = UPLOAD_BYTES_MAX
         self._outbox = Outbox()
         self._overlays = OverlayCache()
         self.send_queues = SendQueues()
@@ -193,10 +187,11 @@ class ConfigCopy(EdgeConfig):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
-        if command.startswith(send_format.PREFIX) and at.feature >= FEATURE_SEND:
+        if at.feature < FEATURE_MIN:
+            return old_rules(at).apply_copy(self, command, at)
+        if command.startswith(send_format.PREFIX):
             return self.send_queues.apply(command, at)
-        # An edge keeps the feature level of its data directory, so the log itself enables format 2.
-        # A write that an earlier release rejected is then also rejected when it is replayed.
+        # The log itself enables format 2, when it records that the copy is complete.
         newest_format = FORMAT if self._first_complete_revision is None else FORMAT_ANY_KEY
         fields = unpack_fields(command, FORMAT, newest_format)
         kind = fields[1]
@@ -353,9 +348,8 @@ class ConfigCopy(EdgeConfig):
         fmt.check_operations(otherwise, limits, with_leases=False)
         condition_keys = [each[0] for each in conditions]
         self._check_scope((*condition_keys, *(each[1] for each in (*then, *otherwise))))
-        if at.feature >= FEATURE_UPLOAD_LIMIT:
-            for branch in (then, otherwise):
-                _check_upload_size(condition_keys, branch)
+        for branch in (then, otherwise):
+            _check_upload_size(condition_keys, branch, self._upload_bytes_max)
         succeeded = all(
             evaluate_condition(self._visible_version(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
@@ -661,7 +655,7 @@ class _CopyReader(RangeReader):
         super().check_revision(revision)
 
 
-def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
+def _check_upload_size(condition_keys: list[str], operations: Fields, limit: int) -> None:
     """Reject a write whose upload would be too large. It has a condition on each touched key."""
     changes = [each[1:] for each in operations if each[0] != fmt.GET]
     touched_keys = [
@@ -672,10 +666,10 @@ def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
         + sum(len(part.encode() if type(part) is str else part) for part in entry)
         for entry in (*changes, *touched_keys)
     )
-    if size > UPLOAD_BYTES_MAX:
+    if size > limit:
         raise CommandFailed(
             f"too large for a write at an edge: its upload would have {size} bytes, and the limit"
-            f" is {UPLOAD_BYTES_MAX}; split it into several writes"
+            f" is {limit}; split it into several writes"
         )
 
 

@@ -34,7 +34,6 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, NoReturn
 
-from paxos.core.config import FEATURE_RESEND
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.send_format import (
     BATCH_COMMANDS_MAX,
@@ -258,12 +257,14 @@ class SendQueue:
         if last <= self._settled:
             return
         for verdict, data in outcomes[self._settled + 1 - first :]:
-            # Refusing a lost command says nothing new, so an uncertain rejection stays uncertain.
-            is_final = at.feature >= FEATURE_RESEND and self._is_lost(self._settled + 1)
-            entry = self._advance() if is_final else self._settle_next(verdict, data)
-            self._mark_digest = entry.digest
+            self._mark_digest = self._settle_unless_lost(verdict, data).digest
         self._hold = None
         self._expire(at.time)
+
+    def _settle_unless_lost(self, verdict: int, data: bytes) -> _Entry:
+        # Refusing a lost command says nothing new, so an uncertain rejection stays uncertain.
+        is_lost = self._is_lost(self._settled + 1)
+        return self._advance() if is_lost else self._settle_next(verdict, data)
 
     def _advance(self) -> _Entry:
         self._settled += 1

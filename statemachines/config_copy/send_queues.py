@@ -10,7 +10,6 @@ from itertools import chain
 from typing import Any, Final
 
 from paxos.codec.packer import packer
-from paxos.core.config import FEATURE_RESEND
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.send_format import (
@@ -39,8 +38,8 @@ class SendQueues:
     """The queues by the name of their state machine. They are part of the edge's replicated state.
 
     Pending commands and rejections are never evicted: a ``SEND`` is refused if they would exceed
-    the limit. From feature level 11 on, that includes the settled commands that the cluster has
-    lost. Other settled commands use the space that is left.
+    the limit. That includes the settled commands that the cluster has lost.
+    Other settled commands use the space that is left.
     """
 
     def __init__(self) -> None:
@@ -86,7 +85,7 @@ class SendQueues:
                 result = self._send(machine, data, at)
             case Kind.SETTLE, str(machine), int(first), tuple(outcomes):
                 self._queue(machine).settle(first, outcomes, at)
-                self._free_space(at)
+                self._free_space()
             case Kind.START_RUN, bytes(run_id), int(bytes_max) if len(run_id) == ID_BYTES:
                 self._run_id, self._bytes_max = run_id, bytes_max
             case Kind.DISMISS, str(machine), None | tuple() as numbers:
@@ -95,9 +94,7 @@ class SendQueues:
                 self._queue(machine).decide(action)
             case Kind.DECIDE_CHANGE, str(
                 machine
-            ), Action.ACCEPT | Action.ACCEPT_ALL | Action.SKIP as action if (
-                at.feature >= FEATURE_RESEND
-            ):
+            ), Action.ACCEPT | Action.ACCEPT_ALL | Action.SKIP as action:
                 self._queue(machine).decide_change(action)
             case Kind.HOLD, str(machine), None | (str(), str(), str()) as hold:
                 self._queue(machine).set_hold(None if hold is None else Hold(*hold))
@@ -130,8 +127,7 @@ class SendQueues:
         pending = sum(queue.pending_bytes for queue in self._queues.values())
         rejected = sum(queue.rejections.size for queue in self._queues.values())
         room = self._bytes_max - pending - rejected - entry_size(command)
-        if at.feature >= FEATURE_RESEND:
-            self._protect_missing(room)
+        self._protect_missing(room)
         if room < 0:
             raise CommandFailed(
                 f"{QUEUE_FULL_PREFIX}: pending commands take {pending} of its {self._bytes_max}"
@@ -147,7 +143,7 @@ class SendQueues:
                 )
             self._queues[machine] = SendQueue(self._run_id)
         receipt = self._queues[machine].append(command, self._run_id, at)
-        self._free_space(at)
+        self._free_space()
         return receipt
 
     def _protect_missing(self, room: int) -> None:
@@ -161,10 +157,10 @@ class SendQueues:
                 " queue` at the site to see them, and add --resend to upload them again"
             )
 
-    def _free_space(self, at: Stamp) -> None:
+    def _free_space(self) -> None:
         """Evict settled commands until everything fits the limit, or none may be evicted."""
         for queue in self._queues.values() if self._bytes_max else ():
-            missing = queue.missing if at.feature >= FEATURE_RESEND else None
+            missing = queue.missing
             while sum(each.size for each in self._queues.values()) > self._bytes_max:
                 if not queue.drop_oldest(missing.start - 1 if missing else None):
                     break

@@ -48,7 +48,7 @@ An item is nil for an absent key, or (key, value, content_type, created, revisio
 nil value marks a deletion. With keys_only, the value is replaced by its size.
 
 A lease is an integer ID. Its length (TTL) is in microseconds, or nil once the lease has ended.
-Below feature level ``FEATURE_CALENDAR``, the state machine rejects ADD and all lease commands as
+Without calendar time, the state machine rejects ADD and all lease commands as
 unknown, as earlier releases do.
 
 The first field of a request selects one of three formats. Responses always start with 1.

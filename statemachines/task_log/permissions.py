@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
     FeatureGate,
     Ownership,
     RequiredPermission,
-    Stamp,
     StoredPathPermission,
     WorkerPermission,
 )
@@ -46,7 +44,7 @@ _ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN)
 
 class _IsolationGate(FeatureGate):
     __slots__ = ()
-    feature = FEATURE_TASK_ISOLATION
+    feature = 9
 
 
 def is_administration(command: bytes) -> bool:
@@ -134,11 +132,6 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
             )
     else:
         fail_malformed("unknown query")
-
-
-def should_redact_nodes(at: Stamp) -> bool:
-    """Return whether a refusal must not name workers, which an ACL may hide from the caller."""
-    return bool(at.caller) and at.feature >= FEATURE_HIDDEN_PATHS
 
 
 def _parse_task_id(fields: Fields) -> str:

@@ -1,7 +1,6 @@
 """The finished tasks that may be discarded, and the order in which they are.
 
-Below feature level 9, the oldest goes first. From that level on, they are in three groups, and a
-group pushes out only its own tasks:
+They are in three groups, and a group pushes out only its own tasks:
 
 * Dead tasks, which somebody may still have to inspect and retry.
 * Other tasks with ``keeps_id``. They stay for the retention age whatever their number, because the
@@ -52,17 +51,6 @@ class DeletableTasks:
         group = _group_of(task)
         self._groups[group].remove((task.revision, task.created))
         self._bytes[group] -= task_bytes(task)
-
-    def oldest_excess(self, store: TaskStore, now: int, enforces_quota: bool) -> Task | None:
-        """Return the oldest task if a limit of count, bytes or age is exceeded."""
-        first = min(filter(None, (group.first() for group in self._groups)), default=None)
-        if first is None:
-            return None
-        task = store.get_by_revision(first[1])
-        is_expired = 0 < store.keep_age <= now - task.changed
-        is_over_quota = enforces_quota and store.history_bytes > store.quota.history_bytes
-        is_excess = store.finished_count > store.keep_finished or is_expired or is_over_quota
-        return task if is_excess else None
 
     def group_excess(self, store: TaskStore, now: int) -> Task | None:
         """Return the oldest task of a group that exceeds a limit of count, bytes or age."""

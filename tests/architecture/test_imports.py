@@ -81,17 +81,10 @@ BOUNDARIES = (
         ours=(
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
-            "paxos.core.config.FEATURE_COMPACTED_DELETIONS",
             "paxos.core.config.FEATURE_REQUEST_FORMAT_2",
-            "paxos.core.config.FEATURE_HIDDEN_PATHS",
-            "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE",
-            "paxos.core.config.FEATURE_QUOTAS",
-            "paxos.core.config.FEATURE_SCHEDULER",
-            "paxos.core.config.FEATURE_SEND",
+            "paxos.core.config.FEATURE_MIN",
             "paxos.core.config.FEATURE_SCHEMA_GUARDS",
-            "paxos.core.config.FEATURE_RESEND",
-            "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",
             "paxos.core.serving.recursion",  # deep values convert alike at any stack depth
             "paxos.core.serving.results.describe_failure",  # a mark keeps the text of a reply

@@ -11,7 +11,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge import digest_check, follower, resync
 from paxos.edge.formats import detect_query_format
@@ -55,7 +54,6 @@ class Cluster(virtual_network.Cluster):
     def apply(self, command):
         self.slot += 1
         at = Stamp(self.slot, 0, 1, 1)
-        at.feature = FEATURE_KV
         try:
             return self.machine.apply(command, at)
         finally:

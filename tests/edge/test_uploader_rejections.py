@@ -17,7 +17,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.saved_conflicts import read_conflict
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
-from statemachines.config_copy.machine import FEATURE_UPLOAD_LIMIT, UPLOAD_BYTES_MAX
+from statemachines.config_copy.machine import UPLOAD_BYTES_MAX
 from statemachines.edge_config import client
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.machine import EdgeConfig
@@ -81,7 +81,6 @@ def test_largest_write_that_an_edge_accepts_is_applied_as_written(count, key_byt
     def attempt(size):
         edge = Edge(LimitedCluster())
         at = Stamp(1, 0, 0)
-        at.feature = FEATURE_UPLOAD_LIMIT
         edge.machine.apply(transaction(spread(size, count, key_bytes)), at)
         return edge
 

@@ -13,7 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import trio_test, wait_all_tasks_blocked
 
-from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import Stamp
 from paxos.errors import ConnectionDenied, RequestForbidden, RequestRefused
 from paxos.gateway import watch, watch_backlog, watch_feeds
@@ -51,7 +50,6 @@ class Store:
         await self._travel()
         self.slot += 1
         at = Stamp(self.slot, 0, 1, 1)
-        at.feature = FEATURE_KV
         data = self.machine.apply(command, at)
         self.poll_watches()
         return self.slot, data

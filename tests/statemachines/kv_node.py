@@ -12,6 +12,7 @@ from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Range
 from statemachines.edge_config.machine import EdgeConfig
+from tests.statemachines.stamps import set_level
 
 ALL = {"key": b"\0", "end": b"\0"}
 SECOND = 1_000_000
@@ -30,7 +31,7 @@ class KvNode:
 
     def stamp(self):
         at = Stamp(1, 0, self.time, self.time)
-        at.feature = self.feature
+        set_level(at, self.feature)
         return at
 
     def apply(self, command):

@@ -386,7 +386,7 @@ def test_user_neither_sees_nor_changes_state_outside_their_grants(profile, featu
 def test_generated_requests_cover_every_command_and_query() -> None:
     store, log, rng = EdgeConfig(), TaskLog(), Random(0)
     commands, queries = (set(map(kind_of, part)) for part in config_requests(rng, 0))
-    assert commands == {*store._command_handlers, *store._feature_gated_handlers}
+    assert commands == {*store._command_handlers, *store._calendar_handlers}
     assert queries == {*store._query_handlers, config_form.WATCH}
     every_command, every_query = (set(map(kind_of, part)) for part in kv_requests(rng, 0))
     assert every_command == {*commands, *kv_form.COMMAND_KINDS}

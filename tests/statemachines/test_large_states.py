@@ -11,13 +11,14 @@ from statemachines.common.snapshot_records import read_records
 from statemachines.edge_config.format import EdgeConfigLimits, find_non_path_keys, is_path
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.requests import delete_command, put_command
+from tests.statemachines.stamps import set_level
 
 LIMITS = EdgeConfigLimits(keep_revisions=20)
 
 
 def stamp(feature=8):
     at = Stamp(1, 0, 5, 5)
-    at.feature = feature
+    set_level(at, feature)
     return at
 
 

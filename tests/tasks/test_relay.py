@@ -10,7 +10,6 @@ import pytest
 import trio
 
 from paxos import CommandFailed, Stamp, typed
-from paxos.core.config import FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
 from paxos.tasks import TaskLog, task
 from paxos.tasks.relay import DISCOVERY_INTERVAL_S, PAUSE_S, Relay
@@ -73,7 +72,6 @@ class Cluster:
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
         found, now = await self._find(machine), EPOCH + round(trio.current_time() * MICRO)
         at = Stamp(1, 0, now, now)
-        at.feature = FEATURE_TASK_ISOLATION
         return 1, found.apply(command, at)
 
     async def query(self, machine: str, query: bytes, level: str = "") -> tuple[int, bytes]:

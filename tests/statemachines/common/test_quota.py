@@ -21,13 +21,14 @@ from statemachines.edge_config.machine import EdgeConfig
 from statemachines.recipes.counter import add_command
 from statemachines.task_log import requests as tasks
 from statemachines.task_log.machine import TaskLog
+from tests.statemachines.stamps import set_level
 
 MIB = 1024**2
 
 
 def at(feature=5, time=1):
     stamp = Stamp(1, 0, time, time)
-    stamp.feature = feature
+    set_level(stamp, feature)
     return stamp
 
 

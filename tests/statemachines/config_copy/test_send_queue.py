@@ -23,6 +23,7 @@ from statemachines.config_copy.block_list import BlockList
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.send_queue import RETENTION_US
 from statemachines.typed.requests.marks import RUNS_MAX
+from tests.statemachines.stamps import set_level
 
 RUN = b"r" * 12
 LARGE = bytes(block_list.BLOCK_BYTES)
@@ -36,7 +37,7 @@ class Edge:
     def _apply(self, command):
         self.time += 1
         at = Stamp(self.time, 0, self.time)
-        at.feature = self.feature
+        set_level(at, self.feature)
         return decode_response(self.machine.apply(command, at))
 
     def apply(self, kind, *fields):
@@ -254,7 +255,7 @@ def test_receipt_of_another_directory_gets_no_outcome():
 
 def test_queue_requests_fail_below_feature_level_10_as_in_release_0_8():
     with pytest.raises(CommandFailed, match="malformed: not an array"):
-        ConfigCopy().apply(encode_request(Kind.START_RUN, RUN, 1), Stamp(1, 0, 1))
+        ConfigCopy().apply(encode_request(Kind.START_RUN, RUN, 1), set_level(Stamp(1, 0, 1), 9))
 
 
 @given(st.lists(st.integers(0, 40_000) | st.none(), max_size=30))

@@ -14,6 +14,7 @@ from statemachines.edge_config import format as fmt
 from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
+from tests.statemachines.stamps import set_level
 
 TIME = 1_700_000_000_000_000
 AT = Stamp(1, 0, TIME)
@@ -670,7 +671,7 @@ def test_key_with_lone_surrogate_is_refused_by_the_builder() -> None:
         ((1, fmt.TRANSACTION, (("k", 0, 0, None),) * 129, (), ()), "too many conditions"),
         ((1, fmt.TRANSACTION, (), (), ((fmt.DELETE, "k"),) * 2), "changes a key twice"),
         ((1, fmt.TRANSACTION, (("k", 0, fmt.LESS, None),), (), ()), "neither less nor greater"),
-        ((2, fmt.PUT, "k", b"", fmt.BYTES), "unknown format"),
+        ((3, fmt.PUT, "k", b"", fmt.BYTES), "unknown format"),
         ((True, fmt.PUT, "k", b"", fmt.BYTES), "unknown format"),
         ((1, 99), "unknown command"),
         ((1, fmt.GET, "k", None), "unknown command"),
@@ -867,9 +868,9 @@ def test_command_query_and_snapshot_encodings_match_golden_bytes() -> None:
     assert client.stats_query() == bytes.fromhex("92010a")
     assert client.watch_query("a", 3, True) == bytes.fromhex("95010ba161c303")
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=2))
-    machine.apply(client.put_command("a", b"1", "t"), Stamp(1, 0, 5))
-    machine.apply(client.delete_command("a"), Stamp(2, 0, 6))
-    machine.apply(client.put_command("b", b"2", "t"), Stamp(3, 0, 7))
+    machine.apply(client.put_command("a", b"1", "t"), set_level(Stamp(1, 0, 5), 1))
+    machine.apply(client.delete_command("a"), set_level(Stamp(2, 0, 6), 1))
+    machine.apply(client.put_command("b", b"2", "t"), set_level(Stamp(3, 0, 7), 1))
     assert b"".join(machine.snapshot()).hex() == GOLDEN_SNAPSHOT
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from paxos.core.config import FEATURE
 from paxos.core.state_machine import CommandFailed, Stamp, pass_time
 from statemachines.common.key_index import KeyIndex
 from statemachines.task_log import requests, responses
@@ -20,6 +21,7 @@ from statemachines.task_log.format import (
     TaskSpec,
 )
 from statemachines.task_log.machine import TaskLog
+from tests.statemachines.stamps import set_level
 
 START = 1_700_000_000 * MICRO
 LEASE = 10 * MICRO
@@ -33,7 +35,10 @@ class Driver:
     """
 
     def __init__(
-        self, limits: TaskLogLimits = DEFAULT_LIMITS, lead: int | None = None, feature: int = 1
+        self,
+        limits: TaskLogLimits = DEFAULT_LIMITS,
+        lead: int | None = None,
+        feature: int = FEATURE,
     ) -> None:
         self.limits = limits
         self.log = TaskLog(limits)
@@ -45,7 +50,7 @@ class Driver:
     def stamp(self) -> Stamp:
         self.slot += 1
         at = Stamp(self.slot, 0, self.time, self.today)
-        at.feature = self.feature
+        set_level(at, self.feature)
         return at
 
     def idle(self, microseconds: int) -> None:

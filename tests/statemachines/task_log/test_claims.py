@@ -11,7 +11,6 @@ from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import task_spec
 from statemachines.task_log.responses import (
     ChangesCompacted,
-    TokenInvalid,
     decode_fail,
     decode_failure,
 )
@@ -20,23 +19,6 @@ from tests.statemachines.task_log.driver import Driver
 
 def release_claim(log: Driver, task: str, token: int) -> str:
     return decode_fail(log.apply(requests.give_back_command(task, token, "no program"))).state
-
-
-def test_released_task_consumes_no_attempt_and_moves_to_another_node() -> None:
-    log = Driver(lead=0)
-    first = log.node("n1", capacity=4 * MICRO)
-    log.submit(task_spec("t", "work", attempts=1))
-    token = log.token("n1", first)
-    assert release_claim(log, "t", token) == "ready"
-    task = log.get("t")
-    assert (task.attempt, task.node, task.reason) == (0, "n1", "no program")  # there is no other
-    second = log.node("n2")
-    token = log.token("n1", first)
-    assert release_claim(log, "t", token) == "ready"
-    assert log.get("t").node == "n2"
-    with pytest.raises(TokenInvalid):
-        release_claim(log, "t", token)
-    assert log.complete("t", log.token("n2", second), b"done")
 
 
 def test_releasing_a_claim_is_rejected_until_every_replica_supports_it() -> None:

@@ -101,7 +101,7 @@ def test_submissions_cost_the_same_at_any_number_of_queued_tasks(
 def test_batch_submission_scans_for_an_eligible_node_only_once() -> None:
     costs = []
     for tasks in (1, 31):
-        driver = Driver()
+        driver = Driver(feature=7)  # late binding would add the cost of its reservations
         for number in range(200):
             driver.node(f"n{number}", capacity=10**9 if number == 199 else 1)
             driver.drain(f"n{number}")  # excludes the cost of placement

@@ -122,17 +122,6 @@ def test_submission_that_no_registered_node_could_run_is_refused_with_reasons() 
     )
 
 
-def test_task_that_only_an_offline_node_can_run_waits_for_that_node() -> None:
-    log = Driver()
-    registration = log.node("n1", labels={"gpu": "yes"})
-    log.leave("n1", registration)
-    log.node("n2")
-    log.task("a", labels={"gpu": "yes"})
-    assert log.get("a").node == ""
-    log.node("n1", labels={"gpu": "yes"})
-    assert log.get("a").node == "n1"
-
-
 def test_submission_over_the_limit_of_tasks_is_refused() -> None:
     log = Driver(TaskLogLimits(tasks_max=2))
     log.submit(task_spec("a", "k"), task_spec("b", "k"))

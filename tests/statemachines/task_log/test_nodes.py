@@ -6,19 +6,17 @@ import pytest
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.format import (
-    COUNT_MAX,
     EXPIRED,
     LIVE,
     MICRO,
-    QUANTITY_MAX,
     TaskLogLimits,
 )
-from statemachines.task_log.requests import Policy, task_spec
+from statemachines.task_log.requests import task_spec
 from statemachines.task_log.responses import (
     RegistrationInvalid,
     TokenInvalid,
 )
-from tests.statemachines.task_log.driver import LEASE, Driver, indexes, node_spec
+from tests.statemachines.task_log.driver import LEASE, Driver, node_spec
 
 HOUR = 3600 * MICRO
 
@@ -51,29 +49,6 @@ def test_node_report_renews_its_lease_and_records_its_load() -> None:
     log.wait(LEASE - 1)
     row = log.nodes()["n1"]
     assert (row.state, row.load) == (LIVE, 500_000)
-
-
-def test_node_report_returns_the_next_timer_deadline() -> None:
-    log = Driver()
-    registration = log.node("n1", lease=LEASE)
-    log.task("a", not_before=log.time + 5)
-    assert log.report("n1", registration).next_due == log.time + 5
-    log.time += 5
-    assert log.report("n1", registration).next_due == log.time + LEASE
-    assert log.state("a") == "ready"
-
-
-def test_next_report_is_due_immediately_while_deferred_work_remains() -> None:
-    log = Driver(TaskLogLimits(steps_max=8))
-    lost = log.node("n1")
-    names = [log.get(f"t{number}").spec.id for number in range(40) if log.task(f"t{number}")]
-    stays = log.node("n2")
-    log.leave("n1", lost)
-    reports = 1
-    while log.report("n2", stays).next_due == log.time:
-        reports += 1
-    assert reports >= 4
-    assert {log.get(name).node for name in names} == {"n2"}
 
 
 def test_reregistered_node_loses_its_claims() -> None:
@@ -127,17 +102,6 @@ def test_drained_node_finishes_claimed_tasks_and_gets_no_new_ones() -> None:
     assert log.claimed("n1", again) == ["b", "c"]
 
 
-def test_drained_node_with_queued_tasks_gets_no_new_tasks() -> None:
-    log = Driver(TaskLogLimits(steps_max=4))
-    registration = log.node("n1")
-    for number in range(20):
-        log.task(f"t{number}")
-    log.drain("n1")
-    assert log.nodes()["n1"].queued > 10
-    assert log.claim("n1", registration, 9) == ()
-    assert not log.has_work("n1", registration)
-
-
 def test_drain_of_an_unknown_node_is_refused() -> None:
     with pytest.raises(CommandFailed, match="unknown node: n1"):
         Driver().drain("n1")
@@ -171,42 +135,6 @@ def test_expired_node_is_fenced_immediately_and_its_tasks_are_freed_in_steps() -
     assert len(log.ids(state="ready")) == 41
 
 
-def test_tasks_over_the_placement_budget_are_placed_by_later_ticks() -> None:
-    log = Driver(TaskLogLimits(evaluations_max=1))
-    log.node("n1")
-    log.submit(*(task_spec(name, "k") for name in "abc"))
-    log.submit(task_spec("d", "k"), task_spec("e", "k", priority=5))
-    assert log.stats().unplaced > 1
-    log.wait(0)
-    assert log.stats().unplaced == 0
-
-
-def test_unplaceable_tasks_do_not_block_placement_of_others() -> None:
-    log = Driver(TaskLogLimits(steps_max=4))
-    registration = log.node("n2", labels={"gpu": "yes"})
-    log.leave("n2", registration)
-    for number in range(20):
-        log.task(f"gpu{number}", priority=9, labels={"gpu": "yes"})
-        log.task(f"any{number}")
-    log.node("n1")
-    log.wait(0)
-    assert log.stats().unplaced == 20
-    assert log.nodes()["n1"].queued == 20
-
-
-def test_replan_moves_waiting_tasks_to_a_newly_registered_node() -> None:
-    log = Driver()
-    log.node("n1", capacity=MICRO)
-    for number in range(10):
-        log.task(f"t{number}")
-    log.node("n2", capacity=MICRO)
-    result = log.replan()
-    assert (result.looked_at, result.next_after) == (10, None)
-    assert 0 < result.moved < 10
-    assert log.nodes()["n2"].queued == result.moved
-    assert log.replan(limit=3).looked_at == 3
-
-
 def test_explain_lists_candidates_with_costs_and_ineligible_nodes() -> None:
     log = Driver()
     log.node("n1", price=MICRO)
@@ -221,21 +149,3 @@ def test_explain_lists_candidates_with_costs_and_ineligible_nodes() -> None:
     assert [each.cost for each in found.candidates] == [MICRO, 2 * MICRO]
     assert [name for name, _ in found.refused] == ["n3", "n4"]
     assert found.task.why == (log.time, 0, 0, MICRO, MICRO, 0, MICRO)
-
-
-@pytest.mark.parametrize("policy", ["balanced", "cost", "latency", "energy"])
-def test_overflowing_estimates_saturate_and_survive_a_snapshot(policy: Policy) -> None:
-    log = Driver()
-    most = QUANTITY_MAX
-    spec = node_spec(
-        "n1", speed=1, price=most, delay=most, bandwidth=1, capacity=most, energy=(most, most, most)
-    )
-    registration = log.update(spec, 0)
-    for name in ("first", "second"):
-        log.task(name, size=most, demand=most, data_node="n2", data_bytes=most, policy=policy)
-    assert log.replan().looked_at == 2
-    assert max(log.get("second").why) == COUNT_MAX
-    assert log.explain("second").chosen == "n1"
-    assert log.nodes()["n1"].backlog == COUNT_MAX
-    assert log.claimed("n1", registration) == ["first"]
-    assert indexes(log.restored().log) == indexes(log.log)

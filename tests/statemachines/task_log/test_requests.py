@@ -264,7 +264,7 @@ def test_format_1_requests_match_golden_bytes() -> None:
 
 
 def test_format_1_snapshot_matches_golden_bytes() -> None:
-    log = Driver()
+    log = Driver(feature=1)
     registration = log.node("n1", lease=60 * MICRO, labels={"x": "y"}, energy=(1, 2, 3))
     log.task("a", payload=b"in", deadline=START + 9, data_node="n1")
     log.task("b", depends_on=["a"])

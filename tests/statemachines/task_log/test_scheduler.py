@@ -204,7 +204,10 @@ def test_random_commands_preserve_scheduler_invariants_across_snapshot_restores(
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_restored_log_behaves_like_the_original_with_small_budgets(seed: int) -> None:
-    rng, log = Random(seed), Driver(TaskLogLimits(steps_max=3, evaluations_max=5), lead=0)
+    rng, log = (
+        Random(seed),
+        Driver(TaskLogLimits(steps_max=3, evaluations_max=5), lead=0, feature=7),
+    )
     commands, twin = RandomCommands(rng, log), log.restored()
     for number in range(400):
         if number % 20 == 0:

@@ -30,6 +30,7 @@ from statemachines.edge_config.kv import types as kv
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 from statemachines.edge_config.machine import EdgeConfig
+from tests.statemachines.stamps import set_level
 
 LIMITS = EdgeConfigLimits(answer_items_max=2, answer_bytes_max=150, scan_max=3)
 PREFIXES = ("", "a", "a/", "/", "é")
@@ -90,7 +91,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.slot += 1
         now = self.oracle.now + gap
         at = Stamp(self.slot, 0, now, now)
-        at.feature = self.feature
+        set_level(at, self.feature)
         for each in (self.store, self.plain):
             if (due := each.due()) is not None and due <= now:
                 each.pass_time(at)
@@ -292,7 +293,7 @@ def test_oracle_handles_simultaneous_lease_expiry_in_an_empty_store():
     store, oracle = EdgeConfig(), KvOracle()
     for position in range(2):
         command, at = NativeCommand(fmt.GRANT, SECOND_US), Stamp(1, position, 0, 0)
-        at.feature = FEATURE_KV - 1
+        set_level(at, FEATURE_KV - 1)
         oracle.check_command(command, at, store.apply(encode(command), at))
     ended = []
     while (due := store.due()) is not None:
