@@ -55,7 +55,7 @@ The first field of a request selects one of three formats. Responses always star
 
 1. Keys are paths. Queries hide all other keys. WATCH and SINCE answer "compacted" at a revision
    that is too large for a client or an edge of release 0.5.0.
-2. A key is any non-empty text. Commands need feature level ``FEATURE_KV``. WATCH and SINCE return a
+2. A key is any non-empty text. WATCH and SINCE return a
    large revision in parts: a response then has a last field ``skip``, the number of items of the
    revision after ``through`` that have been sent, and the next request ends with that field.
    ``statemachines.edge_config.kv.requests`` defines further kinds.

@@ -47,7 +47,7 @@ class Lease(NamedTuple):
         ttl: Its time to live after each renewal, in microseconds.
         expires_at: When it expires.
         owner: The name of the client that created it. Empty if, at that time, the cluster had no
-            ACLs or was below feature level ``FEATURE_OWNERS``.
+            ACLs or was below feature level 5.
     """
 
     ttl: int

@@ -81,7 +81,6 @@ BOUNDARIES = (
         ours=(
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
-            "paxos.core.config.FEATURE_REQUEST_FORMAT_2",
             "paxos.core.config.FEATURE",
             "paxos.core.config.FEATURE_MIN",
             "paxos.core.config.FEATURE_SCHEMA_GUARDS",

@@ -172,7 +172,7 @@ def test_write_with_invalid_json_is_saved_as_a_conflict():
     assert stored(cluster, "a/2") == b"next"
 
 
-@pytest.mark.parametrize("merged", [b"x" * (MIB + 1), float("nan")], ids=["long", "not JSON"])
+@pytest.mark.parametrize("merged", [b"x" * 2 * MIB, float("nan")], ids=["long", "not JSON"])
 def test_write_is_saved_as_a_conflict_if_its_resolver_returns_an_invalid_value(merged):
     cluster = LimitedCluster()
     edge = Edge(cluster)

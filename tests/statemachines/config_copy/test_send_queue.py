@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.config import FEATURE_RESEND, FEATURE_SEND
 from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.upgrade import levels
 from statemachines.common.send_format import (
     Head,
     Kind,
@@ -30,7 +30,7 @@ LARGE = bytes(block_list.BLOCK_BYTES)
 
 
 class Edge:
-    def __init__(self, bytes_max=2**30, feature=FEATURE_SEND):
+    def __init__(self, bytes_max=2**30, feature=levels.SEND):
         self.machine, self.time, self.feature = ConfigCopy(), 0, feature
         self._apply(encode_request(Kind.START_RUN, RUN, bytes_max))
 
@@ -141,7 +141,7 @@ def test_decision_does_not_cover_a_loss_that_the_operator_has_not_seen(accident,
     assert edge.query(Kind.COMPARE, mark) is None
 
 
-def full_edge_whose_cluster_lacks_commands_3_and_4(cause, feature=FEATURE_RESEND):
+def full_edge_whose_cluster_lacks_commands_3_and_4(cause, feature=levels.RESEND):
     edge = Edge(4 * len(LARGE) + 1000, feature)
     digests = [edge.send_and_settle()[1] for _ in range(4)]
     mark = (2, digests[1], ((RUN, 1),))
@@ -196,12 +196,12 @@ def copy_that_discarded_three_uncertain_commands(feature):
     return edge
 
 
-@pytest.mark.parametrize("discarded_at", [FEATURE_SEND, FEATURE_RESEND])
+@pytest.mark.parametrize("discarded_at", [levels.SEND, levels.RESEND])
 @pytest.mark.parametrize("dismissed", [[], [1], [2, 3]])
 def test_discarded_command_is_never_resent_even_if_listed_as_uncertain(dismissed, discarded_at):
     edge = copy_that_discarded_three_uncertain_commands(discarded_at)
     edge.apply(Kind.DISMISS, dismissed)
-    edge.feature, listed = FEATURE_RESEND, edge.query(Kind.REJECTIONS, 0)
+    edge.feature, listed = levels.RESEND, edge.query(Kind.REJECTIONS, 0)
     for _ in range(2):
         edge.restart()
         resolve(edge, Mark(), "resend")
@@ -213,14 +213,14 @@ def test_discarded_command_is_never_resent_even_if_listed_as_uncertain(dismissed
 
 
 def test_log_of_feature_level_10_replays_the_rejection_of_a_discarded_uncertain_command():
-    edge = copy_that_discarded_three_uncertain_commands(FEATURE_SEND)
+    edge = copy_that_discarded_three_uncertain_commands(levels.SEND)
     resolve(edge, Mark(), "resend")
     edge.apply(Kind.SETTLE, 1, [(Verdict.REJECTED, b"no")])
     assert edge.query(Kind.REJECTIONS, 0)[0][-2:] == (Verdict.REJECTED, "no")
 
 
 def test_log_of_feature_level_10_replays_its_sends_and_evictions_during_a_hold():
-    edge, mark = full_edge_whose_cluster_lacks_commands_3_and_4("restored", FEATURE_SEND)
+    edge, mark = full_edge_whose_cluster_lacks_commands_3_and_4("restored", levels.SEND)
     assert [edge.apply(Kind.SEND, LARGE)[0] for _ in range(4)] == [5, 6, 7, 8]
     assert "no longer has commands 3 to 4" in edge.query(Kind.COMPARE, mark)[1]
 

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from paxos.core.config import FEATURE_COMPACTED_DELETIONS
 from paxos.core.state_machine import CommandFailed
+from paxos.upgrade import levels
 from statemachines.common import reader_history
 from statemachines.common.reader_history import PIN_PERIOD_US, RETENTION_FACTOR
 from statemachines.edge_config import client, deletions
@@ -105,7 +105,7 @@ def test_explicit_compaction_discards_history_pinned_by_readers():
 
 
 def test_snapshot_omits_deletion_records_below_their_feature_level():
-    node = started(feature=FEATURE_COMPACTED_DELETIONS - 1)
+    node = started(feature=levels.COMPACTED_DELETIONS - 1)
     burst(node)
     assert deletions.DELETION_RECORD_TAG.encode() not in b"".join(node.machine.snapshot())
 
