@@ -74,8 +74,8 @@ def node_with(file, *commands, name="stock"):
 def restock(file):
     # The last command of a run is accepted on disk, but not yet marked as decided there.
     with node_with(file, Restock) as node:
-        _, result = node.client.execute("stock", typed.request_bytes(Restock(100)))
-    assert typed.from_bytes(result) == 100
+        done = node.client.submit("stock", typed.request_bytes(Restock(100)))
+    assert typed.from_bytes(done.data) == 100
 
 
 def count(file, *commands):
@@ -85,7 +85,7 @@ def count(file, *commands):
 
 def read_count(node):
     """Use the request format of that time. A typed client needs feature level 8."""
-    return typed.from_bytes(node.client.query("stock", typed.request_bytes(Count()))[1])
+    return typed.from_bytes(node.client.read("stock", typed.request_bytes(Count())).data)
 
 
 def contents(file):
