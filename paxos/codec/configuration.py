@@ -68,6 +68,8 @@ def unpack(packed: bytes) -> Configuration:
         raise ConfigurationInvalid(
             f"not a configuration: {error or type(error).__name__}"
         ) from error
+    if configuration.holds_versions and configuration.feature < 8:
+        raise ConfigurationInvalid("holding versions needs feature level 8")
     if _encode(configuration) != packed:
         raise ConfigurationInvalid("the configuration is not in canonical encoding")
     return configuration

@@ -14,6 +14,7 @@ from paxos.core import config
 from tests.architecture.sources import Source, dotted_name, load, load_below, snippet
 
 REMAINING = {
+    "paxos/codec/configuration.py": 1,
     "paxos/codec/records.py": 2,
     "paxos/codec/snapshot.py": 2,
     "paxos/replay/check.py": 1,

@@ -14,6 +14,7 @@ from paxos import typed
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
+from statemachines.typed.values.encoding import from_bytes
 from tests.earlier_release import earlier_release
 from tests.waiting import wait_until
 
@@ -75,7 +76,7 @@ def restock(file):
     # The last command of a run is accepted on disk, but not yet marked as decided there.
     with node_with(file, Restock) as node:
         done = node.client.submit("stock", typed.request_bytes(Restock(100)))
-    assert typed.from_bytes(done.data) == 100
+    assert from_bytes(done.data) == 100
 
 
 def count(file, *commands):
@@ -85,7 +86,7 @@ def count(file, *commands):
 
 def read_count(node):
     """Use the request format of that time. A typed client needs feature level 8."""
-    return typed.from_bytes(node.client.read("stock", typed.request_bytes(Count())).data)
+    return from_bytes(node.client.read("stock", typed.request_bytes(Count())).data)
 
 
 def contents(file):

@@ -61,7 +61,7 @@ def test_state_machine_is_added_under_load_despite_a_rollback_and_lost_disks(hos
 
 
 @pytest.mark.slow
-def test_state_machine_is_added_to_a_release_0_6_cluster_after_the_upgrade(hosts, tmp_path):
+def test_state_machine_is_added_to_a_release_0_6_cluster_after_the_raise(hosts, tmp_path):
     old, shared = release.V0_6.unpack(tmp_path), tmp_path / "shared"
     options = ["--replicas", "3", "--base-port", str(hosts.port)]
     assert release.run(old, ["init", str(shared), *options]).returncode == 0
@@ -72,8 +72,7 @@ def test_state_machine_is_added_to_a_release_0_6_cluster_after_the_upgrade(hosts
     hosts.start("abc")
     hosts.healthy("abc")
     assert note(hosts) is None
-    hosts.run("a", "upgrade")
-    hosts.until(lambda: all(hosts.status(name)["snapshot"] for name in "abc"))
+    hosts.run("a", "snapshot")
     hosts.wipe("a")
     hosts.start("a", *WITH_AUDIT)
     hosts.healthy("abc")

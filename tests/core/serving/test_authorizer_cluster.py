@@ -29,7 +29,7 @@ from tests.core.consensus.membership_helpers import (
     next_configuration,
     request_change,
 )
-from tests.core.replica_helpers import put
+from tests.core.replica_helpers import put, started
 from tests.core.serving.acl_cluster import ANNA, ANONYMOUS, BOB, EVE, AclCluster
 
 
@@ -164,3 +164,10 @@ def test_pending_anonymous_change_is_rejected_once_the_acl_is_enabled() -> None:
     (refused,) = world.cluster.admin_responses()
     assert refused.status == Status.REFUSED
     assert "proved no name" in refused.text
+
+
+def test_replica_tells_its_host_which_clients_may_administer():
+    cluster, leader = started()
+    cluster.authenticate(leader, 1, "admin")
+    cluster.authenticate(leader, 2, "shop", has_admin_role=False)
+    assert [cluster.replicas[leader].may_administer(client) for client in (1, 2)] == [True, False]

@@ -31,7 +31,7 @@ from paxos.core.messages import (
 )
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.testing.stepped import SteppedCluster
-from tests.core.serving.versioned_machines import Letters, Notes
+from tests.core.serving.versioned_machines import Letters, Notes, executor_of
 
 ALPHA = 4
 OLD_BALLOT = Ballot(1, 1)
@@ -339,3 +339,7 @@ def test_node_that_reaches_no_quorum_does_not_depose_the_old_leader():
     cluster.start(3)
     cluster.run(5.0, lambda m: m.source != 3)
     assert cluster.replicas[3].proposer.issued < ballot
+
+
+def test_executor_without_old_rules_confirms_every_configuration():
+    assert executor_of(Notes()).has_confirmation(founding(FEATURE_MIN))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import TypeVar
 
@@ -12,7 +13,7 @@ from hypothesis import strategies as st
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.acl import ADMINISTER, Grant
-from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.config import FEATURE, Configuration, Governing, Member, Part
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, WatermarkRecord
@@ -77,6 +78,7 @@ from paxos.core.serving.snapshots.coordinator import PENDING_REQUESTS_MAX
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.stepped import SteppedCluster
+from tests.earlier_release import earlier_release
 
 TINY = Limits(
     snapshot_entries=10,
@@ -481,8 +483,16 @@ def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() 
     assert world.replicas[helper].acceptor.compacted_through > fetched.through
 
 
-def test_snapshot_restored_in_an_empty_executor_installs_the_same_state(monkeypatch):
-    world = SnapshotCluster()
+@pytest.mark.parametrize("feature", [5, FEATURE])  # a snapshot of level 5 has no comparable digest
+def test_snapshot_restored_in_an_empty_executor_installs_the_same_state(
+    monkeypatch, request, feature
+):
+    if feature < FEATURE:
+        old_release = ExitStack()
+        request.addfinalizer(old_release.close)
+        old_release.enter_context(earlier_release())
+    founding = SnapshotCluster().replicas[1].agreement.configurations.latest
+    world = SnapshotCluster(founding=replace(founding, feature=feature))
     node = world.follower
     world.put(12, without=node)
     executor = world.replicas[node].executor
