@@ -27,7 +27,7 @@ HOUR_US = 3600 * 10**6
 
 
 def released(name):
-    """Return a name of the state machines package by the import path that 0.3.0 documents."""
+    """Return a name of the state machines package, in whichever release runs this program."""
     return resolve_name(f"statemachines.{name}")
 
 
@@ -45,17 +45,17 @@ async def fail_commands(client, tasks):
     with pytest.raises(paxos.CommandFailed, match="malformed"):
         await client.submit("config", b"not a command")
     with pytest.raises(paxos.CommandFailed, match="has ended"):
-        await released("edge_config_client:EdgeConfigClient")(client).renew(10**9)
+        await released("edge_config.client:EdgeConfigClient")(client).renew(10**9)
     with pytest.raises(paxos.CommandFailed, match="unknown task"):
         await tasks.cancel("absent")
 
 
 async def work(client, name):
     """Increment a counter and run a task in each round. A lost or repeated command is an error."""
-    tasks = released("task_log_client:TaskLogClient")(client)
-    task_spec = released("task_log_requests:task_spec")
+    tasks = released("task_log.client:TaskLogClient")(client)
+    task_spec = released("task_log.requests:task_spec")
     labels = {"client": name}
-    node = released("task_log_requests:node_spec")(name, "cloud", lease=HOUR_US, labels=labels)
+    node = released("task_log.requests:node_spec")(name, "cloud", lease=HOUR_US, labels=labels)
     registration = (await tasks.register(node)).registration
     rounds = 0
     progress = trio.Condition()
