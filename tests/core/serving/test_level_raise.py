@@ -13,7 +13,13 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
 from paxos.core.consensus.value import NOOP, Value
-from paxos.core.events import PeerConnected, ReadsRequested, ResultsSubscribed, WatchRequested
+from paxos.core.events import (
+    DiskFull,
+    PeerConnected,
+    ReadsRequested,
+    ResultsSubscribed,
+    WatchRequested,
+)
 from paxos.core.messages import (
     Accept,
     Level,
@@ -29,6 +35,7 @@ from paxos.core.messages import (
     TakeSnapshot,
     Watch,
 )
+from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.testing.stepped import SteppedCluster
 from tests.core.serving.versioned_machines import Letters, Notes, executor_of
@@ -81,8 +88,11 @@ class OldCluster(SteppedCluster):
             self.log[node] = [DecidedRecord(*each) for each in enumerate(decided, 1)]
         self.messages.clear()
 
+    def new_notes(self, node):
+        return Notes()
+
     def start(self, node):
-        self.notes[node] = Notes()
+        self.notes[node] = self.new_notes(node)
         others = {"typed": self.code[node]()} if self.code else {}
         self._machines = lambda: {"notes": self.notes[node], **others}
         replica = super().start(node)
@@ -212,6 +222,44 @@ def test_raise_continues_after_every_node_has_crashed_in_its_course(deliveries):
     cluster.start_and_run(2, 3)
     assert cluster.configuration(2).version == 2
     assert data_of(cluster.read(2, "notes")) == b"old v1"
+
+
+def test_full_disk_is_named_as_the_cause_and_the_raise_follows_once_it_has_space():
+    cluster = OldCluster()
+    for node in (1, 2):
+        cluster.start(node)
+        cluster.handle(node, DiskFull(True))
+    cluster.run(3.0)
+    for node in (1, 2):
+        assert "disk is full" in cluster.wait_status(node).reason
+        cluster.handle(node, DiskFull(False))
+    cluster.run(3.0)
+    assert data_of(cluster.read(1, "notes")) == b"old v1"
+
+
+class Deviant(Notes):
+    def apply(self, command, at):
+        return super().apply(command.replace(b"old", b"odd"), at)
+
+
+@pytest.mark.parametrize("feature", [1, 5, 10, 11])
+@pytest.mark.parametrize("deviant", [1, 2, 3])
+def test_majority_keeps_its_state_if_replicas_disagreed_before_the_raise(feature, deviant):
+    class Disagreeing(OldCluster):
+        def _confirmation_setup(self, node):
+            return ConfirmationSetup(frozenset({"notes"}))
+
+        def new_notes(self, node):
+            return Deviant() if node == deviant else Notes()
+
+    cluster = Disagreeing(feature).start_and_run(1, 2, 3)
+    cluster.run(5.0)
+    assert cluster.levels() == {FEATURE_MIN}
+    assert data_of(cluster.write(cluster.leader, note(2, b"new"))) == b"new v1"
+    for node in {1, 2, 3} - {deviant}:
+        assert data_of(cluster.read(node, "notes")) == b"old v1, new v1"
+    reply = cluster.read(deviant, "notes")  # it keeps results that it may have sent to clients
+    assert reply.status is Status.REFUSED or reply.data == b"old v1, new v1"
 
 
 # --- clients ---
