@@ -310,6 +310,15 @@ def parse_connection_error(reason: str) -> NoReplicaReachable:
     return _with_detail(cls(reason), detail)
 
 
+def public_class(error: BaseException) -> type[BaseException]:
+    """Return the class of an error as the manual names it, instead of a subclass from here."""
+    return next(
+        each
+        for each in type(error).__mro__
+        if each.__module__ != __name__ and issubclass(each, BaseException)
+    )
+
+
 def _look_up[E](table: _Table[E], text: str, default: type[E]) -> tuple[type[E], str]:
     for pattern, cls in table:
         if match := pattern.match(text):

@@ -32,6 +32,7 @@ OTHER_SUBJECTS = {
     "tests/cli/task": TASKS,
     "tests/client": (
         *("paxos/core/client", "paxos/connect.py", "paxos/blocking.py", "paxos/errors.py"),
+        "paxos/error_texts.py",
         *("paxos/support", "statemachines/common"),
     ),
     "tests/deploy": ("examples/deploy", "examples/shop"),

@@ -25,6 +25,7 @@ from paxos.client.client import Client as TrioClient
 from paxos.client.sync.client import Client as BlockingClient
 from paxos.client.sync.wrappers import AsyncAdapter
 from paxos.core.client.events import Failed, Refused, Unknown
+from paxos.error_texts import public_class
 from paxos.tasks import attempt
 from paxos.tasks.worker import EmbeddedWorker
 from statemachines import typed
@@ -184,5 +185,5 @@ def _record_outcomes(span: Span | None, client: Any, result: Any) -> Any:
 
 
 def _record_error(span: Span, error: BaseException) -> None:
-    span.set_attribute("error.type", type(error).__name__)
+    span.set_attribute("error.type", public_class(error).__name__)
     span.set_status(StatusCode.ERROR)

@@ -99,7 +99,7 @@ async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeyp
         await add(nodes[0], "ann", 1)
         leader = await nodes[0].wait_leader()
         monkeypatch.setattr(
-            nodes[leader - 1].archiver.writer, "conflict", "stopped"
+            nodes[leader - 1].extensions.archiver.writer, "conflict", "stopped"
         )  # ends its tasks
         follower = nodes[leader % 3]
         await add_files(follower, [2, 3])

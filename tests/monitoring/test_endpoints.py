@@ -151,8 +151,8 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
         with monkeypatch.context() as patch:
             archive = {"lag_s": 0.0, "error": "", "is_failing": False, "gaps": []}
-            patch.setattr(running, "archiver", SimpleNamespace(status=lambda _: archive))
-            patch.setattr(running, "edge_status", lambda: EDGE_STATUS)
+            patch.setattr(running.extensions, "archiver", SimpleNamespace(status=lambda _: archive))
+            patch.setattr(running.extensions, "edge_status", lambda: EDGE_STATUS)
             text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9

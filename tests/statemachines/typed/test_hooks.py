@@ -223,8 +223,8 @@ def test_unknown_request_error_names_the_field_and_possible_causes() -> None:
     )
 
 
-def test_unknown_request_with_a_key_names_the_feature_level() -> None:
-    with pytest.raises(typed.RequestNotKnown, match=r"feature level 9.*paxos upgrade"):
+def test_unknown_request_with_a_key_names_the_field() -> None:
+    with pytest.raises(typed.RequestNotKnown, match="Hold has no field 'row'"):
         typed.BlockingClient(MinimalConnection(), "seats").submit(Hold("a"), key="k")
 
 
