@@ -37,7 +37,7 @@ Examples:
   # these events, in this order
   python -m jepsen_like life revoke-access restore --out life-1
   # the second quarter of all ordered pairs, including those with an upgrade
-  python -m jepsen_like life --part 2/4 --release multipaxos-0.9.0-py3-none-any.whl --out life-2
+  python -m jepsen_like life --part 2/4 --release multipaxos-1.1.0-py3-none-any.whl --out life-2
   # one cluster that lives for an hour
   python -m jepsen_like life --time 1h --out life-3
 """

@@ -77,16 +77,15 @@ class Validator:
 
     def __init__(self, schema: object, *, strict: bool = False) -> None:
         try:
+            import regex  # noqa: F401 - the keywords that match patterns import it again
             from jsonschema import Draft202012Validator
             from jsonschema_specifications import REGISTRY
         except ModuleNotFoundError as error:
-            if (error.name or "").partition(".")[0] not in (
-                "jsonschema",
-                "jsonschema_specifications",
-            ):
+            library = (error.name or "").partition(".")[0]
+            if library not in ("jsonschema", "jsonschema_specifications", "regex"):
                 raise
             raise SchemasUnavailable(
-                "schema validation needs the jsonschema library, which is not installed; run"
+                "schema validation needs the jsonschema and regex libraries; run"
                 " pip install 'multipaxos[schemas]'"
             ) from None
         if not isinstance(schema, dict | bool):

@@ -22,10 +22,6 @@ def keywords_with_timeout(
     builtin_keywords: dict[str, Any],
 ) -> dict[str, Callable[..., Iterator[Any]]]:
     """Return replacements for the keywords in ``builtin_keywords`` that match patterns."""
-    try:
-        import regex  # noqa: F401 - the keywords import it again
-    except ModuleNotFoundError:
-        return {}  # the `schemas` extra of releases before 0.5.0 did not install it
     return {
         "pattern": _validate_pattern,
         "patternProperties": _validate_pattern_properties,

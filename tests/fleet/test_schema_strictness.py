@@ -8,7 +8,7 @@ import sys
 import pytest
 from trio.testing import trio_test
 
-from paxos.fleet.json_schema import SchemaInvalid, Validator
+from paxos.fleet.json_schema import SchemaInvalid, SchemasUnavailable, Validator
 from paxos.fleet.schemas import Schemas
 from statemachines.edge_config.format import JSON, TEXT
 from tests.fleet.fake_store import FakeConnection, FakeStore
@@ -68,16 +68,15 @@ def test_violation_shows_numbers_as_they_were_written():
     ],
 )
 def test_catastrophic_backtracking_times_out_and_rejects_the_value(schema, value, monkeypatch):
-    pytest.importorskip("regex", reason="regex is in `schemas`, not installed")
     monkeypatch.setattr("paxos.fleet.schema_patterns.MATCH_TIMEOUT_S", 0.02)
     (fault,) = violations_of(schema, json.dumps(value))
     assert "simplify the pattern" in fault
 
 
-def test_patterns_work_without_the_regex_package(monkeypatch):
+def test_patterns_never_run_without_their_time_limit(monkeypatch):
     monkeypatch.setitem(sys.modules, "regex", None)
-    assert not violations_of({"pattern": "^a"}, '"a"')
-    assert violations_of({"pattern": "^a"}, '"b"')
+    with pytest.raises(SchemasUnavailable, match="pip install"):
+        violations_of({"pattern": "^a"}, '"a"')
 
 
 @pytest.mark.parametrize("depth", range(490, 498))
