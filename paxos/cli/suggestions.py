@@ -44,6 +44,7 @@ SYNONYMS: Final = {
     "read": ("get", "show"),
     "rm": ("delete", "remove", "cancel"),
     "remove": ("delete", "cancel"),
+    "replay": ("incident",),
     "run": ("serve", "submit"),
     "save": ("put", "backup"),
     "server": ("serve",),

@@ -15,6 +15,7 @@ from tests.cli.replicas import paxos
         ("start", "paxos serve"),
         ("purge", "paxos snapshot --purge"),
         ("erase", "paxos snapshot --purge"),
+        ("replay", "paxos incident"),
         ("config set k 1", "paxos config put"),
         ("config rm k", "paxos config delete"),
         ("config lsit", "paxos config list"),

@@ -76,9 +76,9 @@ def serve(old, config, node=1):
     return background(config.with_name(f"node-{node}.log"), command)
 
 
-async def init(old, directory, replicas=1):
-    port = free_base_port(replicas)
-    await run(cli(old, "init", directory / "c", "--replicas", replicas, "--base-port", port))
+async def init(old, directory, *options, replicas=1):
+    options += ("--replicas", replicas, "--base-port", free_base_port(replicas))
+    await run(cli(old, "init", directory / "c", *options))
     return directory / "c" / "cluster.toml"
 
 
@@ -106,6 +106,45 @@ async def test_old_node_is_refused_whichever_side_dials(tmp_path, unpacked, reco
         assert re.search(rf"node {old_node} {TOO_OLD}", status)
     log = config.with_name(f"node-{3 - old_node}.log").read_text()
     assert "peer_connected" not in log
+
+
+@trio_test
+async def test_upgrade_command_names_a_running_node_that_is_too_old(tmp_path, unpacked):
+    old = unpacked(release.V0_10)
+    config = await init(old, tmp_path, replicas=3)
+    async with serve(None, config, 1) as says, serve(None, config, 2), serve(old, config, 3):
+        await says("release_too_old")
+        await says("level_raised")
+        refusal = await run(cli(None, "upgrade", "--config", config), check=False)
+    assert re.search(f"node 3 {TOO_OLD}", refusal)
+    assert "member remove" not in refusal
+
+
+@trio_test
+async def test_status_advises_no_recovery_while_a_quorum_is_too_old(tmp_path, unpacked):
+    old = unpacked(release.V0_10)
+    config = await init(old, tmp_path, replicas=3)
+    async with serve(None, config, 1) as says, serve(old, config, 2), serve(old, config, 3):
+        await says(f"node 2 {TOO_OLD}")
+        await says(f"node 3 {TOO_OLD}")
+        await run(cli(old, "config", "put", "a", 1, "--config", config, "--timeout", 60))
+        check = cli(None, "status", "--config", config, "--check", "--timeout", 60)
+        status = await run(check, check=False)
+    assert "upgrade those voters" in status
+    assert "paxos recover" not in status
+    assert "writes are blocked" not in status
+
+
+@trio_test
+async def test_queue_command_advises_to_upgrade_an_edge_that_is_too_old(tmp_path, unpacked):
+    old, port = unpacked(release.V0_10), free_base_port(1)
+    config = await init(old, tmp_path)
+    async with serve(old, config), edge(old, config, tmp_path / "edge", port) as edge_says:
+        await edge_says('"event":"ready"')
+        queue = cli(None, "edge", "queue", "--endpoints", f"tcp://127.0.0.1:{port}")
+        refusal = await run(queue, check=False)
+    assert re.search(f"{TOO_OLD}.* Upgrade the edge", refusal)
+    assert "Start the edge" not in refusal
 
 
 @for_each(*REFUSED)
@@ -228,6 +267,19 @@ async def test_cluster_that_release_1_1_serves_at_level_7_takes_only_administrat
         assert "level 7 to 12" in await run(cli(None, "upgrade", "--config", config))
         assert await value_of(client, "site/a") == "1"
         await edge_says("cluster_reconnected")
+
+
+@trio_test
+async def test_commands_give_true_advice_to_a_secure_cluster_below_level_12(tmp_path, unpacked):
+    config, old = await init(unpacked(release.V0_10), tmp_path, "--secure"), unpacked(release.V1_1)
+    async with serve(old, config):
+        await run(cli(old, "config", "put", "a", 1, "--config", config, "--timeout", 60))
+        status = await run(cli(None, "status", "--config", config))
+        refusal = await run(cli(None, "config", "get", "a", "--config", config), check=False)
+    assert "leader" in status
+    assert "the grants could not be checked" not in status
+    assert "still at feature level 11" in refusal
+    assert "--level local" not in refusal
 
 
 @trio_test

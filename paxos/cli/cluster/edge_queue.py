@@ -16,6 +16,7 @@ from paxos.cli.output import ERROR_STYLE, format_bytes, print_json, print_line, 
 from paxos.cli.styled_cell import StyledCell
 from paxos.client.client import Client
 from paxos.edge import site
+from paxos.error_texts import UpgradeRequired, parse_connection_error
 from paxos.errors import NoReplicaReachable
 from paxos.input.quantities import duration_text
 from paxos.operations.diagnostics import describe_send_hold
@@ -162,12 +163,14 @@ async def _reach_queues(client: Client) -> list[QueueStatus]:
     try:
         return await _read_queues(client)
     except NoReplicaReachable as error:
-        raise CommandError(
-            Exit.UNREACHABLE,
-            f"the edge could not be reached: {error.reason}",
-            "Start the edge, and pass its --listen URL to --endpoints. That port has no TLS, so"
-            " unset PAXOS_TLS_CERT and the other TLS variables for this command.",
-        ) from error
+        hint = (
+            "Upgrade the edge, which keeps its queues, or run this command with the edge's release."
+            if isinstance(parse_connection_error(error.reason), UpgradeRequired)
+            else "Start the edge, and pass its --listen URL to --endpoints. That port has no TLS,"
+            " so unset PAXOS_TLS_CERT and the other TLS variables for this command."
+        )
+        message = f"the edge could not be reached: {error.reason}"
+        raise CommandError(Exit.UNREACHABLE, message, hint) from error
 
 
 async def _read_queues(client: Client) -> list[QueueStatus]:

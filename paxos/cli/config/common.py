@@ -15,7 +15,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import DurationParam, Target, client_options
 from paxos.cli.output import value_fields, warn
 from paxos.client.freshness import MAX_AGE_S
-from paxos.errors import RequestRefused
+from paxos.errors import ConnectionDenied, RequestRefused
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue
 from statemachines.edge_config.format import PENDING_REVISION_BASE
@@ -47,7 +47,12 @@ def read_level_option(command: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return command(*args, level=level, **kwargs)
         except CommandError as error:
-            if level != "local" and isinstance(error.__cause__, RequestRefused):
+            cause = error.__cause__
+            # A denied connection serves no local read either.
+            is_refused = isinstance(cause, RequestRefused) and not isinstance(
+                cause, ConnectionDenied
+            )
+            if level != "local" and is_refused:
                 error.hint = f"{error.hint} {LOCAL_READ_HINT}".strip()
             raise
 
