@@ -18,8 +18,9 @@ ROOT = Path(__file__).parents[2]
 
 
 def replicated_sources() -> list[str]:
-    """Return the source of the core and the state machines. Recipes run in the client."""
-    paths = [*(ROOT / "paxos" / "core").rglob("*.py"), *(ROOT / "statemachines").rglob("*.py")]
+    """Return the source of the core, the old rules and the machines. Recipes run in the client."""
+    packages = ("paxos/core", "paxos/upgrade", "statemachines")
+    paths = [path for each in packages for path in (ROOT / each).rglob("*.py")]
     return [p.read_text() for p in sorted(paths) if "recipes" not in p.relative_to(ROOT).parts]
 
 
@@ -96,7 +97,7 @@ class _Search:
             case ast.Call(func=ast.Attribute(attr="join"), args=values):
                 yield from values
             case ast.Call():
-                for function in self._functions[_name(node.func)]:
+                for function in self._callees(node):
                     if _name(function.returns) in ("str", "bytes"):
                         yield from self._returns[function]
             case ast.IfExp():
@@ -107,6 +108,15 @@ class _Search:
                 yield node.value
             case ast.BoolOp(values=values) | ast.Dict(values=values):
                 yield from values
+
+    def _callees(self, call: ast.Call) -> list[ast.FunctionDef]:
+        """Return the functions of that name, and those that are passed for such a parameter."""
+        names, scope = [_name(call.func)], self._scope.get(call)
+        parameters = [each.arg for each in scope.args.args] if scope is not None else []
+        if isinstance(call.func, ast.Name) and call.func.id in parameters:
+            passed = self._passed(scope.name, [p for p in parameters if p != "self"], call.func.id)
+            names += [_name(node) for value in passed for node in ast.walk(value)]
+        return [function for name in names for function in self._functions[name]]
 
     def _passed(self, callee: str, names: list[str], name: str) -> Iterator[ast.AST]:
         """Yield what the callers of a function or constructor pass for one of its parameters."""
