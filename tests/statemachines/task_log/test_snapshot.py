@@ -108,7 +108,10 @@ def result(driver: Driver, command: bytes) -> bytes:
 @pytest.mark.parametrize("lead", [None, 0])
 @pytest.mark.parametrize("seed", SEEDS[:12])
 def test_random_commands_preserve_the_invariants(seed: int, lead: int | None) -> None:
-    driver = Driver(TaskLogLimits(keep_finished=10, steps_max=6, evaluations_max=9), lead)
+    """These are the invariants of early binding. ``test_scheduler`` has those of late binding."""
+    driver = Driver(
+        TaskLogLimits(keep_finished=10, steps_max=6, evaluations_max=9), lead, feature=1
+    )
     commands = RandomCommands(Random(seed), driver)
     watcher = ChangeChecker()
     after = 0

@@ -7,7 +7,6 @@ import pytest
 
 import paxos
 from paxos import Stamp
-from paxos.core.config import FEATURE
 from statemachines.typed.requests import key_table
 from statemachines.typed.requests.base import NOT_KNOWN
 from statemachines.typed.requests.idempotency import (
@@ -73,7 +72,7 @@ def test_key_is_charged_about_the_memory_that_it_takes():
         memory = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    assert 0.8 < memory / table.usage(FEATURE).bytes < 1.1
+    assert 0.8 < memory / table.usage().bytes < 1.1
 
 
 def test_purge_keeps_each_key_in_force_and_frees_its_result():
