@@ -12,7 +12,6 @@ from paxos.errors import RequestRefused
 from paxos.logging.setup import logger
 from statemachines.config_copy.machine import MODE_REPAIR
 from statemachines.config_copy.requests import CopyPosition
-from statemachines.edge_config.format import FORMAT_WITH_LEASES
 from tests.edge.shop import Cloud
 
 
@@ -49,7 +48,6 @@ async def test_values_from_a_refused_source_are_not_reused(tmp_path, monkeypatch
             source.client,
             target,
             MODE_REPAIR,
-            FORMAT_WITH_LEASES,
             max_age=None,
             check_source=check_source,
         )

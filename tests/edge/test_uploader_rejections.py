@@ -34,11 +34,11 @@ class LimitedCluster(Cluster):
         super().__init__(random.Random(seed))
         self.machine = EdgeConfig(fmt.EdgeConfigLimits(value_bytes_max=value_bytes_max))
         self.command_bytes_max = command_bytes_max
-        self.error = None
+        self.failure = None
 
     async def execute(self, machine, command):
-        if self.error is not None:
-            raise self.error
+        if self.failure is not None:
+            raise self.failure
         if len(command) > self.command_bytes_max:
             most = self.command_bytes_max
             raise RequestRefused(f"a command may have {most} bytes, not {len(command)}")
@@ -117,7 +117,7 @@ def test_every_accepted_write_is_applied_or_fully_saved_as_a_conflict(
     limits, writes, is_conflict, seed
 ):
     cluster = LimitedCluster(*limits, seed)
-    edge = Edge(cluster)  # below the feature level that limits the size, like an older directory
+    edge = Edge(cluster, feature=1)  # below the level that limits the size, like an older directory
     made = []
     for share, count in writes:
         values = spread(min(int(share * limits[0]), 2 * MIB - 200, MIB * count), count, 5)
@@ -198,11 +198,11 @@ def test_write_stays_pending_on_a_transient_error(error):
     cluster = LimitedCluster()
     edge = Edge(cluster)
     edge.apply(client.put_command("a/1", b"site"))
-    cluster.error = error
+    cluster.failure = error
     try:
         edge.send()
     except type(error):
         assert not edge.judged
-    cluster.error = None
+    cluster.failure = None
     drain(edge)
     assert [each.applied for each in edge.judged] == [True]

@@ -24,6 +24,7 @@ from paxos.edge.site import open_edge
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import find_routes
 from paxos.edge.upstream_view import FILE_NAME, MARKER_FILE_NAME, UpstreamView
+from paxos.error_texts import public_class
 from paxos.logging.setup import logger
 from paxos.operations.diagnostics import check_edge
 from paxos.testing.processes import free_base_port
@@ -273,7 +274,7 @@ async def test_restore_ends_a_forwarded_watch_once(tmp_path, monkeypatch, case):
             await client.watch_once(
                 "tasks", watch_query("everything", "", 2**62), timeout=timeout_s
             )
-        ended.append(raised.type)
+        ended.append(public_class(raised.value))
 
     async def watch_copy():
         with pytest.raises(paxos.RevisionCompacted):
@@ -285,7 +286,7 @@ async def test_restore_ends_a_forwarded_watch_once(tmp_path, monkeypatch, case):
         await refresh(view)
 
     def record_error(client, outcome):
-        upstream_errors.append(type(error := make_error(client, outcome)).__name__)
+        upstream_errors.append(public_class(error := make_error(client, outcome)).__name__)
         return error
 
     refresh, make_error, upstream_errors = UpstreamView.refresh, Client.error, []

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from paxos.client.sync.wrappers import run_sync
 from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
@@ -20,6 +21,7 @@ from statemachines.config_copy.requests import decode_outbox_head, outbox_head_q
 from statemachines.edge_config import client
 from statemachines.edge_config.machine import EdgeConfig
 from tests.statemachines.config_copy.replication import follow
+from tests.statemachines.stamps import set_level
 
 INTERNAL_PREFIX = "a/.edge/x/"
 
@@ -83,8 +85,9 @@ class Cluster(BatchClient):
 class Edge(BatchClient):
     """An edge's state machine, with no connection of its own."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, feature: int = FEATURE) -> None:
         self.machine = ConfigCopy()
+        self.feature = feature
         self.cluster = cluster
         self.slot = 0
         self.judged: list[UploadResult] = []
@@ -94,7 +97,9 @@ class Edge(BatchClient):
     def apply(self, command: bytes, time: int | None = None) -> bytes:
         self.slot += 1
         time = self.cluster.rng.randrange(100) if time is None else time
-        return self.machine.apply(command, Stamp(self.slot, 0, time))
+        at = Stamp(self.slot, 0, time)
+        set_level(at, self.feature)
+        return self.machine.apply(command, at)
 
     async def execute(self, _machine: str, command: bytes) -> tuple[int, bytes]:
         return self.slot, self.apply(command)

@@ -127,7 +127,7 @@ async def test_command_moves_shortens_and_ends_the_archive_despite_a_stale_setti
             "archive": new,
             "retention_s": 2 * 86_400,
             "revoked": [],
-            "confirm": "deployments",
+            "confirm": "always",
         }
         assert "archive: none" in await command(made, "policy", "--no-archive")
         await until(lambda: archive_of(node) is None)

@@ -23,7 +23,7 @@ class FilledLog:
     """A log with ``tasks`` queued tasks on two nodes, and a short change history."""
 
     def __init__(self, tasks: int) -> None:
-        self.driver = Driver(TaskLogLimits(keep_changes=50))
+        self.driver = Driver(TaskLogLimits(keep_changes=50), feature=1)  # it queues at nodes
         self.registration = self.driver.node("n1", capacity=10**9)
         self.driver.node("n2", capacity=10**9)
         for start in range(0, tasks, 50):
