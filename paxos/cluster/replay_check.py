@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeIs
 
 from paxos import codec
 from paxos.codec.snapshot import SnapshotInvalid
@@ -39,8 +39,9 @@ from paxos.core.state_machine import StateMachine
 from paxos.storage.base import StorageError
 from paxos.storage.disk import write_atomically
 from paxos.storage.read_only import open_snapshot, read_directory
-from paxos.upgrade.typed_replay_check import find_replay_error
-from statemachines.typed import Machine
+
+if TYPE_CHECKING:
+    from statemachines.typed import Machine
 
 SCHEMAS_FILE_NAME = "machines.json"
 
@@ -159,7 +160,7 @@ def check_values_replayable(
         StorageError: The recorded schemas cannot be read.
     """
     previous = _read_schemas(directory)
-    typed_machines = {name: each for name, each in machines.items() if isinstance(each, Machine)}
+    typed_machines = {name: each for name, each in machines.items() if _is_typed(each)}
     activations = _read_activations(snapshot)
     typed_machines = {
         n: m for n, m in typed_machines.items() if n not in activations or not activations[n].schema
@@ -192,6 +193,8 @@ def check_values_replayable(
                     directory, name, slot, "this node does not run it", is_known_incompatible=True
                 )
             if name in typed_machines:
+                from paxos.upgrade.typed_replay_check import find_replay_error
+
                 schema = None if previous is None else previous[name]
                 for command in submit.commands:
                     if reason := find_replay_error(typed_machines[name], command, schema):
@@ -212,9 +215,15 @@ def _read_activations(snapshot: Snapshot | None) -> dict[str, Activate]:
     return {name: active.entry for name, active in versions.active.items()}
 
 
+def _is_typed(machine: StateMachine) -> TypeIs[Machine[Any]]:
+    """A node without typed machines starts sooner if it never loads their package."""
+    typed = sys.modules.get("statemachines.typed.machine")
+    return typed is not None and isinstance(machine, typed.Machine)
+
+
 def _command_schemas(machines: Mapping[str, StateMachine]) -> CommandSchemas:
     return {
-        name: machine.command_schema() if isinstance(machine, Machine) else None
+        name: machine.command_schema() if _is_typed(machine) else None
         for name, machine in machines.items()
     }
 

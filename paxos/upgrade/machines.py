@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+
 from paxos.core.state_machine import StateMachine
-from paxos.upgrade.typed_rules import accept_old_schemas
-from statemachines.typed.machine import Machine
 
 
 def add_old_rules(machine: StateMachine) -> None:
@@ -13,5 +13,10 @@ def add_old_rules(machine: StateMachine) -> None:
     It is changed in place, because the node and the application already refer to it. A machine may
     be passed more than once.
     """
+    if "statemachines.typed.machine" not in sys.modules:
+        return  # a node without typed machines starts sooner if it never loads that package
+    from paxos.upgrade.typed_rules import accept_old_schemas
+    from statemachines.typed.machine import Machine
+
     if isinstance(machine, Machine):
         accept_old_schemas(machine)

@@ -206,7 +206,7 @@ async def test_bad_input_changes_nothing(tmp_path, words, status, fact):
     async with running(made := create(tmp_path)) as (node,):
         await node.wait_leader()
         assert fact in await command(made, "policy", *words, status=status)
-        assert node.status()["policy"]["slot"] == 0
+        assert node.status()["policy"]["slot"] == 1  # the first policy of a new cluster
 
 
 # --- revocations ---
