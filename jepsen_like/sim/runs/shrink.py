@@ -158,6 +158,8 @@ class _Shrinker:
         if self._outcome.number is None:
             raise NothingToShrink(f"seed {case.seed} violates nothing")
         self._drop_late_faults()
+        # A simpler case can run longer before it fails, so ``best`` may grow on its way.
+        self._smallest = self.best, self._outcome
 
     def run(self) -> None:
         """Shrink the case until no step makes progress or the budget is exhausted."""
@@ -170,6 +172,7 @@ class _Shrinker:
             self._simplify_cluster()
             if self._size() == before:  # last, because it needs a run or more for each operation
                 self._drop_operations()
+        self.best, self._outcome = self._smallest
 
     def _size(self) -> int:
         return case_size(self.best, self._outcome)
@@ -189,6 +192,8 @@ class _Shrinker:
             return False
         self.best, self._outcome = candidate, outcome
         self._drop_late_faults()
+        if self._size() <= case_size(*self._smallest):
+            self._smallest = self.best, self._outcome
         return True
 
     def _drop_late_faults(self) -> None:
