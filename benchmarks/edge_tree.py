@@ -141,7 +141,7 @@ class LocalClient:
 class NullReporter:
     """A stub reporter. Real reports are sent seconds later, and once a minute."""
 
-    def __init__(self, *_: object) -> None:
+    def __init__(self, *_: object, **_options: object) -> None:
         pass
 
     async def run(self, *_: object) -> None:
