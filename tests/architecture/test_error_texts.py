@@ -49,7 +49,7 @@ EXEMPT = {
 }
 """How often a module may look into a text. These numbers can only fall."""
 
-OLD_RULES = ("paxos.upgrade.", "statemachines.typed.older_formats.")
+OLD_RULES = "paxos.upgrade."
 """They are frozen, and so are the texts that they look into."""
 
 
