@@ -9,7 +9,7 @@ import pytest
 from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Permission, covers
 from jepsen_like.sim.runs.plan import generate_profile_plan
 from paxos.core.acl import AccessControlList, Grant
-from paxos.core.serving import authorizer
+from paxos.core.serving import executor
 from paxos.core.state_machine import RequiredPermission
 from tests.jepsen_like.sim.seeds import profile_runs, require_no_violation, run_until_reached
 
@@ -46,7 +46,7 @@ class Stale(AccessControlList):
 def test_checker_detects_permission_that_outlives_its_revocation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(authorizer, "AccessControlList", Stale)
+    monkeypatch.setattr(executor, "AccessControlList", Stale)
     assert any(outcome.number == 19 for outcome in profile_runs("rights", 0, 60))
 
 
