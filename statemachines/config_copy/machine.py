@@ -418,9 +418,11 @@ class ConfigCopy(EdgeConfig):
         overlay: Mapping[str, Version] = self._outbox.overlay
         if requested_revision is None:
             self._overlays.record(revision, overlay, self._store.oldest)
-        elif revision != self._store.revision:
-            # Without a start, this is not a later page, but a read of the cluster's history.
-            overlay = self._overlays.at_revision(revision) if start else {}
+        elif not start:  # not a later page, but a read of the cluster's history
+            self._overlays.record_first_page(revision)
+            overlay = overlay if revision == self._store.revision else {}
+        elif revision != self._store.revision and self._outbox.last_write_number:
+            overlay = self._overlays.at_revision(revision)
         if not overlay:
             return FORMAT, revision, items, next_key
         ends = [end for end in (stop, next_key) if end is not None]

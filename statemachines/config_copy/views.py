@@ -2,7 +2,8 @@
 
 A listing reads all its pages at the revision of the first. If a pending write is uploaded between
 two pages, it leaves the outbox, but the copy has it only at a later revision. Later pages therefore
-use the overlay that the first page saw. This is a cache, not replicated state.
+use the overlay that the first page saw. This is a cache, not replicated state, so a listing whose
+first page was read before a restart must start again.
 """
 
 from __future__ import annotations
@@ -16,6 +17,9 @@ from statemachines.edge_config.mvcc import Version
 OVERLAY_ENTRIES_MAX: Final = 200_000
 """The limit on keys in all earlier overlays, about 10 MB. The values are shared with the store."""
 
+LISTED_REVISIONS_MAX: Final = 10_000
+"""How many revisions of first pages are remembered. An older listing starts again."""
+
 
 class OverlayCache:
     """The overlay of pending writes at each revision at which a listing started."""
@@ -24,9 +28,19 @@ class OverlayCache:
         self._overlays: dict[int, Mapping[str, Version]] = {}  # by revision, in ascending order
         self._entry_count = 0
         self._last_evicted_revision = -1
+        self._listed_revisions: dict[int, None] = {}  # in the order of their last first page
+
+    def record_first_page(self, revision: int) -> None:
+        """Record that a listing has started at ``revision``, which may be a past one."""
+        listed = self._listed_revisions
+        listed.pop(revision, None)
+        listed[revision] = None
+        if len(listed) > LISTED_REVISIONS_MAX:
+            del listed[next(iter(listed))]
 
     def record(self, revision: int, overlay: Mapping[str, Version], oldest: int) -> None:
         """Record the overlay at the current ``revision``. Revisions below ``oldest`` are gone."""
+        self.record_first_page(revision)
         self._entry_count -= len(self._overlays.pop(revision, ()))
         if not overlay:
             return
@@ -43,8 +57,10 @@ class OverlayCache:
         """Return the overlay for a later page of a listing that started at ``revision``.
 
         Raises:
-            CommandFailed: The overlay may have been evicted, so the listing must start again.
+            CommandFailed: The overlay is unknown, so the listing must start again.
         """
         if revision <= self._last_evicted_revision:
             raise compacted_error(revision, self._last_evicted_revision + 1)
+        if revision not in self._listed_revisions:
+            raise compacted_error(revision, revision + 1)
         return self._overlays.get(revision, {})

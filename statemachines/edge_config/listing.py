@@ -74,7 +74,10 @@ async def read_listing(
             return await request.read(revision)
         except RevisionCompacted:
             if revision is not None:
-                raise
+                # An edge refuses a later page unless it has served a first one at that revision.
+                # If the revision is really gone, this raises the error again.
+                await store.summary_page(prefixes[0], limit=1, revision=revision, level=level)
+                continue
         # The changes that an edge reports omit pending writes, and could overwrite them here.
         request = replace(request, catches_up_between_pages=not await store.is_edge("local"))
     return await request.read(revision)

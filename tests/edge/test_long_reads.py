@@ -105,6 +105,45 @@ def test_every_read_at_an_edge_shows_the_writes_acknowledged_before_it(
             assert found == {key: value for key, value in expected.items() if value}, seed
 
 
+@pytest.mark.parametrize("read", [by_list, by_effective])
+@pytest.mark.parametrize("is_restarted", [True, False], ids=["restarted", "forgotten"])
+def test_listing_that_the_edge_no_longer_knows_starts_again(read, is_restarted, monkeypatch):
+    monkeypatch.setattr(views, "LISTED_REVISIONS_MAX", 1)
+    cluster, edge, catch_up = paged_edge(random.Random(0))
+    for number in range(4):
+        cluster.apply(client.put_command(f"a/b/{number}", b"before"))
+    catch_up()
+    edge.apply(client.put_command("a/b/9", b"mine"))
+    queries = count()
+
+    def upload_after_the_first_page():
+        if next(queries) == 1:
+            if is_restarted:
+                edge.machine.restore(list(edge.machine.snapshot()))
+            edge.send()
+            catch_up()
+            if not is_restarted:
+                edge.machine.query(client.range_query("a/b/"))
+
+    assert run_sync(read(InterleavingClient(edge, upload_after_the_first_page)))["a/b/9"] == b"mine"
+
+
+@pytest.mark.parametrize("start", ["", "a/b/1"])
+def test_historical_listing_of_several_pages_works_at_an_edge_with_its_own_writes(start):
+    cluster, edge, catch_up = paged_edge(random.Random(0))
+    keys = [f"a/b/{number}" for number in range(8)]
+    for key in keys:
+        cluster.apply(client.put_command(key, b"before"))
+    catch_up()
+    edge.apply(client.put_command("a/b/7", b"after"))
+    edge.send()
+    catch_up()
+    store = client.EdgeConfigClient(InterleavingClient(edge, lambda: None))
+    listing = run_sync(read_listing(store, ["a/b/"], start=start, revision=8))
+    expected = [(key, b"before") for key in keys if key >= start]
+    assert [(each.key, each.value) for each in listing.items] == expected
+
+
 def test_historical_listing_at_an_edge_excludes_pending_writes():
     cluster, edge, catch_up = paged_edge(random.Random(0))
     cluster.apply(client.put_command("a/b/1", b"before"))
