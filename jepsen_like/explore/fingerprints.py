@@ -17,6 +17,8 @@ from enum import Enum
 from functools import cache
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from paxos.core import messages
 from paxos.core.config import Configuration
 from paxos.core.consensus import records
@@ -65,7 +67,11 @@ def _classify_type(kind: type) -> tuple[_TypeCategory, bool, tuple[str, ...]]:
     if kind.__module__.startswith(_SUPPORTED_PACKAGES):
         if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
             return _TypeCategory.SEQUENCE, False, ()
-        if kind.__bases__ in ((object,), (BatchBuilder,)):  # a base with slots would hide them
+        if kind.__bases__ in (
+            (object,),
+            (Struct,),
+            (BatchBuilder,),
+        ):  # a base with slots would hide them
             is_immutable = (
                 issubclass(kind, _IMMUTABLE_TYPES) or kind.__module__ == messages.__name__
             )
@@ -174,7 +180,9 @@ class FingerprintTable:
             return built_objects[interned_value.label]
         category, is_mutable, _ = _classify_type(kind)
         value: Any = None
-        if category is _TypeCategory.OBJECT:
+        if is_struct := issubclass(kind, Struct):  # it has no instances without fields
+            value = kind(*[None] * len(interned_value.label))
+        elif category is _TypeCategory.OBJECT:
             value = object.__new__(kind)
         elif is_mutable:
             value = deque(maxlen=interned_value.label) if kind is deque else kind()
@@ -186,8 +194,9 @@ class FingerprintTable:
             for c in interned_value.children
         ]
         if category is _TypeCategory.OBJECT:
+            set_field = setattr if is_struct else object.__setattr__  # a dataclass may be frozen
             for name, item in zip(interned_value.label, items, strict=True):
-                object.__setattr__(value, name, item)
+                set_field(value, name, item)
         elif not is_mutable:
             return frozenset(items) if kind is frozenset else tuple.__new__(kind, items)
         elif category is _TypeCategory.MAPPING:

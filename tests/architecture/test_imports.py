@@ -59,6 +59,7 @@ BOUNDARIES = (
                 "heapq",
                 "itertools",
                 "math",
+                "msgspec",  # its structs
                 "opcode",  # whether an exception comes from a signal
                 "operator",
                 "re",

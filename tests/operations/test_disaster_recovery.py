@@ -6,7 +6,7 @@ import hashlib
 import shutil
 from collections.abc import Iterable, Mapping
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from itertools import combinations, product
 from pathlib import Path
 

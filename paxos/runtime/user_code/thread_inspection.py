@@ -7,7 +7,15 @@ import traceback
 from types import FrameType
 
 _LIBRARY_PACKAGES = frozenset(
-    {"paxos", "statemachines", "msgpack", "pydantic", "pydantic_core", *sys.stdlib_module_names}
+    {
+        "paxos",
+        "statemachines",
+        "msgpack",
+        "msgspec",
+        "pydantic",
+        "pydantic_core",
+        *sys.stdlib_module_names,
+    }
 )
 
 
