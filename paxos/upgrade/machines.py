@@ -1,22 +1,13 @@
-"""The place where a state machine gets the old rules that it must hold from its creation on."""
+"""The place where typed machines get the old rules, which they need before they see a stamp."""
 
 from __future__ import annotations
 
-import sys
-
-from paxos.core.state_machine import StateMachine
+from paxos.core.state_machine import HasSchema, StateMachine
 
 
 def add_old_rules(machine: StateMachine) -> None:
-    """Prepare a state machine for old entries and snapshots, before its executor first uses it.
+    """Prepare a state machine for old entries and snapshots, before its executor first uses it."""
+    if isinstance(machine, HasSchema):  # other nodes start sooner without the typed package
+        from paxos.upgrade.typed_rules import accept_old_schemas
 
-    It is changed in place, because the node and the application already refer to it. A machine may
-    be passed more than once.
-    """
-    if "statemachines.typed.machine" not in sys.modules:
-        return  # a node without typed machines starts sooner if it never loads that package
-    from paxos.upgrade.typed_rules import accept_old_schemas
-    from statemachines.typed.machine import Machine
-
-    if isinstance(machine, Machine):
-        accept_old_schemas(machine)
+        accept_old_schemas()

@@ -44,9 +44,13 @@ from statemachines.typed.values.switches import Switched
 _RAISE_HINT = "Start every node with the previous code once, and run `paxos snapshot`"
 
 
-def accept_old_schemas(machine: Machine[Any]) -> None:
-    """Let a machine adopt a schema of any level, or none. Its copies inherit that."""
-    machine._select_rules = _select_rules
+def accept_old_schemas() -> None:
+    """Let every typed machine adopt a schema of any level, or none.
+
+    It is set on the class, because an executor cannot reach a machine inside a user's wrapper. For
+    a current schema, nothing changes.
+    """
+    Machine._select_rules = staticmethod(_select_rules)
 
 
 def _select_rules(active: SchemaDescription | None, decimal: Settings) -> Rules:

@@ -160,7 +160,7 @@ def select_rules(active: SchemaDescription | None, decimal: Settings) -> Rules:
     if active is None or not active_schema.is_current(active):
         raise MachineIncompatible(
             f"it has no schema of feature level {Rules.level}, and only a node or a replay has the"
-            " rules of earlier levels. Pass the typed.Machine itself to them, and not a wrapper"
+            " rules of earlier levels"
         )
     return Rules(decimal)
 

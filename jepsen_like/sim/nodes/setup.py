@@ -30,7 +30,6 @@ from paxos.core.state_machine import (
     Watchable,
     as_batch_machine,
 )
-from paxos.upgrade.machines import add_old_rules
 from statemachines.typed.machine import Machine
 
 
@@ -106,7 +105,6 @@ class ObservedMachine:
         self.host: SimCodeHost | None = None
         self.make_empty: Callable[[], StateMachine] | None = None
         self._name = name
-        add_old_rules(machine)  # the executor sees only this wrapper
         self._machine = machine
         self._watch_machine = machine if isinstance(machine, Watchable) else None
         self.has_calendar_timers = getattr(machine, "has_calendar_timers", False)
