@@ -159,11 +159,13 @@ class SendQueues:
 
     def _free_space(self) -> None:
         """Evict settled commands until everything fits the limit, or none may be evicted."""
-        for queue in self._queues.values() if self._bytes_max else ():
-            missing = queue.missing
-            while sum(each.size for each in self._queues.values()) > self._bytes_max:
+        excess = sum(each.size for each in self._queues.values()) - self._bytes_max
+        for queue in self._queues.values() if self._bytes_max and excess > 0 else ():
+            missing, size = queue.missing, queue.size
+            while queue.size > size - excess:
                 if not queue.drop_oldest(missing.start - 1 if missing else None):
                     break
+            excess -= size - queue.size
 
     def query(self, query: bytes) -> bytes:
         """Run a query."""
