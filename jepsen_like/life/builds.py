@@ -17,7 +17,7 @@ class Build:
     Attributes:
         oldest_version: The oldest state machine version that the build can run.
         version: The newest. Each version adds a field to ``Sale``, and migrates every sale.
-        loop_migrations_through: Later versions use ``convert_each``, which 0.9.0 lacks.
+        loop_migrations_through: Later versions migrate with ``convert_each`` instead of a loop.
         has_vouchers: Whether the build has the command ``SellVoucher``.
     """
 

@@ -57,7 +57,7 @@ def recover(world: World) -> None:
     """Lose all disks but one, which may be behind the archive, and run ``paxos recover``."""
     chain, surviving_sales = world.chain, world.archived_sales
     cluster_id, survivor = chain.status()["cluster_id"], world.rng.choice(chain.hosts)
-    if chain.is_upgraded and world.rng.random() < LAG_PROBABILITY:  # 0.9.0 ignores the archive
+    if world.rng.random() < LAG_PROBABILITY:
         chain.kill(survivor)
         chain.wait("a majority refuses a sale", lambda: world.traffic.sell(OFFICE))
         wait_until_archived(world, world.read_rows())
@@ -111,8 +111,7 @@ def extend_retention(world: World) -> None:
 def move_archive(world: World) -> None:
     """Move the archive, and then deploy its new location."""
     chain = world.chain
-    if chain.is_upgraded:  # 0.9.0 does not record it
-        world.previous_archives.append(str(chain.archive))
+    world.previous_archives.append(str(chain.archive))
     chain.archive = chain.data(f"{chain.new_name('new')}-archive")
     chain.run("policy", "--archive", chain.archive, "--retention", f"{world.retention_s}s")
     world.checkpoints.clear()
