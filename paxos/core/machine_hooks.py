@@ -40,6 +40,12 @@ class MachineHooks(Protocol):
     def _repeats_key(self, command: bytes, at: Stamp) -> bool:
         """Whether a command only repeats its caller's idempotency key, and needs no permission."""
 
+    def _can_join_submissions(self) -> bool:
+        """Whether one call of ``apply_all`` may have the commands of several submissions.
+
+        It then never fails as a whole, and returns a list that needs no validation.
+        """
+
     def _paxos_take_effect(self) -> int:
         """Return a 32-bit checksum of the changes since the previous call, or 0 if there are none.
 
@@ -95,6 +101,7 @@ class MachineHooks(Protocol):
 
 
 _NOT_INHERITED = (
+    MachineHooks._can_join_submissions,
     MachineHooks._snapshot_in_place,
     MachineHooks._capture_cache,
     MachineHooks._restore_with_cache,

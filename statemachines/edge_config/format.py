@@ -163,10 +163,7 @@ PUT_PREFIX: Final = b"\x95\x01\x01"
 """The first bytes of a put in format 1, as encoded by the built-in clients. The key follows."""
 
 GUARDED_PUT_PREFIX: Final = b"\x95\x01\x04\x91\x94\xa8.schemas\x01\x00\x00\x91\x94\x01"
-"""The same for a transaction that makes one put if ``SCHEMAS_KEY`` does not exist.
-
-Most writes of ``client.config`` are such, so from ``FEATURE_SCHEMA_GUARDS`` on they run as puts.
-"""
+"""The same for a transaction that makes one put if ``SCHEMAS_KEY`` does not exist."""
 
 EDGE_SEGMENT: Final = ".edge"
 """The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
@@ -248,7 +245,9 @@ def unpack_request(query: bytes) -> Fields:
 # Control characters (Unicode category Cc, which will never change) and surrogates, which UTF-8
 # cannot encode. msgpack never decodes a surrogate, but a caller's string may contain one.
 _FORBIDDEN_CHARS = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
-_match_path = re.compile(rf"[^/{_FORBIDDEN_CHARS}]+(?:/[^/{_FORBIDDEN_CHARS}]+)*").fullmatch
+PATH_PATTERN: Final = rf"[^/{_FORBIDDEN_CHARS}]++(?:/[^/{_FORBIDDEN_CHARS}]++)*+"
+"""The regular expression of a key in format 1."""
+_match_path = re.compile(PATH_PATTERN).fullmatch
 _find_surrogate = re.compile(r"[\ud800-\udfff]").search
 _match_printable = re.compile(rf"[^{_FORBIDDEN_CHARS}]*").fullmatch
 _match_content_type = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch

@@ -10,7 +10,7 @@ from trio.testing import trio_test
 from paxos.core.acl import NOT_ALLOWED, Grant
 from paxos.core.config import FEATURE, FEATURE_SCHEMA_GUARDS
 from paxos.core.messages import Status
-from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestForbidden
 from paxos.fleet.json_schema import SchemasUnavailable
 from paxos.fleet.schemas import Schemas
@@ -19,16 +19,11 @@ from paxos.fleet.validating_store import ValueRefused
 from paxos.gateway.validation import ValidatingWriter
 from statemachines.edge_config import permissions
 from statemachines.edge_config.client import (
-    Condition,
-    Delete,
-    Put,
     get_query,
     put_command,
-    transaction_command,
 )
-from statemachines.edge_config.format import GUARDED_PUT_PREFIX, SCHEMAS_KEY
+from statemachines.edge_config.format import SCHEMAS_KEY
 from statemachines.edge_config.kv import types as etcd
-from statemachines.edge_config.machine import EdgeConfig
 from tests.statemachines.acl_cluster import AclCluster
 
 FPS = {"type": "integer", "maximum": 60}
@@ -156,24 +151,3 @@ async def test_missing_library_fails_only_the_writes_that_a_schema_applies_to(mo
         await config.put("site-7/fps", 1)
     await Schemas(connection).remove("*/fps")
     await config.put("site-7/fps", 1)
-
-
-@pytest.mark.parametrize("is_batched", [False, True])
-def test_guarded_put_has_the_results_and_state_of_the_transaction(is_batched):
-    def guarded(key, otherwise=()):
-        guard = Condition(SCHEMAS_KEY, "revision", "==", 0)
-        command = transaction_command([guard], [Put(key, b"1")], otherwise)
-        assert command.startswith(GUARDED_PUT_PREFIX)
-        return command
-
-    commands = [guarded("a"), guarded("a"), guarded("b", [Delete("a")]), guarded(SCHEMAS_KEY)]
-    commands += [guarded("c"), transaction_command([], [Delete(SCHEMAS_KEY)]), guarded("d")]
-
-    def run(feature):
-        machine, at = EdgeConfig(), Stamp(1, 0, 0, 0)
-        at.feature = feature
-        if is_batched:
-            return machine.apply_all(commands, at), list(machine.snapshot())
-        return [machine.apply(each, at) for each in commands], list(machine.snapshot())
-
-    assert run(FEATURE) == run(BEFORE)

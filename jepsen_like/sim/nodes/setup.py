@@ -15,6 +15,7 @@ from paxos.core.consensus.records import Recovered
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
+from paxos.core.machine_hooks import MachineHooks, find_hook
 from paxos.core.replica import Replica, Role
 from paxos.core.serving.confirmation.coordinator import ConfirmationSetup
 from paxos.core.serving.executor import Unpack
@@ -228,6 +229,10 @@ class ObservedBatchedMachine(ObservedMachine):
             result = error_result(data, at) if isinstance(data, Exception) else data
             self._on_applied(at.moved_to(position), command, result, failed)
         return results
+
+    def _can_join_submissions(self) -> bool:
+        can_join = find_hook(self._batch_machine, MachineHooks._can_join_submissions)
+        return can_join is not None and can_join()
 
 
 def observe_machine(

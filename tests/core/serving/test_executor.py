@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from paxos.core.config import FEATURE_MIN
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
+from paxos.core.ids import CLOSE_REQUEST
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
 from paxos.core.serving.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
 from paxos.core.serving.sessions import CHUNK_BYTES, SessionTable
@@ -133,6 +134,48 @@ def test_new_commands_of_a_submission_are_applied_in_one_call() -> None:
     machine = log.machines["a"]
     assert isinstance(machine, BatchTally)
     assert (machine.calls, machine.total) == ([(1, 3)], 8)
+
+
+class JoiningTally(BatchTally):
+    """A counter whose ``apply_all`` takes several submissions."""
+
+    def _can_join_submissions(self) -> bool:
+        return True
+
+
+@pytest.mark.parametrize(
+    ("between", "calls", "total"),
+    [
+        pytest.param(put(1, 2, 1), [(0, 3)], 3, id="the next request"),
+        pytest.param(put(1, 1, 1), [(0, 1), (1, 1)], 2, id="a retry"),
+        pytest.param(Submit(1, 2, 1, "a", (b"1",)), [(0, 1), (2, 1)], 3, id="an acknowledgment"),
+        pytest.param(put(1, 200, 1), [(0, 1), (1, 1)], 2, id="too many requests"),
+        pytest.param(put(9, 1, 1), [(0, 1), (1, 1)], 2, id="an expired session"),
+        pytest.param(put(1, CLOSE_REQUEST, 1), [(0, 1), (1, 1)], 2, id="the end of a session"),
+        pytest.param(put(1, 2, 1, "b"), [(0, 1), (2, 1)], 2, id="another machine"),
+        pytest.param(Malformed(1, 2), [(0, 1), (1, 1)], 2, id="a malformed submission"),
+    ],
+)
+def test_consecutive_submissions_of_new_commands_are_applied_in_one_call(
+    between: Submit | Malformed, calls: list[tuple[int, int]], total: int
+) -> None:
+    joined, single = ExecutorDriver(machine=JoiningTally), ExecutorDriver()
+    for log in (joined, single):
+        log.apply(OpenSession(1), OpenSession(2))
+        log.apply(put(1, 1, 1), between, put(2, 1, 1))
+    machine = joined.machines["a"]
+    assert isinstance(machine, BatchTally)
+    assert (machine.calls, machine.total) == (calls, total)
+    assert joined.executor.results_digest == single.executor.results_digest
+    assert joined.executor.digest() == single.executor.digest()
+
+
+def test_subclass_of_a_joining_machine_gets_one_call_for_each_submission() -> None:
+    log = ExecutorDriver(machine=type("Subclass", (JoiningTally,), {}))
+    log.apply(OpenSession(1), *(Submit(1, first, 0, "a", (b"1", b"1")) for first in (1, 3)))
+    machine = log.machines["a"]
+    assert isinstance(machine, BatchTally)
+    assert machine.calls == [(0, 2), (2, 2)]
 
 
 def test_snapshot_lists_sessions_first_and_state_machines_by_name() -> None:
