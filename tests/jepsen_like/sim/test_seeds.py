@@ -41,7 +41,7 @@ SEEDS = {
     "versions": Seeds(gate=16, batch=8, batches=4),
     "load": Seeds(gate=8, batch=12, batches=1),
     "gray": Seeds(gate=7, batch=14, batches=2),
-    "edges": Seeds(gate=60, batch=60, batches=5),
+    "edges": Seeds(gate=60, batch=10, batches=30),
     "formation": Seeds(gate=150, batch=100, batches=3),
     "deployments": Seeds(gate=100, batch=50, batches=6),
     "nodes": Seeds(gate=25, batch=25, batches=4),
