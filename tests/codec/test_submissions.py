@@ -181,3 +181,18 @@ def test_submission_with_an_invalid_tail_is_refused_alone_and_never_split(tail: 
 def test_truncated_submission_is_malformed_below_level_13() -> None:
     batch = codec.wrap_submission(codec.encode(GOOD) + b"\x91") + wrapped(GOOD)
     assert codec.unpack_batch(batch, 12) == [Malformed(5, 9), GOOD]
+
+
+@pytest.mark.parametrize("feature", [12, 13])
+@pytest.mark.parametrize("tail", [b"\xc0\xc4\x09", b"\xc4\x09", b"\x92\x01", b"\xc1"])
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_malformed_input_does_not_affect_a_later_call(feature: int, tail: bytes, size: int) -> None:
+    submit = Submit(7, 1, 0, "kv", (bytes(size),))
+    frame = codec.encode_submission(submit)
+    batch = codec.wrap_submission(frame)
+    for malformed in (codec.wrap_submission(frame + tail), batch + tail):
+        codec.unpack_batch(malformed, feature)
+        assert codec.unpack_batch(batch, 13) == [submit]
+    with pytest.raises(codec.ProtocolError):
+        codec.decode(frame + tail)
+    assert codec.decode(frame) == submit
