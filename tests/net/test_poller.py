@@ -13,6 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from paxos.net.epoll import SelectorEpoll
 from paxos.net.poller import Poller
 from paxos.transport import Channel
 from tests.waiting import HANG_GUARD_S
@@ -363,3 +364,30 @@ def test_poller_does_not_block_while_a_task_driven_channel_is_open() -> None:
 
 async def _set(event: trio.Event) -> None:
     event.set()
+
+
+@pytest.mark.parametrize("has_epoll", [True, False])
+def test_socket_is_returned_when_readable_and_flushed_only_on_request(
+    monkeypatch: pytest.MonkeyPatch, has_epoll: bool
+) -> None:
+    if not has_epoll:
+        monkeypatch.setattr("paxos.net.poller.open_epoll", SelectorEpoll)
+    channel, flushes = StubChannel(), []
+    near, far = socket.socketpair()
+
+    async def test(poller: Poller) -> None:
+        poller.watch_channel(near, channel, lambda: flushes.append(None))
+        assert (await poller.wait(0), len(flushes)) == ([], 0)
+        poller.want_writable(near, True)
+        assert (await poller.wait(math.inf), len(flushes)) == ([], 1)
+        far.send(b"x")
+        assert (await poller.wait(math.inf), len(flushes)) == ([channel], 2)
+        poller.want_writable(near, False)
+        near.recv(1)
+        far.close()
+        assert (await poller.wait(math.inf), len(flushes)) == ([channel], 2)
+        poller.forget(near)
+        assert await poller.wait(0) == []
+
+    with near, far:
+        in_trio(test)
