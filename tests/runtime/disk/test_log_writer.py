@@ -15,7 +15,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
-from paxos.core.messages import CatchUp, SnapshotName
+from paxos.core.messages import CatchUp, LogEnd, SnapshotName
 from paxos.runtime.disk.log_writer import (
     CONFIG_CHANGE_BYTES_MAX,
     WRITE_OVERHEAD_BYTES,
@@ -332,3 +332,58 @@ def test_minimum_free_space_fits_the_largest_record() -> None:
     assert min_free_bytes(small) >= record_bytes([change]) + WRITE_OVERHEAD_BYTES
     batch = AcceptedRecord(Ballot(1, 1), 1, Value(1, bytes(Limits().submission_bytes_max)))
     assert min_free_bytes(Limits()) >= record_bytes([batch]) + WRITE_OVERHEAD_BYTES
+
+
+class PositionedStorage(ScriptedStorage):
+    """Has a log end, which only the syncing thread may read while its gate is closed."""
+
+    @property
+    def log_end(self) -> LogEnd:
+        assert self.gate.is_set()
+        return LogEnd(len(self.batches), b"here")
+
+    def lacks(self, end: LogEnd) -> bool:
+        raise NotImplementedError
+
+
+def test_log_end_is_the_last_durable_batch_after_an_inline_write() -> None:
+    storage = PositionedStorage()
+    writer = LogWriter(storage, InlineSyncer(storage))
+    writer.stage(persist(1))
+    writer.write()
+    assert writer.log_end.batch == 1
+
+
+def test_log_end_advances_although_an_fsync_is_always_in_flight() -> None:
+    storage = PositionedStorage()
+
+    class GatedSyncer(InlineSyncer):
+        """Completes an fsync only while the gate is open."""
+
+        def begin(self) -> None:
+            storage.gate.clear()
+
+        def finished(self) -> bool:
+            if storage.gate.is_set():
+                storage.sync()
+            return storage.gate.is_set()
+
+    writer = LogWriter(storage, GatedSyncer(storage))
+    for number in range(3):
+        storage.gate.set()
+        writer.stage(persist(number))
+        writer.write()
+        assert writer.is_syncing
+        assert writer.log_end.batch == number
+
+
+def test_spare_bytes_are_a_lower_bound_and_end_with_a_full_disk() -> None:
+    storage = ScriptedStorage()
+    writer = LogWriter(storage, InlineSyncer(storage))
+    writer.stage(persist(1))
+    writer.write()
+    assert 0 < writer.spare_bytes <= FREE_BYTES - writer.written_bytes - WRITE_OVERHEAD_BYTES
+    storage.full = True
+    writer.stage(persist(2))
+    writer.write()
+    assert writer.spare_bytes == 0
