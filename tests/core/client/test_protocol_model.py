@@ -9,7 +9,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from paxos.core.client.events import ClientEffect, Refused, Unknown
 from paxos.core.client.protocol import Client
 from paxos.core.client.queries import Query
-from paxos.core.client.requests import Request, Session
+from paxos.core.client.requests import CommandBatch, Session
 from paxos.core.messages import Results
 from tests.core.client.model import ClientMachine
 
@@ -39,7 +39,7 @@ class SwapsResults(Client):
 class ReportsUnknownAsRefused(Client):
     """A command that was sent and has no answer is reported as refused."""
 
-    def _timeout_outcome(self, entry: Request | Query, now: float) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: CommandBatch | Query, now: float) -> Refused | Unknown:
         return Refused("no answer")
 
 
@@ -58,7 +58,7 @@ class ReusesRequestNumbers(Client):
 
     def _assign_request_numbers(
         self, session: Session, token_limit: int, now: float
-    ) -> list[Request]:
+    ) -> list[CommandBatch]:
         session.next_number = max(session.sent, default=0) + 1
         return super()._assign_request_numbers(session, token_limit, now)
 
@@ -66,7 +66,9 @@ class ReusesRequestNumbers(Client):
 class AcknowledgesTooMuch(Client):
     """Sent requests are acknowledged too early, so the replicas discard their results."""
 
-    def _transmit(self, session: Session, requests: list[Request], out: list[ClientEffect]) -> None:
+    def _transmit(
+        self, session: Session, requests: list[CommandBatch], out: list[ClientEffect]
+    ) -> None:
         sent, session.sent = session.sent, {}
         super()._transmit(session, requests, out)
         session.sent = sent
@@ -77,7 +79,7 @@ class IgnoresTheWindow(Client):
 
     def _assign_request_numbers(
         self, session: Session, token_limit: int, now: float
-    ) -> list[Request]:
+    ) -> list[CommandBatch]:
         self._window_max = type(self._options)().window_max
         return super()._assign_request_numbers(session, token_limit, now)
 
