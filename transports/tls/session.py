@@ -201,7 +201,8 @@ class Session:
         if not frames:
             return frames
         if self._first_frame_checked:
-            self._revalidate(channel)
+            if time.monotonic() >= self._validated_at + credentials_module.RELOAD_INTERVAL_S:
+                self._revalidate(channel)
             return frames
         if not self._certificate:
             self._certificate = self._credentials.shown_token(frames[0])
@@ -222,10 +223,7 @@ class Session:
 
     def _revalidate(self, channel: Channel) -> None:
         """Validate the peer again. Unlike listeners, clients have no task that does this."""
-        now = time.monotonic()
-        if now < self._validated_at + credentials_module.RELOAD_INTERVAL_S:
-            return
-        self._validated_at = now
+        self._validated_at = time.monotonic()
         identity = self.who
         if identity.fault:
             channel.close()
@@ -255,13 +253,18 @@ class Session:
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt ``data``, and return it preceded by any pending output."""
-        parts = []
-        rest = memoryview(data)
+        if not data:
+            return b""
+        written = self.tls.write(data)  # at most one record
+        if written == len(data):
+            return self.outgoing.read()
+        parts = [self.outgoing.read()]
+        rest = memoryview(data)[written:]
         while rest:
             # Drain after each record, because the memory BIO never shrinks.
             rest = rest[self.tls.write(rest) :]
             parts.append(self.outgoing.read())
-        return parts[0] if len(parts) == 1 else b"".join(parts)
+        return b"".join(parts)
 
     def close_notify(self) -> bytes:
         """Return the ``close_notify`` alert, which shows the peer that nothing was truncated."""

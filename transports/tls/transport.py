@@ -53,6 +53,7 @@ class TlsChannel(TcpChannel):
     ) -> None:
         super().__init__(sock, poller, buffer, frame_bytes_max)
         self._session = session
+        self._decrypt_into = cast("Callable[[int, memoryview], int]", session.tls.read)
         self._eof_reason = ""
         """Why no more data can be read. Data received earlier is returned first."""
         self._is_amid_record = False
@@ -74,17 +75,27 @@ class TlsChannel(TcpChannel):
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._is_open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        self._raise_if_invalid()
-        if not self._eof_reason:
-            self._read()
-        length = self._decrypt()
-        if self._eof_reason and not length:
-            self._close(self._eof_reason)
-            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        frames = self._decoder.feed(self._buffer[:length]) if length else []
-        if not frames:
+        decoder, buffer = self._decoder, self._buffer
+        if decoder.error:
             self._raise_if_invalid()
-        if self._decoder.error or self._eof_reason or length == len(self._buffer):
+        if not self._eof_reason:
+            try:
+                if length := self._sock.recv_into(buffer):
+                    self._session.incoming.write(buffer[:length])
+                else:
+                    self._eof_reason = "closed by the other side"
+            except BlockingIOError:
+                pass
+            except OSError as error:
+                self._eof_reason = error.strerror or str(error)
+        if not (length := self._decrypt()):
+            if self._eof_reason:
+                self._close(self._eof_reason)
+                raise ChannelClosed(f"{self._remote}: {self._close_reason}")
+            return []
+        if not (frames := decoder.feed(buffer[:length])):
+            self._raise_if_invalid()
+        if decoder.error or self._eof_reason or length == len(buffer):
             self._poller.wake(self)  # continue in the next iteration
         return self._session.authenticate(self, frames)
 
@@ -94,33 +105,20 @@ class TlsChannel(TcpChannel):
             self._eof_reason = reason
             self._poller.wake(self)
 
-    def _read(self) -> None:
-        try:
-            length = self._sock.recv_into(self._buffer)
-        except BlockingIOError:
-            return
-        except OSError as error:
-            self._eof_reason = error.strerror or str(error)
-            return
-        if length:
-            self._session.incoming.write(self._buffer[:length])
-        else:
-            self._eof_reason = "closed by the other side"
-
     def _decrypt(self) -> int:
         """Decrypt the received data into the scratch buffer, and return its length."""
-        session, length = self._session, 0
+        session, target, length = self._session, self._buffer, 0
+        if not (session.incoming.pending or session.tls.pending()):
+            return 0
         try:
-            while length < len(self._buffer) and (
-                session.incoming.pending or session.tls.pending()
-            ):
-                target = self._buffer[length:]
-                count = cast(int, session.tls.read(len(target), cast(bytearray, target)))
-                if not count:
-                    self._eof_reason = self._eof_reason or "closed by the other side"
-                    break
+            while count := self._decrypt_into(room := len(target), target):
                 length += count
                 self._is_amid_record = False
+                # A read that leaves room has taken its whole record, so ``tls`` holds nothing.
+                if count == room or not session.incoming.pending:
+                    return length
+                target = target[count:]
+            self._eof_reason = self._eof_reason or "closed by the other side"
         except ssl.SSLWantReadError:
             self._is_amid_record = True
         except ssl.SSLError as error:
@@ -135,9 +133,8 @@ class TlsChannel(TcpChannel):
         super().close()
 
     def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
-        data = encode_frames(frames, frame_bytes_max)
         try:
-            return self._session.encrypt(data) if data else data
+            return self._session.encrypt(encode_frames(frames, frame_bytes_max))
         except ssl.SSLError as error:
             self._stop_sending(error)
             raise ChannelClosed(f"{self._remote}: {self._session.describe_error(error)}") from error
