@@ -24,7 +24,7 @@ from jepsen_like.deploy_sim.cluster import (
     make_configuration,
 )
 from jepsen_like.outcome import Outcome, Violation
-from paxos.core.consensus.thrifty import HEDGE_DELAY_S
+from paxos.core.consensus.group_commit import WAIT_MAX_S
 from paxos.core.errors import InvariantBroken
 from paxos.core.ids import NodeId
 from paxos.core.limits import Limits
@@ -225,7 +225,7 @@ class _Run:
         if rng.random() < (0.6 if cluster.leader else 0.1):
             slow = rng.choice([0, *cluster.codes])
             if rng.random() < 0.2:
-                cluster.advance(rng.choice((HEARTBEAT_S, HEARTBEAT_S, HEDGE_DELAY_S)))
+                cluster.advance(rng.choice((HEARTBEAT_S, HEARTBEAT_S, WAIT_MAX_S)))
             for _ in range(rng.randrange(5)):
                 cluster.deliver(lambda m: cluster.is_connected(m) and slow not in m[:2])
         else:

@@ -72,6 +72,7 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "accept was deferred", "a voter outside the quorum gets its Accepts late, or never"
     ),
+    CoveragePoint("watermark was postponed", "a follower without clients learns decisions late"),
     CoveragePoint("batch waited for a busy connection", "queued submissions must not be stranded"),
     CoveragePoint(
         "leader replaced with accepts in flight",

@@ -8,9 +8,10 @@ import pytest
 
 from paxos.codec import encode_submission, read_submission
 from paxos.core.consensus.group_commit import (
-    BUSY_WINDOW_S,
+    BUSY_WINDOW_WAITS,
     CONSECUTIVE_MISSES_MAX,
     PAUSE_AFTER_MISSES_S,
+    SLOW_WAIT_MAX_S,
     WAIT_MAX_S,
 )
 from paxos.core.consensus.proposal_queue import FAIR_SHARE_BYTES, ProposalQueue
@@ -24,14 +25,15 @@ SLOT_S = 0.001
 class Leader:
     """Drives a queue as the proposer does."""
 
-    def __init__(self, slot_s=SLOT_S):
+    def __init__(self, slot_s=SLOT_S, is_near=False):
+        self.is_near = is_near
         self.queue = ProposalQueue(2**20)
         self.slot_s = slot_s
         self.now = 0.0
 
     def sleep(self, seconds):
         self.now += seconds
-        self.queue.tick(self.now)
+        self.queue.tick(self.now, self.is_near)
 
     def submit(self, *clients, size=10):
         """Queue one submission per connection, and return whether a batch is due."""
@@ -115,7 +117,7 @@ def test_batch_does_not_wait_for_occasional_writers():
         leader.decide()
         assert leader.submit(3)
         leader.decide()
-        leader.sleep(BUSY_WINDOW_S)
+        leader.sleep(BUSY_WINDOW_WAITS * WAIT_MAX_S)
 
 
 def test_batch_does_not_wait_for_a_connection_that_became_idle():
@@ -190,3 +192,29 @@ def test_replica_proposes_a_waiting_batch_at_its_deadline():
     cluster.advance(WAIT_MAX_S)
     assert not proposer.is_gathering
     assert len(proposer.in_flight) == 1
+
+
+@pytest.mark.parametrize(
+    ("is_near", "slot_s", "waits"),
+    [
+        (True, 2 * WAIT_MAX_S, True),
+        (False, 2 * WAIT_MAX_S, False),
+        (True, 2 * SLOW_WAIT_MAX_S, False),
+    ],
+)
+def test_slow_slots_are_gathered_only_among_near_voters(is_near, slot_s, waits):
+    leader = Leader(slot_s, is_near)
+    for _ in range(10):
+        leader.make_busy(1, 2)
+    assert leader.submit(1) != waits
+    assert leader.queue.deadline == pytest.approx(leader.now + 2 * slot_s if waits else math.inf)
+
+
+def test_limit_returns_to_normal_soon_after_a_stall():
+    leader = Leader(10.0, is_near=True)
+    leader.make_busy(1)
+    assert leader.queue.overdue_s > WAIT_MAX_S
+    leader.slot_s = SLOT_S / 2
+    for _ in range(12):
+        leader.make_busy(1)
+    assert leader.queue.overdue_s == WAIT_MAX_S

@@ -6,7 +6,9 @@ import math
 
 import pytest
 
-from paxos.core.consensus.thrifty import DEFERRED_ACCEPTS_MAX, HEDGE_DELAY_S, ThriftyRouter
+from paxos.core.consensus.group_commit import SLOW_WAIT_MAX_S
+from paxos.core.consensus.group_commit import WAIT_MAX_S as HEDGE_DELAY_S
+from paxos.core.consensus.thrifty import DEFERRED_ACCEPTS_MAX, ThriftyRouter
 from paxos.core.effects import Send
 from paxos.core.events import Submitted
 from paxos.core.ids import Instant
@@ -143,13 +145,20 @@ def test_accepts_are_not_deferred_while_a_slot_is_overdue():
     assert cluster.write() == cluster.followers
 
 
-def test_accepts_are_not_deferred_if_quorum_latency_is_high():
+@pytest.mark.parametrize(
+    ("is_near", "latency_s", "is_deferred"),
+    [(False, HEDGE_DELAY_S, False), (True, HEDGE_DELAY_S, True), (True, SLOW_WAIT_MAX_S, False)],
+)
+def test_slow_slots_are_deferred_only_among_near_voters(is_near, latency_s, is_deferred):
     cluster = Cluster()
+    cluster.replicas[cluster.leader].proposer.are_voters_near = is_near
     cluster.write()
+    recipients = []
     for _ in range(5):
-        cluster.wake_at(cluster.now.monotonic + HEDGE_DELAY_S)
+        cluster.wake_at(cluster.now.monotonic + latency_s)
         cluster.settle()
-        assert cluster.write() == cluster.followers
+        recipients.append(cluster.write())
+    assert any(each != cluster.followers for each in recipients) == is_deferred
 
 
 def test_voter_that_responds_faster_joins_the_preferred_quorum():
