@@ -23,14 +23,17 @@ from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.codec.arms import kinds_in
 from statemachines.typed.codec.defaults import (
     DEFAULT_VALUE_MARKER,
     make_default_adder,
     make_default_resolver,
 )
+from statemachines.typed.codec.native_encoding import select_encoder
 from statemachines.typed.codec.serialization import classes_in, form_of, record_serializer
 from statemachines.typed.codec.serializers import Convert, Serializer
 from statemachines.typed.codec.validation import validator
+from statemachines.typed.requests.size_limits import check_total_size
 from statemachines.typed.values.annotations import generic_bases, resolve
 from statemachines.typed.values.caching import cache_by_class
 from statemachines.typed.values.dates import Real
@@ -42,7 +45,7 @@ from statemachines.typed.values.names import (
     validate_name,
     wire_name,
 )
-from statemachines.typed.values.nesting import is_request_too_deep
+from statemachines.typed.values.nesting import REQUEST_DEPTH_MAX, is_request_too_deep
 from statemachines.typed.values.records import Decoding
 from statemachines.typed.values.state import State
 from statemachines.typed.values.switches import old_values
@@ -56,6 +59,10 @@ NOT_KNOWN = "the replicas do not know this request: they run another release of 
 
 This text is replicated state, so it cannot change. Typed clients raise ``RequestNotKnown`` for it.
 """
+
+_FIXED_SIZE_KINDS = frozenset(
+    {"scalar", "literal", "enum", "flags", "text", "secret", "fields", "tuple", "optional", "union"}
+)
 
 
 class _Request(ABC):  # noqa: B024 - each subclass has its own abstract method
@@ -171,6 +178,8 @@ class RequestCodec:
         self.result = result_serializer(cls, Decoding.STORED | option)
         self.has_datetimes = Real.DATETIME in classes_in(cls)
         self.returns_datetimes = Real.DATETIME in classes_in(result_annotation(cls))
+        self.has_collections = not _FIXED_SIZE_KINDS.issuperset(kinds_in(self.serializer.schema))
+        self.to_bytes = select_encoder(self.serializer.schema)
         self.marker = {DEFAULT_VALUE_MARKER: "" if self.returns_datetimes else None}
         self.add_defaults = make_default_adder(self.serializer.schema)
         self.resolve_defaults = make_default_resolver(self.serializer.schema, keep_set_fields)
@@ -220,14 +229,16 @@ def request_bytes(request: Request) -> bytes:
 def encode(request: Request, encoding: Encoding) -> bytes:
     """Encode a request, or raise RequestInvalid if a field does not match its annotation."""
     cls = type(request)
+    codec = get_codec(cls)
+    if codec.has_collections:
+        check_total_size(request)
     try:
         if encoding is Encoding.EXACT:
-            codec = get_codec(cls)
             fields = codec.marker | codec.add_defaults(codec.serializer.pack(request))
             if codec.has_datetimes:
                 fields, zones = split_zones(fields)
                 fields[DEFAULT_VALUE_MARKER] = zones or fields[DEFAULT_VALUE_MARKER]
-            data = to_bytes((codec.name, fields))
+            data = codec.to_bytes((codec.name, fields))
         else:
             serializer = record_serializer(cls)
             fields = without_zones(serializer.pack(request))
@@ -256,7 +267,7 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
         raise CommandFailed(NOT_KNOWN) from None
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
-    if is_request_too_deep(data, plain) and not old_values():
+    if len(data) > REQUEST_DEPTH_MAX and is_request_too_deep(data, plain) and not old_values():
         raise CommandFailed(f"{NOT_KNOWN}: it is nested too deeply")
     name, fields = plain
     if type(fields) is not dict or DEFAULT_VALUE_MARKER not in fields:

@@ -52,11 +52,8 @@ def pack_within_limit(pack: Callable[[Any], Any], value: Any) -> Any:
 
 def is_request_too_deep(data: bytes, plain: Any) -> bool:
     """Return whether a request, given in both forms, exceeds ``REQUEST_DEPTH_MAX``."""
-    return (
-        len(data) > REQUEST_DEPTH_MAX
-        and len(data.translate(None, _OTHER_THAN_CONTAINER_HEADERS)) > REQUEST_DEPTH_MAX
-        and _is_deeper(plain, REQUEST_DEPTH_MAX)
-    )
+    headers = data.translate(None, _OTHER_THAN_CONTAINER_HEADERS)
+    return len(headers) > REQUEST_DEPTH_MAX and _is_deeper(plain, REQUEST_DEPTH_MAX)
 
 
 def _is_deeper(plain: Any, limit: int) -> bool:
