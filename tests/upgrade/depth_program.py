@@ -7,6 +7,8 @@ two releases differ, a command that comes close to the limit has two results in 
 import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
+from decimal import Decimal
+from itertools import islice
 
 from paxos import Stamp, typed
 from tests.golden.any_release import find
@@ -33,8 +35,15 @@ SHAPES = {
     dict[str, int]: lambda: {"a": 1},
     datetime: lambda: datetime(2026, 1, 1, tzinfo=UTC),
     set[int]: lambda: {1},
+    int | None: lambda: 2**70,
+    Decimal: Decimal,
+    Part | None: lambda: Part(1),
 }
-USES = {"record": lambda s, n: s.nodes[Part(n)], "value": lambda s, n: s.values[n]}
+USES = {
+    "record": lambda s, n: s.nodes[Part(n)],
+    "value": lambda s, n: s.values[n],
+    "scan": lambda s, n: next(islice(s.nodes.values(), n, None)),
+}
 LOOKUPS = {
     "count": lambda s, _: s.by_n.count(),
     "page": lambda s, _: s.by_n.page(-1, limit=1),

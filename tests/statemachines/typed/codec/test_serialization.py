@@ -23,7 +23,7 @@ from paxos import typed
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.codec.serialization import Mismatch, form_of, from_bytes, to_bytes
 from statemachines.typed.schema import find_difference, schema_of
-from statemachines.typed.values.encoding import from_stored
+from statemachines.typed.values.encoding import from_stored_value
 from statemachines.typed.values.switches import Switched
 
 AT = paxos.Stamp(1, 0, 0)
@@ -320,5 +320,5 @@ def test_mutable_value_that_violates_its_annotation_fails_the_snapshot() -> None
 
 @given(st.datetimes(timezones=st.sampled_from([None, UTC, timezone(timedelta(hours=2))])))
 def test_stored_time_comes_back_exactly(value):
-    (stored,) = from_stored([data := to_bytes(value)])
+    stored = from_stored_value(data := to_bytes(value))
     assert repr(stored) == repr(from_bytes(data)) == repr(value)

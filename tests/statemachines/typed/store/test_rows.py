@@ -2,6 +2,7 @@
 
 import weakref
 from dataclasses import dataclass, field
+from itertools import islice
 
 import pytest
 
@@ -127,3 +128,34 @@ def test_long_query_keeps_only_the_record_of_which_it_holds_a_part(replica, get_
 def test_command_that_only_makes_two_records_share_an_equal_part_is_refused(replica):
     with pytest.raises(typed.StateError, match="also stored"):
         replica.write(lambda s: setattr(s.items[1], "more_tags", s.items[2].more_tags))
+
+
+@pytest.mark.parametrize(
+    "get_part", [lambda i: i, vars, lambda i: i.tags, lambda i: i.named_parts["a"]]
+)
+def test_scan_of_values_keeps_the_record_of_which_the_query_holds_a_part(replica, get_part):
+    def query(state):
+        (part,) = (get_part(each) for n, each in enumerate(state.items.values()) if n == 150)
+        return get_part(state.items[150]) is part
+
+    assert replica.read(query) == "True"
+
+
+def test_scan_of_values_keeps_the_records_that_the_query_has_changed(replica):
+    def query(state):
+        for position, each in enumerate(state.items.values()):
+            each.count += position % 7 == 0
+        return sum(each.count for each in state.items.values())
+
+    assert replica.read(query) == "343"
+
+
+def test_scans_and_lookups_in_turns_get_the_same_objects(replica):
+    def query(state):
+        scan, other = iter(state.items.values()), iter(state.items.values())
+        for _ in range(200):
+            next(scan)
+        ahead = state.items[210]  # in the batch that the first scan is yielding
+        return all(each is next(scan) for each in islice(other, 200, 210)), next(scan) is ahead
+
+    assert replica.read(query) == "(True, True)"
