@@ -176,3 +176,19 @@ async def test_purge_of_a_cluster_in_memory_compacts_every_log(memory_cluster, l
             report = await client.purge()
         assert report.purged == (1, 2, 3)
         assert all(n.status()["compacted_through"] >= report.slot for n in cluster.nodes.values())
+
+
+async def test_node_learns_late_only_in_its_own_process_and_without_clients(
+    memory_cluster: Any, ledger_name: str
+) -> None:
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        node = cluster.nodes[await cluster.leader()]
+        late_learning = node.replica.late_learning
+        assert not late_learning.is_enabled
+        node.set_dedicated_process()
+        assert late_learning.is_enabled
+        async with cluster.client() as client:
+            await client.submit(ledger_name, b"one")
+            assert not late_learning.is_enabled
+        await node.wait_status(lambda _: late_learning.is_enabled)
