@@ -126,3 +126,9 @@ def test_replica_is_told_of_a_stall_but_one_heartbeat_interval_still_counts() ->
         node._read_clocks = lambda seconds=seconds: Instant(seconds, 0)
         node._update_clock()
     assert events == [Stalled(1.9)]
+
+
+def test_message_to_itself_from_applying_is_delivered_in_the_same_iteration() -> None:
+    node = RecordingNode({Received: [Send(ME.node, REQUEST)]})
+    node.make_pass()
+    assert "hears itself" in node.did[node.did.index("applies") :]

@@ -212,3 +212,12 @@ def test_deferred_accepts_can_be_released_for_a_message_that_is_not_routed():
     assert router.release(cluster.near) == []
     assert [type(send.message) for send in router.release(cluster.far)] == [Accept]
     assert cluster.deadline == math.inf
+
+
+def test_vote_that_arrives_at_the_hedge_deadline_keeps_the_accepts_deferred():
+    cluster = Cluster()
+    assert cluster.write() == [cluster.near]
+    cluster.now = Instant(cluster.deadline, cluster.now.wall)
+    cluster.settle(cluster.only(cluster.near))
+    assert cluster.decided(cluster.leader) == 2
+    assert cluster.sent_to(cluster.far) == []
