@@ -110,13 +110,13 @@ class StepCounter(trio.abc.Instrument):
         self.steps += task.name.startswith("paxos.client")
 
 
-def test_lone_call_needs_no_other_task_to_send_it(url: str) -> None:
+def test_lone_call_needs_another_task_only_to_read_a_channel_without_a_socket(url: str) -> None:
     async def main() -> None:
         async with lone_caller(url) as (client, _):
             trio.lowlevel.add_instrument(counter := StepCounter())
             for number in range(20):
                 assert (await client.submit("m", b"%d" % number)).data == b"%d" % number
-            assert counter.steps == 20  # one for each response
+            assert counter.steps == (0 if url.startswith("tcp") else 20)
 
     trio.run(main, clock=MockClock())
 

@@ -391,3 +391,44 @@ def test_socket_is_returned_when_readable_and_flushed_only_on_request(
 
     with near, far:
         in_trio(test)
+
+
+@pytest.mark.parametrize("ending", ["data", "wake", "take back", "forget", "unsent data"])
+def test_channel_returns_to_the_poller_after_another_task_has_waited_for_it(ending: str) -> None:
+    channel, (ours, theirs) = StubChannel(), socket.socketpair()
+
+    async def test(bell: Poller) -> None:
+        returned: list[list[Channel]] = []
+        results: list[bool] = []
+
+        async def wait() -> None:
+            while not returned or not returned[-1]:
+                returned.append(await bell.wait(math.inf))
+
+        async def wait_for_channel() -> None:
+            if is_readable := await bell.wait_for_channel(channel):
+                ours.recv(1)
+            results.append(is_readable)
+
+        bell.watch_channel(ours, channel, lambda: None)
+        async with trio.open_nursery() as nursery:
+            for task in (wait, wait_for_channel):
+                nursery.start_soon(task)
+                await wait_all_tasks_blocked()
+            {
+                "data": lambda: theirs.send(b"x"),
+                "wake": bell.wake,
+                "take back": bell.take_back_channel,
+                "forget": lambda: bell.forget(ours),
+                "unsent data": lambda: bell.want_writable(ours, False),
+            }[ending]()
+            await wait_all_tasks_blocked()
+            assert results == [ending == "data"]
+            assert returned == ([[]] if ending == "wake" else [])
+            if ending == "forget":
+                bell.watch_channel(ours, channel, lambda: None)
+            theirs.send(b"y")
+        assert returned[-1] == [channel]
+
+    with ours, theirs:
+        in_trio(test)
