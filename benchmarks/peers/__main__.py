@@ -7,7 +7,7 @@ import signal
 import sys
 from pathlib import Path
 
-from benchmarks.peers import network, page, wide_area
+from benchmarks.peers import network, page, wide_area, writes
 from benchmarks.peers.figures import DELAY, WIDE_AREA
 from benchmarks.peers.run import SYSTEMS, measure
 
@@ -27,7 +27,18 @@ def main() -> None:
     parser.add_argument(
         "--wide-area", action="store_true", help="measure three distant sites instead"
     )
+    parser.add_argument("--writes", action="store_true", help="measure only write rates")
+    parser.add_argument(
+        "--release", type=Path, help="with --writes: also measure this wheel or source directory"
+    )
+    parser.add_argument(
+        "--busy", action="store_true", help="with --writes: run a busy process on each core"
+    )
     options = parser.parse_args()
+    if (options.release or options.busy) and not options.writes:
+        parser.error("--release and --busy need --writes")
+    if options.writes and (options.page or options.wide_area):
+        parser.error("--writes excludes --page and --wide-area")
     if sys.platform != "linux":
         parser.error("this benchmark measures CPU use per process, which needs Linux")
     known = wide_area.SYSTEMS if options.wide_area else SYSTEMS
@@ -36,7 +47,10 @@ def main() -> None:
         parser.error(f"unknown: {', '.join(unknown)}")
     reason = network.unavailable()
     arguments = (options.systems or [*known], options.rounds, options.seconds, options.directory)
-    if options.wide_area:
+    if options.writes:
+        record = writes.measure(*arguments, options.release, is_busy=options.busy)
+        print(writes.section(record))
+    elif options.wide_area:
         if reason:
             parser.error(f"--wide-area needs to delay packets: {reason}")
         record = wide_area.measure(*arguments, network.Network())

@@ -53,24 +53,32 @@ class Load(NamedTuple):
     in_flight: int
     shared_client: bool = False
     delayed: bool = False
+    secure: bool = False
 
     @property
     def row(self) -> str:
         """The name of the row with this load's throughput."""
         shared = ", one shared client" if self.shared_client else ""
         delay = f", {DELAY}" if self.delayed else ""
-        return rate(self.operation, self.in_flight) + shared + delay
+        secure = ", mutual TLS" if self.secure else ""
+        return rate(self.operation, self.in_flight) + shared + delay + secure
 
 
 WRITES = tuple(Load("write", level) for level in LEVELS)
 SHARED_WRITES = tuple(Load("write", level, shared_client=True) for level in (16, 64))
 DELAYED_WRITES = tuple(Load("write", level, delayed=True) for level in (1, 64))
+SECURE_WRITES = tuple(Load("write", level, secure=True) for level in (1, 64))
+SECURE_PEERS = ("etcd",)
+"""The peers that also run with mutual TLS. Ours uses ``PAXOS_SECRET``."""
+
 READS = (Load("read", 64), Load("read", 1024))
 
 RATES = tuple(load.row for load in (*WRITES, *SHARED_WRITES, *DELAYED_WRITES, *READS))
 """The throughput rows of the main table."""
 
-HIGHER_IS_BETTER = frozenset([*RATES, *map(embedded_rate, EMBEDDED_LEVELS)])
+SECURE_RATES = tuple(load.row for load in SECURE_WRITES)
+
+HIGHER_IS_BETTER = frozenset([*RATES, *SECURE_RATES, *map(embedded_rate, EMBEDDED_LEVELS)])
 
 SEQUENTIAL_P50 = "one write at a time, p50 ms"
 CONCURRENT_P99 = "64 writes in flight, p99 ms"

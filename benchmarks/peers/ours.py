@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -13,8 +14,10 @@ from typing import Any
 import trio
 
 import paxos
+import transports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
 from benchmarks.support.children import HOST, ClusterFailed, free_ports
+from paxos.connect import transports_for, with_tls_options
 
 PAXOS = (sys.executable, "-m", "paxos.cli")
 
@@ -23,6 +26,7 @@ class Ours:
     """Three replicas with the configuration store."""
 
     name = "multipaxos"
+    _secret: str | None = None
 
     def __init__(self, directory: Path) -> None:
         ports = free_ports(NODES)
@@ -59,11 +63,43 @@ class Ours:
         return applied
 
     def _status(self, node: int) -> dict[str, Any]:
-        ask = partial(paxos.node_status, self.endpoints[node], timeout=CALL_TIMEOUT_S)
+        url = self.endpoints[node]
+        target = with_tls_options([url], {"secret": self._secret}) or [url]
+        factory = transports_for(target, transports.transport_for)
+        ask = partial(paxos.node_status, url, timeout=CALL_TIMEOUT_S, transport_for=factory)
         try:
             return trio.run(ask)
         except paxos.NoReplicaReachable as error:
             raise ConnectionError(str(error)) from error
+
+
+class OursFromPeers(Ours):
+    """Three replicas that form their cluster from a peer list.
+
+    Args:
+        secure: Whether they and their clients use a secret, and so mutual TLS.
+        source: The directory or wheel of a release, for them to run instead of this tree.
+    """
+
+    def __init__(
+        self, _directory: Path, *, secure: bool = False, source: Path | None = None
+    ) -> None:
+        self.endpoints = [f"tcp://{HOST}:{port}" for port in free_ports(NODES)]
+        self._environment = ["env", f"PAXOS_PEERS={','.join(self.endpoints)}"]
+        if secure:
+            self._secret = secrets.token_hex(32)
+            self._environment.append(f"PAXOS_SECRET={self._secret}")
+        if source is not None:
+            self._environment.append(f"PYTHONPATH={source.resolve()}")
+
+    def serve(self, node: int) -> Sequence[str]:
+        """Return the command that starts or restarts a node."""
+        options = ("--data", f"n{node}.data", "--url", self.endpoints[node])
+        return [*self._environment, *PAXOS, "serve", *options]
+
+    def load(self) -> Sequence[str]:
+        """Return the program that loads replicas."""
+        return [*self._environment, *super().load()]
 
 
 def run_paxos(directory: Path, *argv: str) -> str:

@@ -26,6 +26,8 @@ from benchmarks.peers.figures import (
     PYSYNCOBJ,
     RATES,
     ROWS,
+    SECURE_PEERS,
+    SECURE_RATES,
     TARGETS,
     WEB_DISTANCE,
     WEB_PEERS,
@@ -85,9 +87,9 @@ def section(record: Record) -> str:
             row,
             *(number(figure(samples, each, row)) for each in COLORS),
             number(figure(samples, FLOOR, row), ""),
-            times(ratio(samples, row, PEERS)),
+            times(ratio(samples, row, SECURE_PEERS if row in SECURE_RATES else PEERS)),
         ]
-        for row in ROWS
+        for row in (*ROWS, *(row for row in SECURE_RATES if figure(samples, OURS, row)))
     ]
     plot = PLOT_NAME.replace("docs/", "../")
     return "\n\n".join(

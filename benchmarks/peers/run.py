@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 
 from benchmarks.peers.etcd import Etcd
@@ -17,6 +18,7 @@ from benchmarks.peers.figures import (
     PAUSE,
     READS,
     RESTART,
+    SECURE_WRITES,
     SEQUENTIAL_P50,
     SHARED_WRITES,
     WRITES,
@@ -25,13 +27,19 @@ from benchmarks.peers.figures import (
 )
 from benchmarks.peers.floor import Floor
 from benchmarks.peers.nats import Nats
-from benchmarks.peers.ours import Ours
+from benchmarks.peers.ours import Ours, OursFromPeers
 from benchmarks.peers.rounds import Results, run_rounds
-from benchmarks.peers.servers import NODES, Report, Servers
+from benchmarks.peers.servers import NODES, Report, Servers, Store
 from benchmarks.peers.zookeeper import ZooKeeper
 from benchmarks.support.children import ClusterFailed, children
 
 SYSTEMS = {each.name: each for each in (Ours, Etcd, ZooKeeper, Nats, Floor)}
+
+SECURE_SYSTEMS: dict[str, Callable[[Path], Store]] = {
+    Ours.name: partial(OursFromPeers, secure=True),
+    Etcd.name: partial(Etcd, secure=True),
+}
+"""The systems that are also measured with mutual TLS, on servers of their own."""
 
 WARM_UPS_S = {ZooKeeper.name: 10.0}
 """Until the JVM has compiled ZooKeeper's hot code, a write takes three times as long."""
@@ -159,6 +167,16 @@ def turn_of_floor(servers: Servers, window_s: float, delayed: Delayed | None) ->
     yield from delayed_loads(servers, window_s, delayed)
 
 
+def secure_turn(name: str, window_s: float, parent: Path | None) -> Iterator[Results]:
+    """Measure the writes of new servers with mutual TLS, if the system is set up for that."""
+    if name in SECURE_SYSTEMS:
+        with children(name, parent) as owned:
+            servers = Servers(SECURE_SYSTEMS[name](owned.directory), owned)
+            fill(servers)
+            for load in reversed(SECURE_WRITES):
+                yield put_load(servers, load, window_s)
+
+
 def measure(
     names: Sequence[str], rounds: int, window_s: float, parent: Path | None, delayed: Delayed | None
 ) -> Record:
@@ -179,6 +197,7 @@ def measure(
                 yield from turn_of_floor(servers, window_s, delayed)
             else:
                 yield from turn(servers, window_s, WARM_UPS_S.get(name, 0.0), delayed)
+        yield from secure_turn(name, window_s, parent)
 
     missing = {name: what for name in names if (what := SYSTEMS[name].missing())}
     installed = [name for name in names if name not in missing]
