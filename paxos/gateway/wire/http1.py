@@ -1,11 +1,18 @@
-"""HTTP/1.1 connections, which carry JSON calls one after the other."""
+"""HTTP/1.1 connections, which carry JSON calls one after the other.
+
+One task reads the socket for as long as the connection lasts. It feeds each request's body to the
+handler, and cancels the call if the client disconnects. Starting and cancelling a task for each
+request would cost more than the call to the cluster.
+"""
 
 from __future__ import annotations
 
+import math
 from http import HTTPStatus
 
 import h11
 import trio
+from trio.lowlevel import ParkingLot
 
 from paxos.gateway.wire.exchange import SOCKET_READ_BYTES, ConnectionContext, Exchange, Headers
 from paxos.gateway.wire.limits import FLOW_CONTROL_WINDOW_BYTES
@@ -20,13 +27,17 @@ class Http1Connection:
         self._http = h11.Connection(h11.SERVER, context.limits.header_bytes_max)
         self._outbox = Outbox(context.stream)
         self._exchange: _Exchange | None = None
-        self._idle_scope = trio.CancelScope()
+        self._is_at_eof = False
+        self._needs_data = True  # whether the parser has asked for more since the last read
+        self._data_needed = ParkingLot()  # the reading task waits here while it is far ahead
+        self._input_changed = ParkingLot()  # the serving task waits here
 
     async def run(self, received: bytes) -> None:
         """Serve requests until the connection ends. `received` are its first bytes."""
         self._http.receive_data(received)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._outbox.run)
+            nursery.start_soon(self._receive)
             nursery.start_soon(self._stop_at_shutdown)
             try:
                 while await self._serve_request():
@@ -42,7 +53,7 @@ class Http1Connection:
 
     async def _stop_at_shutdown(self) -> None:
         await self._context.stop.wait()
-        self._idle_scope.cancel()
+        self._input_changed.unpark_all()
         if self._exchange is not None:
             self._exchange.interrupt()
 
@@ -56,36 +67,37 @@ class Http1Connection:
         if http.they_are_waiting_for_100_continue:
             self._outbox.put(http.send(h11.InformationalResponse(status_code=100, headers=[])))
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._receive_until_disconnect, exchange, nursery.cancel_scope)
+            self._feed(exchange)
+            with exchange.disconnect_scope:
                 await context.handle_request(exchange)
-                nursery.cancel_scope.cancel()
         finally:
             exchange.close()
-            self._exchange = None
-        if exchange.protocol_error is not None:
-            raise exchange.protocol_error
-        if http.our_state is not h11.DONE and http.our_state is not h11.MUST_CLOSE:
-            return False
-        if not exchange.request_complete and not exchange.is_streaming:
+        is_answered = http.our_state is h11.DONE or http.our_state is h11.MUST_CLOSE
+        if is_answered and exchange.expects_body and not exchange.is_streaming:
             # Most clients read the response only after they have sent the whole request.
             with trio.move_on_after(context.limits.request_timeout_s):
-                await self._receive_body(exchange)
+                while exchange.expects_body:
+                    await self._input_changed.park()
+        self._exchange = None
+        if exchange.protocol_error is not None:
+            raise exchange.protocol_error
         return http.our_state is h11.DONE and http.their_state is h11.DONE
 
     async def _next_request(self) -> h11.Request | None:
         """Return the head of the next request, or None if there will be none."""
-        http, limits = self._http, self._context.limits
-        if self._context.stop.is_set():
-            return None
-        event = None
-        # An idle connection has no timeout: closing it could race with a write, which the client
-        # cannot safely retry.
-        with trio.CancelScope() as self._idle_scope:
-            if not http.trailing_data[0]:
-                http.receive_data(await self._context.receive())
-            with trio.fail_after(limits.request_timeout_s):
-                event = await self._next_event()
+        http, limits, stop = self._http, self._context.limits, self._context.stop
+        if http.trailing_data[0]:
+            await trio.lowlevel.checkpoint()  # pipelined requests must not starve other connections
+        event, deadline = None, math.inf
+        while not stop.is_set() and (event := self._next_event()) is h11.NEED_DATA:
+            if http.trailing_data[0]:
+                deadline = min(deadline, trio.current_time() + limits.request_timeout_s)
+                with trio.fail_at(deadline):
+                    await self._input_changed.park()
+            else:
+                # An idle connection has no timeout: closing it could race with a write, which the
+                # client cannot safely retry.
+                await self._input_changed.park()
         if not isinstance(event, h11.Request):
             return None
         # h11 applies its limit only to a head that is still incomplete.
@@ -94,29 +106,39 @@ class Http1Connection:
             raise h11.RemoteProtocolError("headers too large", error_status_hint=431)
         return event
 
-    async def _next_event(self) -> object:
-        while (event := self._http.next_event()) is h11.NEED_DATA:
-            self._http.receive_data(await self._context.receive())
+    def _next_event(self) -> object:
+        if (event := self._http.next_event()) is h11.NEED_DATA:
+            self._needs_data = True
+            if self._data_needed:
+                self._data_needed.unpark_all()
         return event
 
-    async def _receive_body(self, exchange: _Exchange) -> None:
-        while isinstance(event := await self._next_event(), h11.Data):
-            exchange.feed(bytes(event.data))
-            await exchange.wait_for_reader()
-        exchange.end()
+    async def _receive(self) -> None:
+        """Read until the client closes the connection."""
+        while not self._is_at_eof:
+            data = await self._context.receive()
+            self._http.receive_data(data)
+            self._is_at_eof, self._needs_data = not data, False
+            if (exchange := self._exchange) is not None:
+                self._feed(exchange)
+            self._input_changed.unpark_all()
+            if exchange is not None:
+                await exchange.wait_for_reader()
+            if not self._needs_data and len(self._http.trailing_data[0]) > SOCKET_READ_BYTES:
+                await self._data_needed.park()  # the rest of the pipelined requests must wait
 
-    async def _receive_until_disconnect(self, exchange: _Exchange, call: trio.CancelScope) -> None:
-        """Receive the request body, and then cancel the call if the client disconnects."""
+    def _feed(self, exchange: _Exchange) -> None:
+        """Pass on the body that has arrived. Cancel the call if its client is gone or in error."""
         try:
-            await self._receive_body(exchange)
+            while exchange.expects_body and (event := self._next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Data):
+                    exchange.feed(bytes(event.data))
+                else:
+                    exchange.end()
         except h11.RemoteProtocolError as error:
             exchange.protocol_error = error
-        else:
-            while data := await self._context.receive():
-                self._http.receive_data(data)  # pipelined requests
-                if len(self._http.trailing_data[0]) > SOCKET_READ_BYTES:
-                    return
-        call.cancel()
+        if self._is_at_eof or exchange.protocol_error is not None:
+            exchange.disconnect_scope.cancel()
 
     def _reject(self, status: HTTPStatus) -> None:
         http = self._http
@@ -138,6 +160,12 @@ class _Exchange(Exchange):
         self._http = http
         self._outbox = outbox
         self.protocol_error: h11.RemoteProtocolError | None = None
+        self.disconnect_scope = trio.CancelScope()
+
+    @property
+    def expects_body(self) -> bool:
+        """Whether more of the request body can arrive."""
+        return not self.request_complete and self.protocol_error is None
 
     async def wait_for_reader(self) -> None:
         """Wait while the handler is too far behind."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+import trio
 from google.protobuf.json_format import MessageToDict
 from hypothesis import given
 from hypothesis import strategies as st
@@ -121,6 +122,14 @@ async def test_pipelined_requests_are_answered_in_order_even_after_an_unread_bod
         await client.socket.send_all(b"".join(request(*each) for each in requests))
         statuses = [(await client.answer()).headers[":status"] for _ in requests]
         assert statuses == ["200", "404", "400"] * 2
+
+
+async def test_connection_reads_on_after_more_pipelined_requests_than_it_buffers():
+    async with port() as served, trio.open_nursery() as nursery:
+        client = await served.http1()
+        padded = request("/v3/kv/put", A, f"Padding: {'x' * 8000}")
+        nursery.start_soon(client.socket.send_all, padded * 40)
+        assert [(await client.answer()).body for _ in range(40)] == [ECHO] * 40
 
 
 async def test_expect_header_gets_a_100_continue_response():
