@@ -12,7 +12,7 @@ import threading
 from collections import deque
 from typing import Any
 
-from paxos.client.bridge.requests import CommandTarget, QueryTarget, SingleRequest
+from paxos.client.bridge.requests import SingleRequest, Target
 
 WAKE_TIMEOUT_S = 0.005
 """After this long, all queued threads are woken, in case one of them is slow or interrupted."""
@@ -80,9 +80,7 @@ class Waiter(SingleRequest):
 
     __slots__ = ("_wait_queue", "error", "is_done", "lock", "value")
 
-    def __init__(
-        self, target: CommandTarget | QueryTarget, item: bytes, wait_queue: WaitQueue
-    ) -> None:
+    def __init__(self, target: Target, item: bytes, wait_queue: WaitQueue) -> None:
         self.target, self.item, self.token = target, item, 0
         self._wait_queue = wait_queue
         self.is_done = False
