@@ -38,6 +38,8 @@ class Timeline:
         source: The source.
         files: Its files, except those that have turned out to be corrupt.
         last: The last slot that any of its files claims to have.
+        log_end: Like ``last``, but without the snapshots of an archive. A node uploads snapshots
+            and the log independently, so the log may not have reached the newest snapshot yet.
         skipped: For each corrupt file, its name and what is wrong with it.
     """
 
@@ -45,6 +47,8 @@ class Timeline:
         self.source = source
         self.files = list(source.files)
         self.last = max((file.last for file in self.files), default=0)
+        logged = (file.last for file in self.files if not (file.is_snapshot and source.archived))
+        self.log_end = max(logged, default=0)
         self.skipped: list[str] = []
         self._too_new = ""
 
@@ -69,7 +73,7 @@ class Timeline:
             lines.append(f"The first time after that which can be restored is {point}.")
         if others := self.source.others:
             lines += ["To use another cluster of the archive, name it:", *map(str, others)]
-        is_corrupt = self.skipped or self.source.is_corrupt or (before and slot <= self.last)
+        is_corrupt = self.skipped or self.source.is_corrupt or (before and slot <= self.log_end)
         return (HistoryCorrupt if is_corrupt else HistoryUnavailable)("\n".join(lines))
 
     def resolve(self, point: Point | None, *, is_start: bool = False) -> Slot:
@@ -160,6 +164,7 @@ class Timeline:
                     yield contents
                     after = file.last
         if after < through:
+            state = "is missing" if after < self.log_end else "is not in the archive's log yet"
             raise self.unreachable(
-                after + 1, f"slot {through} cannot be restored, because slot {after + 1} is missing"
+                after + 1, f"slot {through} cannot be restored, because slot {after + 1} {state}"
             )

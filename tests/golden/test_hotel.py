@@ -12,7 +12,6 @@ import trio
 import paxos
 from paxos import cluster, typed
 from paxos.archive import intervals
-from paxos.archive.errors import HistoryCorrupt
 from paxos.cluster.machines import load_machines
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import task
@@ -246,10 +245,7 @@ def test_node_appends_to_the_recorded_archive(
         results = await hotel.run_round(client, 4)
 
         async def list_added() -> list[str] | None:
-            try:
-                history = await trio.to_thread.run_sync(hotel.list_history, archive)
-            except HistoryCorrupt:  # the raise's snapshot can arrive before the slots below it
-                return None
+            history = await trio.to_thread.run_sync(hotel.list_history, archive)
             assert history[: len(before)] == before
             return history[len(before) :] if len(history) >= len(before) + len(results) else None
 
