@@ -27,6 +27,9 @@ from paxos.replay.record import value_checksum
 MAGIC = b"paxos archive format 1\n"
 CHECKSUM_BYTES = 16
 
+PIECE_BYTES = 64 * 1024
+"""A file is decoded in pieces of this size, because each step of the decoding copies its input."""
+
 _ENTRY_STRUCT = struct.Struct(">BI")  # the lengths of the results digest and of the record
 _NAME_PATTERN = re.compile(r".*/(\d{20})" + r"-(\d{1,20})" * 4 + r"\.[a-z]+", re.ASCII)
 
@@ -147,6 +150,7 @@ def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[by
     Raises:
         HistoryCorrupt: The file is invalid. Reading the body raises this too.
     """
+    chunks = _split_chunks(chunks)
     start = next(chunks, b"")
     first, _, rest = start.partition(b"\n")
     line, _, rest = rest.partition(b"\n")
@@ -173,6 +177,20 @@ def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[by
     if header.name != name or tuple(map(type, header)) != (str, str, int, str, tuple):
         raise HistoryCorrupt("its header is corrupt, or belongs to another file or cluster")
     return header, body
+
+
+def _split_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield pieces of ``PIECE_BYTES``. The first one is longer if the header is."""
+    is_first = True
+    for chunk in chunks:
+        start = 0
+        if is_first:
+            start = max(PIECE_BYTES, chunk.find(b"\n", chunk.find(b"\n") + 1) + 1)
+            is_first = False
+            yield chunk[:start]
+        for offset in range(start, len(chunk), PIECE_BYTES):
+            yield chunk[offset : offset + PIECE_BYTES]
+        del chunk  # before the store reads the next one
 
 
 def _read_body(header_line: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -121,6 +121,7 @@ class DirectoryStore:
             size = min(CHUNK_BYTES, os.fstat(file.fileno()).st_size or CHUNK_BYTES)
             while chunk := file.read(size):
                 yield chunk
+                del chunk  # only one at a time is in memory
 
     def write(self, key: str, chunks: Iterable[bytes]) -> None:
         """See ``Store``."""

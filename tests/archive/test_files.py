@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -208,3 +209,16 @@ def test_time_between_two_files_includes_the_no_ops_before_the_next_batch(is_cor
 
     timeline = Timeline(SimpleNamespace(files=files, read_log=read_log))
     assert timeline.resolve(timestamp_text(start + 5)) == slot
+
+
+def test_verification_holds_one_chunk_of_a_file_in_memory(tmp_path):
+    archive, file = ClusterArchive(str(tmp_path), CLUSTER), FileInfo(1, 0, 1, 1, 1)
+    settings = "#" * 100_000  # a header may be longer than a piece
+    archive.write(file, [bytes(CHUNK_BYTES)] * 3, settings)
+    (listed,) = archive.list_snapshots()
+    tracemalloc.start()
+    try:
+        assert archive.verify(listed).cluster_file == settings
+        assert tracemalloc.get_traced_memory()[1] < 1.25 * CHUNK_BYTES
+    finally:
+        tracemalloc.stop()
