@@ -55,7 +55,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import TEXT
 from statemachines.edge_config.json_client import plain, stored
-from statemachines.edge_config.listing import read_listing
+from statemachines.edge_config.listing import read_internal_keys
 
 DEFAULT_STAGES: Final = (1.0, 10.0, 100.0)
 """The default stages after the canary stage, as percentages of all sites."""
@@ -488,7 +488,7 @@ class Rollouts:
 
     async def _reporting_sites(self, prefix: str = "") -> Sequence[str]:
         """Return the sites that have a report under ``prefix``."""
-        listing = await read_listing(self._store, [prefix], keys_only=True)
+        listing = await read_internal_keys(self._store, prefix)
         sites = {
             reporter.site: None
             for item in listing.items

@@ -2,15 +2,17 @@
 
 The status uses replicated state, and what the nodes know about the edges' connections; sites are
 never contacted. This module defines when a site is unhealthy, lagging or drifting.
-Values are cached by revision, so repeated reads fetch only the values that changed.
+A read lists the sites' internal keys, and then only the settings that their reports concern. Values
+are cached by revision, so repeated reads fetch only the values that changed.
 """
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import Any, Final, Literal, Protocol
 
 from paxos.core.client.events import Done, Outcome
@@ -32,9 +34,11 @@ from statemachines.edge_config.client import (
     decode_get,
     get_query,
 )
+from statemachines.edge_config.format import any_key_limits, check_pattern
 from statemachines.edge_config.json_client import plain
+from statemachines.edge_config.key_selection import KeySelection
 from statemachines.edge_config.kv.keys import is_path
-from statemachines.edge_config.listing import read_listing
+from statemachines.edge_config.listing import read_internal_keys, read_listing
 from statemachines.recipes.protocols import RecipeClient
 
 State = Literal[
@@ -201,15 +205,15 @@ class SiteStatusReader:
 
         Without ``statuses``, only its reports tell whether an edge is offline.
         """
-        listing = await read_listing(self._store, [""], keys_only=True, level=self._read_level)
-        keys: dict[str, KeySummary] = {item.key: item for item in listing.items}
-        report_keys = await self._run(_find_report_keys, keys, prefix)
-        values = await self._read(listing.revision, report_keys)
-        current = await self._run(without_superseded, values.values())
-        reports = [each for each in map(_decode_report, current) if each is not None]
+        revision, keys, values = await self._read_report_values(prefix)
+        if not (reports := await self._run(_decode_reports, values.values())):
+            self._value_cache = values
+            return ()
+        revision, summaries = await self._list_settings(reports, revision)
+        keys = await self._run(_merge_summaries, keys, summaries)
         settings = await self._run(_setting_sources, reports, keys)
         configured_items = await self._read(
-            listing.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
+            revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
         )
         self._value_cache = values | configured_items
         desired = {
@@ -217,12 +221,42 @@ class SiteStatusReader:
             for name, key in settings.items()
             if key in configured_items
         }
-        if not reports:
-            return ()
         has_edges = any(each.reporter.is_edge for each in reports)
         presence = Presence(await statuses() if statuses and has_edges else (), time.time())
         sites: tuple[Site, ...] = await self._run(_evaluate_sites, keys, reports, desired, presence)
         return sites
+
+    async def read_holds(self) -> dict[str, str]:
+        """Return the cause for each site whose sent commands are held. This reads no settings."""
+        _, _, values = await self._read_report_values("")
+        backlogs: dict[str, list[Backlog]] = defaultdict(list)
+        for each in _decode_reports(values.values()):
+            if isinstance(each.report, EdgeReport):
+                backlogs[each.reporter.site].append(each.report.backlog)
+        causes = ((site, Backlog.total(backlogs[site]).held) for site in sorted(backlogs))
+        return {site: cause for site, cause in causes if cause}
+
+    async def _read_report_values(
+        self, prefix: str
+    ) -> tuple[int, dict[str, KeySummary], dict[str, KeyValue]]:
+        """Return a revision, all internal keys at it, and the reports of the sites in a prefix."""
+        listing = await read_internal_keys(self._store, "", self._read_level)
+        keys = {item.key: item for item in listing.items}
+        report_keys = await self._run(_find_report_keys, keys, prefix)
+        return listing.revision, keys, await self._read(listing.revision, report_keys)
+
+    async def _list_settings(
+        self, reports: Sequence[_StoredReport], revision: int
+    ) -> tuple[int, Sequence[KeySummary]]:
+        """List the keys that the reports concern, at ``revision`` if that is still retained."""
+        selection = await self._run(_select_settings, reports)
+        level: Level = "local" if self._read_level == "local" else "session"
+        read = partial(read_listing, self._store, [""], keys_only=True, selection=selection)
+        try:
+            listing = await read(revision=revision, level=level)
+        except RevisionCompacted:
+            listing = await read(level=level)  # see ``_read``
+        return listing.revision, listing.items
 
     async def _read(self, revision: int, summaries: Iterable[KeySummary]) -> dict[str, KeyValue]:
         """Return values at a revision, fetching only those that are not cached."""
@@ -256,6 +290,10 @@ class SiteStatusReader:
         return values
 
 
+def _decode_reports(items: Collection[KeyValue]) -> list[_StoredReport]:
+    return [each for each in map(_decode_report, without_superseded(items)) if each is not None]
+
+
 def _decode_report(item: KeyValue) -> _StoredReport | None:
     reporter = parse_report_key(item.key)
     assert reporter is not None  # only report keys are passed in
@@ -267,6 +305,34 @@ def _decode_report(item: KeyValue) -> _StoredReport | None:
 def _find_report_keys(keys: Mapping[str, KeySummary], prefix: str) -> list[KeySummary]:
     """Return the report keys of the sites whose path starts with ``prefix``."""
     return [item for key, item in keys.items() if key.startswith(prefix) and parse_report_key(key)]
+
+
+def _select_settings(reports: Iterable[_StoredReport]) -> KeySelection:
+    """Select the scopes of the edges, and the keys that may supply what the programs run."""
+    prefixes: set[str] = set()
+    for each in reports:
+        if isinstance(each.report, EdgeReport):
+            prefixes.update(each.report.scope)
+        else:
+            for name in each.report.running_values:
+                prefixes.update(source_keys(_setting_key(each.reporter.site, name)))
+    return KeySelection(filter(_can_begin_key, prefixes), are_prefixes=True)
+
+
+def _can_begin_key(prefix: str) -> bool:
+    """A report may have any text, such as a lone surrogate, which no request can name."""
+    try:
+        check_pattern(prefix, any_key_limits())
+    except CommandFailed:
+        return False
+    return True
+
+
+def _merge_summaries(
+    keys: Mapping[str, KeySummary], summaries: Iterable[KeySummary]
+) -> dict[str, KeySummary]:
+    merged = {**keys, **{item.key: item for item in summaries}}
+    return {key: merged[key] for key in sorted(merged)}
 
 
 def _setting_sources(
@@ -313,7 +379,7 @@ class _SiteEvaluator:
     """An evaluator of site status against one snapshot of the configuration.
 
     Args:
-        keys: All keys in the store.
+        keys: The internal keys of the sites and the settings that they have, in order.
         desired: The configured value of each device setting.
         presence: What the nodes know about the edges' connections.
         now: The current time, in seconds since the Unix epoch.

@@ -147,6 +147,7 @@ class ConfigCopy(EdgeConfig):
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
         self._store.compacted_deletions = DeletionLog(0)
+        del self._query_handlers[fmt.INTERNAL_RANGE]  # pending writes are not in that index
         self._cluster_id = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
         self._staged_items: list[Fields] = []  # items staged by STAGE_PART

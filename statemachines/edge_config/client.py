@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
@@ -58,6 +59,7 @@ from statemachines.edge_config.requests import (
     get_query,
     history_query,
     import_commands,
+    internal_range_query,
     json_value,
     put_command,
     range_query,
@@ -383,6 +385,15 @@ class EdgeConfigClient:
             limits=self._limits,
         )
         return await self._query(decode_summary_page, query, level, max_age)
+
+    async def _internal_page(
+        self, prefix: str, start: str, revision: int | None, level: Level
+    ) -> SummaryPage:
+        """Like ``summary_page``, but the server may omit all except the internal keys of sites."""
+        query = internal_range_query(prefix, start, revision, self._limits)
+        with suppress(CommandFailed):  # the server lacks that query, or the next one fails too
+            return await self._query(decode_summary_page, query, level, None)
+        return await self.summary_page(prefix, start=start, revision=revision, level=level)
 
     def items(
         self,

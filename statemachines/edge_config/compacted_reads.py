@@ -14,7 +14,7 @@ from itertools import islice, takewhile
 from typing import Any, cast
 
 from statemachines.common.reader_history import KeyPattern
-from statemachines.edge_config.format import is_path
+from statemachines.edge_config.format import INTERNAL_MARKER, is_path
 from statemachines.edge_config.mvcc import KEY, REVISION, Change, MvccStore, Version
 
 KeyBounds = tuple[str, str | None]
@@ -145,6 +145,10 @@ class _PinnedKeysView(_StoreView):
 
     def scan(self, start: str) -> Iterator[str]:
         return merge(self._store.scan(start), (key for key in self._dropped_keys if key >= start))
+
+    def scan_internal(self, start: str) -> Iterator[str]:
+        dropped = (key for key in self._dropped_keys if key >= start and INTERNAL_MARKER in key)
+        return merge(self._store.scan_internal(start), dropped)
 
     def keys_between(self, start: str, stop: str | None, count: int) -> list[str]:
         keys = takewhile(lambda key: stop is None or key < stop, self.scan(start))

@@ -18,6 +18,7 @@ follows::
     ADD, key, digits                                              -> revision, digits of the sum
     GET, key, revision                                            -> revision, item
     RANGE, prefix, start, stop, limit, revision, keys_only        -> revision, items, next key
+    INTERNAL_RANGE, and the fields of RANGE                       -> the same
     HISTORY, key, after, limit                                    -> revision, items, next after
     STATS                              -> revision, oldest, keys, versions, kept revisions
     WATCH, pattern, exact, after                                  -> next after, items
@@ -35,6 +36,9 @@ a query it returns immediately; as a watch it waits for a change. NAMES returns 
 size) for each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these
 three queries exclude pending writes. In them, the prefix ``.schemas`` matches only that key and the
 keys below it, so that permission to read the schemas is enough to replicate them.
+
+INTERNAL_RANGE returns only the keys that contain ``INTERNAL_MARKER``, such as the reports of sites,
+and does not scan the others. Edges, and nodes before release 2.0.0, reject it as unknown.
 
 QUEUE_POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The
 number of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
@@ -112,6 +116,7 @@ EDGE_STATUS: Final = 43
 """A query that only an edge supports; see ``statemachines.config_copy.machine``."""
 QUEUE_POSITION: Final = 20
 DELETED_KEYS: Final = 48
+INTERNAL_RANGE: Final = 49
 
 INTEGER_DIGITS_MAX: Final = 600
 """The maximum number of digits that ADD accepts.
@@ -167,6 +172,9 @@ GUARDED_PUT_PREFIX: Final = b"\x95\x01\x04\x91\x94\xa8.schemas\x01\x00\x00\x91\x
 
 EDGE_SEGMENT: Final = ".edge"
 """The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
+
+INTERNAL_MARKER: Final = f"{EDGE_SEGMENT}/"
+"""A part of every such key."""
 
 JSON: Final = "application/json"
 BYTES: Final = "application/octet-stream"

@@ -129,11 +129,12 @@ def _query_paths(
         fmt.parse_skip_count(fields, 4)
         fmt.check_prefixes(fields[2], limits)
         yield from (RequiredPermission("read", _replication_path(prefix)) for prefix in fields[2])
-    elif kind in (fmt.RANGE, fmt.LIST_KEYS, fmt.DIGEST):
-        expect_fields(fields, 8 if kind == fmt.RANGE else 6)
+    elif kind in (fmt.RANGE, fmt.INTERNAL_RANGE, fmt.LIST_KEYS, fmt.DIGEST):
+        is_for_edge = kind in (fmt.LIST_KEYS, fmt.DIGEST)
+        expect_fields(fields, 6 if is_for_edge else 8)
         fmt.check_pattern(fields[2], limits)
         yield RequiredPermission(
-            "read", _parent_path(fields[2]) if kind == fmt.RANGE else _replication_path(fields[2])
+            "read", _replication_path(fields[2]) if is_for_edge else _parent_path(fields[2])
         )
     elif kind == fmt.QUEUE_POSITION:
         expect_fields(fields, 4)

@@ -40,13 +40,14 @@ def is_key_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
 def scan_keys(
     store: MvccStore, limits: EdgeConfigLimits, fields: Fields, revision: int, for_edge: bool
 ) -> tuple[list[Fields | None], str | None]:
-    """Return the items and the next key for a validated RANGE query."""
-    format_id, _, prefix, start, stop, limit, _, keys_only = fields
+    """Return the items and the next key for a validated RANGE or INTERNAL_RANGE query."""
+    format_id, kind, prefix, start, stop, limit, _, keys_only = fields
     non_path_keys = store.non_path_keys
     budget = ResponseBudget(limits, limit)
     items: list[Fields | None] = []
     field_count = ITEM_FIELD_COUNTS[format_id]
-    for key in store.scan(max(start, prefix)):
+    scan = store.scan_internal if kind == fmt.INTERNAL_RANGE else store.scan
+    for key in scan(max(start, prefix)):
         if not key.startswith(prefix) or (stop is not None and key >= stop):
             break
         if for_edge and prefix == fmt.SCHEMAS_KEY and not fmt.in_scope(key, (prefix,)):

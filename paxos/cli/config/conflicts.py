@@ -18,7 +18,7 @@ from paxos.cli.standard_streams import stdout_ok
 from paxos.edge.saved_conflicts import read_conflict
 from statemachines.edge_config.client import Delete, EdgeConfigClient
 from statemachines.edge_config.keys import printable_key
-from statemachines.edge_config.listing import read_listing
+from statemachines.edge_config.listing import read_internal_keys
 
 DELETE_BATCH_SIZE = 100
 """The maximum number of keys deleted in one transaction."""
@@ -52,7 +52,7 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
 
     async def execute() -> None:
         async with open_store(target, machine) as store:
-            listing = await read_listing(store, [prefix], keys_only=True)
+            listing = await read_internal_keys(store, prefix)
             for each in listing.items:
                 if _match_conflict_key(each.key):
                     await _print_conflict(target, store, each.key, delete=forget)

@@ -24,17 +24,16 @@ async def read_held_sites(
     target: Target, url: str, timeout_s: float = STATUS_TIMEOUT_S
 ) -> dict[str, str] | None:
     """Return the cause of each site's hold, or None if the node at ``url`` takes too long."""
-    # Reports may be anywhere among the keys, and a large store must not delay the status.
+    # An edge or a node of release 1.1.0 lists every key, which must not delay the status.
     with trio.move_on_after(timeout_s):
         try:
             async with open_client(replace(target, endpoints=(url,), file=None)) as client:
                 client._connector.level_check.is_enabled = False  # a status works at any level
-                sites = await SiteStatusReader(client, level="local").read()
+                return await SiteStatusReader(client, level="local").read_holds()
         except CommandFailed, AnswerInvalid:
             return {}  # the cluster has no configuration store that this caller may read
         except RequestRefused:
             return None
-        return {site.name: site.backlog.held for site in sites if site.backlog.held}
     return None
 
 
