@@ -10,9 +10,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Any, Final, NoReturn
 
-from paxos.input.text import InputInvalid, decode_text
+from paxos.input.text import TEXT_BYTES_MAX, InputInvalid, decode_text, size_error
 
 DEPTH_MAX: Final = 500
 """Maximum nesting depth. It is fixed here because Python's own limit varies between versions."""
@@ -22,6 +23,9 @@ _TOKEN_PATTERN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[{}\[\]]|(?P<comma>,)|[^\s"{
 _WORD_PATTERN = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
 _WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
 _COLON_PATTERN = re.compile(r"\s*:")
+_MEMBER_START_PATTERN = re.compile(r'[ \t\r\n\ufeff]*+([{,])[ \t\r\n]*+(?=")')
+_VALUE_START_PATTERN = re.compile(r"[ \t\r\n]*+:[ \t\r\n]*+")
+_MEMBER_END_PATTERN = re.compile(r"[ \t\r\n]*+(?=[,}])")
 _OPENING_BRACKETS: Final[dict[str, str | int]] = {"{": "", "[": 0}
 """The initial path element inside each kind of opening bracket."""
 _CLOSING_BRACKETS = ("}", "]")
@@ -116,6 +120,65 @@ def _iter_documents(text: str) -> Iterator[tuple[int, Any]]:
         document, end = _parse_document(text, start)
         yield number, document
         start = _skip_whitespace(text, end)
+
+
+def parse_json_members(pieces: Iterator[str]) -> Iterator[tuple[str, Any]]:
+    """Parse a JSON object of any size, and yield its members. Only one at a time is in memory.
+
+    The caller must reject a name that appears twice.
+
+    Raises:
+        InputInvalid: The text is not one such object, or a member exceeds ``TEXT_BYTES_MAX``.
+    """
+    text, start, line, separator = "", 0, 1, "{"
+    while separator == "{" or text[start : start + 1] != "}":
+        try:
+            member = _parse_member(text, start, separator)
+        except _StrictJsonError, RecursionError, ValueError:
+            line += text.count("\n", 0, _skip_whitespace(text, start + 1))
+            reason = "this member has NaN, a duplicate name, a huge integer or too many levels"
+            raise InputInvalid(reason, line) from None
+        if member is not None:
+            name, value, start = member
+            separator = ","
+            yield name, value
+            continue
+        line, text, start = line + text.count("\n", 0, start), text[start:], 0
+        if len(text) > TEXT_BYTES_MAX or (
+            separator == "{" and text.strip("\ufeff \t\r\n")[:1] not in "{"
+        ):
+            raise size_error()
+        more: list[str] = []
+        size = 0
+        for piece in pieces:  # doubling the text keeps the repeated parsing linear
+            more.append(piece)
+            if (size := size + len(piece)) > min(len(text), TEXT_BYTES_MAX - len(text)):
+                break
+        if not size:
+            line += text.count("\n", 0, _skip_whitespace(text, 1))
+            raise InputInvalid(
+                "not JSON: the member that starts here is invalid or truncated", line
+            )
+        text = "".join([text, *more])
+    if any(map(str.strip, chain([text[start + 1 :]], pieces))):
+        raise size_error()  # several documents, which are not parsed in pieces
+
+
+def _parse_member(text: str, start: int, separator: str) -> tuple[str, Any, int] | None:
+    """Return a name, its value and the offset of the next separator, or None if any is missing."""
+    if (opening := _MEMBER_START_PATTERN.match(text, start)) is None or opening[1] != separator:
+        return None
+    try:
+        name, end = _DECODER.raw_decode(text, opening.end())
+        if (colon := _VALUE_START_PATTERN.match(text, end)) is None:
+            return None
+        value, end = _DECODER.raw_decode(text, colon.end())
+    except json.JSONDecodeError:
+        return None
+    if (closing := _MEMBER_END_PATTERN.match(text, end)) is None:
+        return None  # a number may continue in the next piece
+    check_depth(value, DEPTH_MAX - 1)
+    return name, value, closing.end()
 
 
 def json_text(document: object) -> str:
@@ -225,11 +288,11 @@ def _parse_document(text: str, start: int) -> tuple[Any, int]:
     return document, end
 
 
-def check_depth(document: object) -> None:
-    """Raise ``InputInvalid`` if a document is nested deeper than ``DEPTH_MAX`` levels."""
+def check_depth(document: object, depth_max: int = DEPTH_MAX) -> None:
+    """Raise ``InputInvalid`` if a document is nested deeper than ``depth_max`` levels."""
     for depth, _ in enumerate(_iter_nesting_levels(document)):
-        if depth > DEPTH_MAX:
-            raise depth_error()
+        if depth > depth_max:
+            raise depth_error(depth_max)
 
 
 def _iter_nesting_levels(document: object) -> Iterator[list[Any]]:
@@ -271,9 +334,9 @@ def find_line_number(text: str, path: Sequence[str | int]) -> int:
     raise LookupError(f"nothing is at {path}")
 
 
-def depth_error() -> InputInvalid:
-    """Return the error for a document that exceeds ``DEPTH_MAX``."""
-    return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
+def depth_error(depth_max: int = DEPTH_MAX) -> InputInvalid:
+    """Return the error for a document that is nested too deeply."""
+    return InputInvalid(f"the document is nested deeper than {depth_max} levels")
 
 
 def _error_at(text: str, position: int, reason: str) -> InputInvalid:

@@ -12,7 +12,7 @@ import gzip
 import io
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -75,6 +75,31 @@ def read_text(source: Path | BinaryIO, bytes_max: int = TEXT_BYTES_MAX) -> str:
     """
     with _open_input(source) as file:
         return decode_text(_read_bounded(file, bytes_max))
+
+
+def parse_text[T](
+    source: Path | BinaryIO, parse: Callable[[str], T], parse_large: Callable[[Iterator[str]], T]
+) -> T:
+    """Parse the result of ``read_text``, or give ``parse_large`` the pieces of a larger input.
+
+    Raises:
+        InputInvalid: The input is not text.
+        OSError: The input cannot be read.
+    """
+    with _open_input(source) as file:
+        head = _read_beyond(file, TEXT_BYTES_MAX)
+        if len(head) > TEXT_BYTES_MAX:
+            return parse_large(_decode_pieces(head, file))
+    text = decode_text(head)
+    del head
+    return parse(text)
+
+
+def size_error(bytes_max: int = TEXT_BYTES_MAX) -> InputInvalid:
+    """Return the error for an input that is too large."""
+    return InputInvalid(
+        f"the input is larger than {bytes_max // MEBIBYTE} MiB; split it into several files"
+    )
 
 
 def decode_text(data: bytes | bytearray) -> str:
@@ -157,15 +182,30 @@ class _NonClosingReader(io.RawIOBase):
 
 
 def _read_bounded(file: BinaryIO, bytes_max: int) -> bytearray:
-    data = bytearray()
-    while chunk := file.read(MEBIBYTE):
-        data += chunk
-        if len(data) > bytes_max:
-            limit_mib = bytes_max // MEBIBYTE
-            raise InputInvalid(
-                f"the input is larger than {limit_mib} MiB; split it into several files"
-            )
+    if len(data := _read_beyond(file, bytes_max)) > bytes_max:
+        raise size_error(bytes_max)
     return data
+
+
+def _read_beyond(file: BinaryIO, bytes_max: int) -> bytearray:
+    """Read to the end of a file, or until the data is longer than ``bytes_max``."""
+    data = bytearray()
+    while len(data) <= bytes_max and (chunk := file.read(MEBIBYTE)):
+        data += chunk
+    return data
+
+
+def _decode_pieces(head: bytearray, file: BinaryIO) -> Iterator[str]:
+    """Decode ``head``, which this empties, and then the rest of its file."""
+    encoding = _detect_encoding(head)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    try:
+        while chunk := head[:MEBIBYTE] or file.read(MEBIBYTE):
+            del head[:MEBIBYTE]
+            yield decoder.decode(chunk)
+        yield decoder.decode(b"", final=True)
+    except UnicodeDecodeError:
+        raise InputInvalid(f"the input has bytes that are not {encoding.upper()}") from None
 
 
 def _detect_encoding(data: bytes | bytearray) -> str:

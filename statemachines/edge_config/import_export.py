@@ -9,10 +9,10 @@ from __future__ import annotations
 import base64
 import binascii
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
-from paxos.input.json_document import parse_json
+from paxos.input.json_document import check_depth, parse_json
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, JSON, TEXT
@@ -29,6 +29,12 @@ _TEXT_KEY = "$text"
 _BASE64_KEY = "$base64"
 _CONTENT_TYPE_KEY = "$content_type"
 _RESERVED_KEYS = frozenset({_JSON_KEY, _TEXT_KEY, _BASE64_KEY, _CONTENT_TYPE_KEY})
+
+_FORMAT_MARKERS = frozenset({"apiVersion", "content_type"})
+"""With these names, an import could take the document for a ConfigMap or for ``get --json``."""
+
+_EXPORT_DEPTH_MAX = 100
+"""A deeper JSON value is exported as text. Indented, it could exceed the limits of an import."""
 
 
 def flatten(document: object) -> list[Put]:
@@ -59,25 +65,36 @@ def flatten(document: object) -> list[Put]:
     """
     if not isinstance(document, dict):
         raise RequestInvalid("the document is not a JSON object of paths")
+    return flatten_members(reversed(document.items()))
+
+
+def flatten_members(members: Iterable[tuple[str, object]]) -> list[Put]:
+    """Like ``flatten``, given the members of a document one at a time."""
     entries: dict[str, Put] = {}
-    pending: list[tuple[str, object]] = list(document.items())
-    while pending:
-        path, value = pending.pop()
-        # Stop at a path that is already too long, instead of copying it for each member.
-        is_within_limit = len(str(path)) <= DEFAULT_LIMITS.key_bytes_max
-        if (
-            is_within_limit
-            and isinstance(value, dict)
-            and value
-            and _RESERVED_KEYS.isdisjoint(value)
-        ):
-            pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
-            continue
+    for path, value in _iter_leaves(members):
         entry = _parse_entry(path, value)
         if entry.key in entries:
             raise RequestInvalid(f"{path}: the document contains this path twice")
         entries[entry.key] = entry
     return [entries[path] for path in sorted(entries)]
+
+
+def _iter_leaves(members: Iterable[tuple[str, object]]) -> Iterator[tuple[str, object]]:
+    for member in members:
+        pending = [member]
+        while pending:
+            path, value = pending.pop()
+            # Stop at a path that is already too long, instead of copying it for each member.
+            is_within_limit = len(str(path)) <= DEFAULT_LIMITS.key_bytes_max
+            if (
+                is_within_limit
+                and isinstance(value, dict)
+                and value
+                and _RESERVED_KEYS.isdisjoint(value)
+            ):
+                pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
+            else:
+                yield path, value
 
 
 def parse_document(text: str | bytes) -> list[Put]:
@@ -93,14 +110,15 @@ def parse_document(text: str | bytes) -> list[Put]:
     return flatten(document)
 
 
-def export_document(items: Iterable[KeyValue]) -> dict[str, Any]:
+def export_document(items: Iterable[KeyValue | Put]) -> dict[str, Any]:
     """Return a flat document, keyed by path, that ``flatten`` converts to the same entries."""
     return {_export_key(item): _export_value(item.value, item.content_type) for item in items}
 
 
-def _export_key(item: KeyValue) -> str:
-    """Return an item's key, percent-encoded if only an etcd client could have written the item."""
-    return item.key if is_natively_writable(item.key, item.value) else escape_key(item.key)
+def _export_key(item: KeyValue | Put) -> str:
+    """Return an item's key, percent-encoded if an import would not take it as it is."""
+    is_plain = is_natively_writable(item.key, item.value) and item.key not in _FORMAT_MARKERS
+    return item.key if is_plain else escape_key(item.key)
 
 
 def _parse_entry(path: Any, value: object) -> Put:
@@ -146,10 +164,12 @@ def _export_value(value: bytes, content_type: str) -> Any:
     if content_type == JSON:
         try:
             document = json.loads(value)
+            if len(value) > 2 * _EXPORT_DEPTH_MAX:
+                check_depth(document, _EXPORT_DEPTH_MAX)
             if json_value(document) == value:
                 return {_JSON_KEY: document} if isinstance(document, dict) else document
         except ValueError, RecursionError:
-            pass  # another client stored invalid JSON; export the bytes unchanged
+            pass  # it is too deep, or another client stored invalid JSON; export the bytes
     try:
         return {_TEXT_KEY: value.decode(), _CONTENT_TYPE_KEY: content_type}
     except UnicodeDecodeError:

@@ -41,6 +41,7 @@ from paxos.formation import messages as formation
 from paxos.formation.records import file_from_record, record_from_file
 from paxos.gateway.wire.rpc import RpcError
 from paxos.input import quantities
+from paxos.input.json_document import parse_json_members
 from paxos.input.text import InputInvalid, decode_text
 from paxos.net import handshake
 from paxos.net.fragments import Fragmenter
@@ -497,6 +498,11 @@ TARGETS: dict[str, Target] = {
         parse_transaction,
         (ValueError,),
         '{"if": [{"key": "a", "absent": true}], "then": [{"put": "a", "value": "b"}]}',
+    ),
+    "large JSON documents": _text_target(
+        lambda text: list(parse_json_members(iter(text))),
+        (InputInvalid,),
+        '{"a": 1.5, "b": {"$text": "c"}}',
     ),
     "tasks": _text_target(
         parse_tasks,

@@ -107,6 +107,7 @@ def test_single_client_keeps_file_order_when_timestamps_decrease(
         ([INVOKE, "{"], 2, "not JSON"),
         ([INVOKE, "[1]"], 2, "not an object"),
         (["[" * 100_000], 1, "nested too deeply"),
+        (["[" * 502 + "]" * 502], 1, "deeper than 500 levels"),
         ([INVOKE.replace('null, "time"', 'NaN, "time"')], 1, "NaN"),
         ([INVOKE.replace(', "time": 5', "")], 1, "'time' is missing"),
         ([INVOKE.replace('"process": 1, ', "")], 1, "'process' is missing"),

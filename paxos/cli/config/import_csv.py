@@ -7,7 +7,6 @@ table is refused, with an error that gives the line number and the fix.
 from __future__ import annotations
 
 import csv
-import io
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -23,6 +22,9 @@ _DELIMITERS = ",;\t|"
 
 TITLE_ROWS_MAX = 20
 """The header must be within this many rows."""
+
+CELL_CHARS_MAX = 4 * 1024 * 1024
+"""The longest cell or line. A row with the largest value fits, even if it consists of quotes."""
 
 _SEP_LINE_PATTERN = re.compile(r'\s*"?sep=([^\n])"?[,;\t ]*(?=\n|$)', re.IGNORECASE)
 _COMMENT_PATTERN = re.compile(r' *#(?:[\s#]|[^,;\t|]*$)|"# [^"]*"[,;\t|\s]*$')
@@ -58,7 +60,10 @@ def read_csv(text: str) -> ParsedImport:
     Raises:
         InputInvalid: It is not a table, or is ambiguous.
     """
-    csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # values have their own limit
+    csv.field_size_limit(CELL_CHARS_MAX)
+    for number, line in enumerate(_iter_lines(text), 1):  # each delimiter would parse it again
+        if len(line) > CELL_CHARS_MAX:
+            raise _cell_size_error(number)
     delimiters = _DELIMITERS
     if hint := _SEP_LINE_PATTERN.match(text):  # Excel's way to declare the delimiter
         delimiters, text = hint[1], "\n" * hint[0].count("\n") + text[hint.end() :]
@@ -67,6 +72,23 @@ def read_csv(text: str) -> ParsedImport:
         header, delimiter = min(matches, key=lambda pair: pair[0].line)
         return _read_with_header(_Table(text, delimiter, header.text), header.line)
     return _read_without_header(text, delimiters)
+
+
+def _iter_lines(text: str) -> Iterator[str]:
+    """Yield the lines with their ends. ``io.StringIO`` would need four bytes for each character."""
+    start = 0
+    while start < len(text):
+        end = text.find("\n", start) + 1 or len(text)
+        yield text[start:end]
+        start = end
+
+
+def _cell_size_error(line: int) -> InputInvalid:
+    return InputInvalid(
+        f"a cell or a line has more than {CELL_CHARS_MAX:,} characters; add a missing closing"
+        " quote, or store the value elsewhere and import a reference to it",
+        line,
+    )
 
 
 class _Table:
@@ -86,7 +108,7 @@ class _Table:
         self.comment_lines: list[int] = []
         self._text = text
         lines = (
-            line for line in io.StringIO(text) if line.strip() and not _COMMENT_PATTERN.match(line)
+            line for line in _iter_lines(text) if line.strip() and not _COMMENT_PATTERN.match(line)
         )
         self._space_after_delimiter = (
             (sample_row or next(lines, "")).partition(delimiter)[2].startswith(" ")
@@ -97,7 +119,7 @@ class _Table:
 
         def lines() -> Iterator[str]:
             is_first_line = True
-            for number, line in enumerate(io.StringIO(self._text), 1):
+            for number, line in enumerate(_iter_lines(self._text), 1):
                 # Comments occur only between rows: a line in a quoted value may start with "#".
                 is_comment = not source and _COMMENT_PATTERN.match(line)
                 if is_comment and not (is_first_line and self._is_header(line)):
@@ -121,6 +143,8 @@ class _Table:
                 start_line = reader.line_num + 1
                 source.clear()
         except csv.Error as error:
+            if sum(map(len, source)) > CELL_CHARS_MAX:
+                raise _cell_size_error(start_line) from None
             raise InputInvalid(
                 f"not CSV: {error}; put the whole cell in quotes, and double each quote in it",
                 start_line,
@@ -287,12 +311,12 @@ def _detect_delimiter(text: str, delimiters: str) -> str:
     candidates: dict[str, list[Row]] = {}
     for delimiter in delimiters:
         with suppress(InputInvalid):  # the quoting may be valid for another delimiter
-            rows = list(_Table(text, delimiter))
-            if rows and all(map(_is_key_value_row, rows)):
+            table = _Table(text, delimiter)
+            if all(map(_is_key_value_row, table)) and (rows := list(table)):
                 candidates[delimiter] = rows
     # Any delimiter will fail; the first one in the text gives the clearest error.
     if not candidates:
-        lines = (line for line in io.StringIO(text) if not _COMMENT_PATTERN.match(line))
+        lines = (line for line in _iter_lines(text) if not _COMMENT_PATTERN.match(line))
         used = (each for line in lines for each in line if each in delimiters)
         return next(used, delimiters[0])
     # Prefer the delimiter that comes first in the row, so that the other candidates become part of

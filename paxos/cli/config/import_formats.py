@@ -9,7 +9,9 @@ for ``--format``. Exports from other tools are recognized by their structure (se
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 from pathlib import PurePath
 from typing import Final
 
@@ -20,10 +22,15 @@ from paxos.cli.config.import_exports import (
     strip_leading_slashes,
 )
 from paxos.cli.config.import_ini import read_ini
-from paxos.input.json_document import parse_exact_number, parse_json_lines
-from paxos.input.text import InputInvalid
+from paxos.input.json_document import (
+    DEPTH_MAX,
+    parse_exact_number,
+    parse_json_lines,
+    parse_json_members,
+)
+from paxos.input.text import InputInvalid, size_error
 from paxos.input.toml_document import parse_toml, quote_datetimes
-from statemachines.edge_config.import_export import flatten
+from statemachines.edge_config.import_export import flatten, flatten_members
 
 _FORMAT_BY_SUFFIX: Final = {
     ".json": "json",
@@ -37,6 +44,12 @@ _FORMAT_BY_SUFFIX: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
+_EXPORT_MEMBERS_MAX: Final = 16
+"""The export of another tool has at most this many top-level members."""
+
+_TOML_FRAMES_MAX: Final = 4 * DEPTH_MAX
+"""``tomllib`` needs up to three stack frames for a level, which is more than Python allows."""
+
 _starts_with_section = re.compile(r"\s*\[\[? *[^\s\[\]{},][^\[\]{},\n]*\](?!\]?\s*\Z)").match
 
 
@@ -56,6 +69,18 @@ def read_entries(
     """
     parsed = FORMATS[format_name or _detect_format(text, name)](text)
     return strip_leading_slashes(parsed) if parsed.slash_is_optional and not keep_slash else parsed
+
+
+def read_large_entries(pieces: Iterator[str], name: str, format_name: str | None) -> ParsedImport:
+    """Like ``read_entries``, for a file above ``TEXT_BYTES_MAX``, which must be a JSON document."""
+    format_name = format_name or _detect_format("{", name)
+    if format_name not in ("json", "document"):
+        raise size_error()
+    members = parse_json_members(pieces)
+    first_members = list(islice(members, _EXPORT_MEMBERS_MAX))
+    if format_name == "json" and parse_export([dict(first_members)]) is not None:
+        raise size_error()
+    return ParsedImport("a JSON document", flatten_members(chain(first_members, members)))
 
 
 def _detect_format(text: str, name: str) -> str:
@@ -85,7 +110,7 @@ def _parse_json(text: str) -> ParsedImport:
         return parsed
     if len(documents) > 1:
         raise InputInvalid("a second JSON document begins here", documents[1][0])
-    return _parse_json_document(text)
+    return ParsedImport("a JSON document", flatten(documents[0][1]))
 
 
 def _parse_json_document(text: str) -> ParsedImport:
@@ -112,9 +137,14 @@ def _parse_yaml(text: str) -> ParsedImport:
 
 
 def _parse_toml(text: str) -> ParsedImport:
-    document = parse_toml(text, _parse_toml_number)
-    if (quoted := quote_datetimes(text)) != text:  # JSON has no dates or times
-        document = parse_toml(quoted, _parse_toml_number)
+    recursion_limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(recursion_limit + _TOML_FRAMES_MAX)
+    try:
+        document = parse_toml(text, _parse_toml_number)
+        if (quoted := quote_datetimes(text)) != text:  # JSON has no dates or times
+            document = parse_toml(quoted, _parse_toml_number)
+    finally:
+        sys.setrecursionlimit(recursion_limit)
     return ParsedImport("a TOML document", flatten(document))
 
 

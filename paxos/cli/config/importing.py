@@ -15,7 +15,7 @@ import click
 from paxos.cli import screen
 from paxos.cli.config.common import open_store, open_validating_store, store_options
 from paxos.cli.config.import_exports import ParsedImport
-from paxos.cli.config.import_formats import FORMATS, read_entries
+from paxos.cli.config.import_formats import FORMATS, read_entries, read_large_entries
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
@@ -32,8 +32,10 @@ from statemachines.edge_config.client import (
     import_commands,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.key_selection import KeySelection
 from statemachines.edge_config.keys import VerbatimKey, find_prefix_error, printable_key
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
+from statemachines.edge_config.listing import read_listing
 
 
 @click.command(
@@ -106,6 +108,7 @@ def import_(
         lambda text: _prefix_and_validate(
             read_entries(text, name, as_format, keep_slash=keep_slash), below
         ),
+        lambda pieces: _prefix_and_validate(read_large_entries(pieces, name, as_format), below),
     )
     count = len(parsed.entries)
     warn(f"read as {parsed.description}: {count} key{'s' * (count != 1)}")
@@ -177,14 +180,14 @@ def _add_prefix(prefix: str, key: str) -> str:
 
 def _show_changes(target: Target, machine: str, entries: Sequence[Put]) -> None:
     async def execute() -> tuple[dict[str, KeyValue], int]:
-        keys = {entry.key for entry in entries}
+        keys = {str(entry.key) for entry in entries}  # a bound cannot be a ``VerbatimKey``
         common_prefix, last = min(keys), max(keys)
         while not last.startswith(common_prefix):
             common_prefix = common_prefix[:-1]
         async with open_store(target, machine) as store:
-            items = store.items(common_prefix)
-            existing = {item.key: item async for item in items if item.key in keys}
-            return existing, items.revision
+            selection = KeySelection(keys, are_prefixes=False)
+            listing = await read_listing(store, [common_prefix], selection=selection)
+            return {item.key: item for item in listing.items}, listing.revision
 
     existing, revision = run(execute)
     counts = {"new": 0, "changed": 0, "unchanged": 0}
