@@ -58,7 +58,13 @@ def imported(names):
     for path in names:
         with suppress(ImportError, AttributeError):
             values[path] = resolve_name(path)
-    yield from ((path, signature(value)) for path, value in values.items())
+    for path, value in values.items():
+        owner, _, name = path.rpartition(".")
+        if name == "__init__" and hasattr(values.get(owner), "__struct_fields__"):
+            found = arguments(values[owner])  # a struct's constructor is no Python function
+            yield path, {key: ["self", *each] for key, each in found.items()}
+        else:
+            yield path, signature(value)
     classes = {path: value for path, value in values.items() if inspect.isclass(value)}
     for path, cls in classes.items():
         # The list omits protocols, and what a class inherits from the standard library.

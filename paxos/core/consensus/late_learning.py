@@ -80,6 +80,8 @@ class LateLearning:
         ballot, watermark = self._ballot, self._watermark
         if ballot.node == self._me:
             return sends  # a leader's own vote also says that its write has ended
+        if self._agreement.vote_subscribers:
+            return sends  # no Accept is deferred then, so few votes are late
         return [
             send
             for send in sends

@@ -140,6 +140,8 @@ def test_only_votes_that_their_recipient_has_announced_are_dropped():
     ]
     sends = [Send(leader, Accepted(ballot, 2, 0)), *needed]
     assert cluster.follower.late_learning.drop_late_votes(sends) == needed
+    cluster.receive(cluster.other, SubscribeVotes())
+    assert cluster.follower.late_learning.drop_late_votes(sends) == sends
 
 
 def test_leader_gets_its_own_vote_for_a_slot_that_it_has_announced():
