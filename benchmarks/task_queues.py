@@ -3,6 +3,9 @@
 Each system has four workers that run one task at a time, and stores every result. One blocking
 producer submits tasks one by one, and then in batches. Redis is a single server with an fsync per
 write.
+
+In the multi-tenant load, a tenant's tasks must run one at a time. Eight tenants each submit a
+backlog, and a small tenant then submits single tasks. ``--tenants`` runs only this load.
 """
 
 from __future__ import annotations
@@ -16,10 +19,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module, util
+from itertools import batched
 from pathlib import Path
 from statistics import median
 from tempfile import NamedTemporaryFile
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks.peers import task_app
 from benchmarks.support.children import HOST, children, free_ports
@@ -31,13 +35,22 @@ from paxos.cli.watchdog import process_table
 WORKERS = 4
 LONG_S, SHORT_S = 1.0, 0.05
 WAIT_S = 60
+TENANTS, TENANT_TASK_S = 8, 0.02
 
 CELERY_PREFETCH = 32  # as many as our workers claim ahead
 
 Call = tuple[str, float, float]
 Submit = Callable[[Iterable[Call]], object]
-System = tuple[Submit, Submit, list[int]]
-"""How to submit tasks singly and in a batch, and the process IDs of the servers, then workers."""
+SubmitForTenant = Callable[[str, Iterable[Call]], object]
+
+
+class System(NamedTuple):
+    """How to submit tasks, and the process IDs of the servers, then of the workers."""
+
+    submit: Submit
+    submit_batch: Submit
+    pids: list[int]
+    submit_for_tenant: SubmitForTenant | None = None
 
 
 def singly(submit: Callable[..., object]) -> Submit:
@@ -60,10 +73,13 @@ def multipaxos(replicas: int, options: Sequence[str], parent: Path | None) -> It
             cluster.owned.serve(f"w{number}", [*worker, "--endpoints", ",".join(urls)])
         with blocking.open_client(urls, timeout=WAIT_S) as client:
             work = task_app.replicated_work
-            yield (
+            yield System(
                 singly(partial(client.tasks.submit, work)),
                 lambda calls: client.tasks.submit_many(work.call(*each) for each in calls),
                 cluster.owned.pids,
+                lambda tenant, calls: client.tasks.submit_many(
+                    work.options(group=tenant).call(*each) for each in calls
+                ),
             )
 
 
@@ -93,7 +109,7 @@ def rq(parent: Path | None) -> Iterator[System]:
         for number in range(WORKERS):  # RQ's default worker forks for each task, which is slower
             owned.serve(f"w{number}", [*worker, "--worker-class", "rq.SimpleWorker"])
         queue = import_module("rq").Queue(connection=connection)
-        yield (
+        yield System(
             singly(partial(queue.enqueue, task_app.work)),
             lambda calls: queue.enqueue_many([queue.prepare_data(task_app.work, c) for c in calls]),
             owned.pids,
@@ -108,7 +124,13 @@ def celery(prefetch: int, parent: Path | None) -> Iterator[System]:
             quiet = ["--without-mingle", "--without-gossip"]
             owned.serve(f"w{number}", [*worker, *quiet, "--hostname", f"w{number}"])
         work, group = app.tasks["work"], import_module("celery").group
-        yield singly(work.delay), lambda calls: group(work.s(*c) for c in calls)(), owned.pids
+        locked = app.tasks["tenant_work"]
+        yield System(
+            singly(work.delay),
+            lambda calls: group(work.s(*c) for c in calls)(),
+            owned.pids,
+            lambda tenant, calls: group(locked.s(tenant, *c) for c in calls)(),
+        )
         gc.collect()  # result objects unsubscribe when they are freed, which needs the server
 
 
@@ -138,11 +160,30 @@ def cpu_times(pids: list[int]) -> tuple[float, ...]:
     return sum(used[:-WORKERS]), sum(used[-WORKERS:]), time.process_time()
 
 
-def measure(submit: Submit, submit_batch: Submit, pids: list[int], scale: float) -> str:
-    """Return one system's cells of the table."""
-    # All workers are up once that many tasks run side by side.
+def wait_for_workers(submit: Submit) -> None:
+    """Return once as many tasks run side by side as there are workers."""
     if not any(run(submit, [0.5] * WORKERS)[1] < 0.4 for _ in range(30)):
         raise TimeoutError("not all workers started")
+
+
+def measure_tenants(submit: SubmitForTenant, scale: float) -> str:
+    """Return the rate of the large tenants' tasks, and the small tenant's waits meanwhile."""
+    backlog, waits = round(250 * scale), []
+
+    def submit_all(calls: Iterable[Call]) -> None:
+        for number, batch in enumerate(batched(calls, backlog, strict=True)):
+            submit(f"large-{number}", batch)
+        probe_until = time.monotonic() + TENANTS * backlog * TENANT_TASK_S / WORKERS / 2
+        while not waits or time.monotonic() < probe_until:  # half of the shortest possible run
+            waits.append(1000 * run(partial(submit, "small"), [TENANT_TASK_S])[1])
+
+    rate = TENANTS * backlog / run(submit_all, [TENANT_TASK_S] * (TENANTS * backlog))[0]
+    return f"{rate:,.0f} | {median(waits):,.0f} | {max(waits):,.0f}"
+
+
+def measure(system: System, scale: float) -> str:
+    """Return one system's cells of the table."""
+    submit, submit_batch, pids, _ = system
     count = round(2000 * scale)
     before = cpu_times(pids)
     rate = count / run(submit, [0.0] * count)[0]
@@ -160,6 +201,7 @@ def measure(submit: Submit, submit_batch: Submit, pids: list[int], scale: float)
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run a fifth of the tasks")
+    parser.add_argument("--tenants", action="store_true", help="run only the multi-tenant load")
     parser.add_argument("--directory", type=Path, help="parent directory for data")
     options = parser.parse_args()
     if not (shutil.which("redis-server") and util.find_spec("rq") and util.find_spec("celery")):
@@ -172,11 +214,22 @@ def main() -> None:
         "Celery, 1 Redis": partial(celery, 1),
         f"Celery, 1 Redis, prefetch {CELERY_PREFETCH}": partial(celery, CELERY_PREFETCH),
     }
-    print("| system | tasks/s | batched | CPU per task, ms | start, ms | p95 ms | mix / ideal |")
-    print("|---|---|---|---|---|---|---|")
+    scale, tenant_rows = 0.2 if options.quick else 1, []
+    if not options.tenants:
+        print(
+            "| system | tasks/s | batched | CPU per task, ms | start, ms | p95 ms | mix / ideal |"
+        )
+        print("|---|---|---|---|---|---|---|")
     for name, start in systems.items():
         with start(options.directory) as system:
-            print(f"| {name} | {measure(*system, 0.2 if options.quick else 1)} |", flush=True)
+            wait_for_workers(system.submit)
+            if not options.tenants:
+                print(f"| {name} | {measure(system, scale)} |", flush=True)
+            if system.submit_for_tenant is not None:
+                cells = measure_tenants(system.submit_for_tenant, scale)
+                tenant_rows.append(f"| {name} | {cells} |")
+    print("\n| system | tasks/s with tenants | small tenant's wait, ms | longest, ms |")
+    print("|---|---|---|---|", *tenant_rows, sep="\n")
     print(f"\nload average at the end: {load_average()}")
 
 

@@ -79,6 +79,10 @@ class TaskFinished(RequestFailed):
     """The task is already done or dead."""
 
 
+class UnknownTaskFields(RequestFailed):
+    """A task has fields that the cluster's feature level does not allow."""
+
+
 class TaskUnplaceable(RequestFailed):
     """No known worker meets the task's constraints."""
 
@@ -148,6 +152,7 @@ _FAILURES: _Table[RequestFailed] = _compile(
         IdempotentResultErased: r"the command with this key was applied, but its result was purged",
         QuotaExceeded: r"quota exceeded: ",
         TaskFinished: r"task \S+ is (?:done|dead)\Z",
+        UnknownTaskFields: r"malformed: a task has another number of fields\Z",
         TaskUnplaceable: r"task \S+ cannot be met",
         TaskConflict: r"task (\S+) exists with other content\Z",
         SchemasNotCopied: r"'\.schemas' is not in the scope of this edge yet; ",

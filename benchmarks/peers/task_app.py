@@ -6,6 +6,9 @@ from typing import Any
 
 from paxos.tasks import task
 
+LOCK_RETRY_S = 0.2
+"""How soon Celery retries a task whose tenant is busy. Sooner wastes the workers on retries."""
+
 
 def work(path: str, sent: float, seconds: float) -> int:
     """Sleep, and append the times of submission, start and end to a file."""
@@ -25,6 +28,18 @@ def celery_app(url: str, prefetch: int = 1) -> Any:
     app = import_module("celery").Celery(broker=url, backend=url)
     app.conf.update(task_acks_late=True, worker_prefetch_multiplier=prefetch)
     app.task(name="work")(work)
+
+    @app.task(name="tenant_work", bind=True, max_retries=None)  # type: ignore[untyped-decorator]
+    def tenant_work(self: Any, tenant: str, path: str, sent: float, seconds: float) -> int:
+        """Run one task of a tenant at a time. Celery has no such limit, so lock or retry."""
+        lock = app.backend.client.lock(f"tenant/{tenant}", timeout=60)
+        if not lock.acquire(blocking=False):
+            raise self.retry(countdown=LOCK_RETRY_S)
+        try:
+            return work(path, sent, seconds)
+        finally:
+            lock.release()
+
     return app
 
 

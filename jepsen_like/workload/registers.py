@@ -164,6 +164,10 @@ SCHEDULER_MACHINE = "scheduler"
 SCHEDULER_LIMITS = TaskLogLimits(tasks_max=20, keep_finished=2, keep_changes=8)
 """A second task log. It is small, because it is checked in full after every step."""
 
+LIFECYCLE_MACHINE = "lifecycle"
+LIFECYCLE_LIMITS = TaskLogLimits(keep_finished=3, keep_changes=150)
+"""A third one, for groups, rates and reactions. It retains all the changes of one step."""
+
 ORDERS_MACHINE = "orders"
 RELAYED_MACHINE = "relayed"
 """A typed machine with an outbox, and the task log that gets its tasks."""
@@ -179,6 +183,7 @@ def make_machines(
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
         machines[SCHEDULER_MACHINE] = NumberedTaskLog(SCHEDULER_LIMITS)
+        machines[LIFECYCLE_MACHINE] = NumberedTaskLog(LIFECYCLE_LIMITS)
     if outbox:
         machines[ORDERS_MACHINE] = NumberedOrders(COMMAND_ID_BYTES)
         machines[RELAYED_MACHINE] = NumberedTaskLog(TaskLogLimits(keep_changes=8))

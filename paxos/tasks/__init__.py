@@ -12,14 +12,15 @@ Example::
 """
 
 from paxos.tasks.attempt import RunningTask, current_task
-from paxos.tasks.client import BatchIncomplete, TaskHandle, TaskQueue, TaskStatus
+from paxos.tasks.client import BatchIncomplete, TaskHandle, TaskQueue
 from paxos.tasks.functions import TaskCall, TaskFunction, task
 from paxos.tasks.options import TaskOptions
 from paxos.tasks.schedule import Schedule
+from paxos.tasks.status import TaskStatus
 from paxos.tasks.worker import WorkerOptions
 from statemachines.task_log import TaskLog
 from statemachines.task_log.responses import TaskUnknown
-from statemachines.worker.handlers import NodeUnable, TaskFailed
+from statemachines.worker.handlers import NodeUnable, TaskDeferred, TaskFailed
 from statemachines.worker.pipelines import TaskNotDone
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "RunningTask",
     "Schedule",
     "TaskCall",
+    "TaskDeferred",
     "TaskFailed",
     "TaskFunction",
     "TaskHandle",

@@ -15,8 +15,16 @@ from contextvars import ContextVar
 from typing import Any
 
 from paxos.tasks.functions import TaskFunction
-from statemachines.task_log.format import DEFAULT_LIMITS, mismatch_prefix
-from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, Work, describe
+from statemachines.task_log.format import DEFAULT_LIMITS, LOG_BYTES_MAX, mismatch_prefix
+from statemachines.worker.handlers import (
+    Job,
+    NodeUnable,
+    TaskDeclined,
+    TaskDeferred,
+    TaskFailed,
+    Work,
+    describe,
+)
 
 Result = tuple[bytes, bytes]
 """An encoded result and its details."""
@@ -27,6 +35,15 @@ POLL_WARNING_S = 10.0
 logger = logging.getLogger("paxos.tasks")
 running_task: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
 _process_attempts: list[RunningTask] = []
+
+
+def no_client() -> Any:
+    """Raise the error for a task that its worker's client cannot serve."""
+    raise RuntimeError(
+        "this worker has no client for this function: a worker of a trio client has one only for"
+        " async functions, and that of a blocking client only for blocking ones; open a client in"
+        " the task"
+    )
 
 
 class RunningTask:
@@ -45,6 +62,8 @@ class RunningTask:
         work: Work | Job,
         on_progress: Callable[[bytes], None] = lambda _data: None,
         on_awaited: Callable[[Sequence[str]], None] = lambda _task_ids: None,
+        on_log: Callable[[str], None] = lambda _message: None,
+        get_client: Callable[[], Any] = no_client,
     ) -> None:
         job = work if isinstance(work, Job) else work.job
         self.id = job.id
@@ -53,11 +72,25 @@ class RunningTask:
         self.cancelled = False
         self._on_progress = on_progress
         self._on_awaited = on_awaited
+        self._on_log = on_log
+        self._get_client = get_client
         # The IDs of the tasks that it is waiting for, once for each wait. They may use its slot.
         self._awaited: list[str] = []
         # When it first polled each unstarted task, on the monotonic clock. Infinity once it has
         # been warned about that task.
         self._first_polls: dict[str, float] = {}
+
+    @property
+    def client(self) -> Any:
+        """A client of the worker's cluster: async in an async function, and otherwise blocking.
+
+        The worker owns it, so do not close it.
+        """
+        return self._get_client()
+
+    def log(self, message: object) -> None:
+        """Add ``str(message)`` to the task's log, without waiting; see ``TaskHandle.logs``."""
+        self._on_log(str(message)[:LOG_BYTES_MAX])  # more need not travel to the worker
 
     def progress(self, message: object) -> None:
         """Publish ``str(message)`` without waiting. A newer message replaces an unsent one."""
@@ -131,6 +164,11 @@ def observe_run(job: Job) -> AbstractContextManager[object]:
     return nullcontext()
 
 
+def current_traceparent() -> str:
+    """Return the current span's W3C ``traceparent``, or "". ``paxos.tracing`` replaces this."""
+    return ""
+
+
 def call_function(function: TaskFunction[..., Any], job: Job) -> Result | Awaitable[Any]:
     """Call a function. Pass what an async one returns to ``await_result``."""
     try:
@@ -182,7 +220,7 @@ async def contain_exit(result: Awaitable[Result]) -> Result:
 def _logging_failure(job: Job) -> Iterator[None]:
     try:
         yield
-    except TaskFailed, NodeUnable:
+    except TaskFailed, TaskDeferred, NodeUnable:
         raise
     except Exception:
         # The task log keeps only the message, so the traceback goes to the worker's log.

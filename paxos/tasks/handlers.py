@@ -24,6 +24,7 @@ from paxos.tasks.attempt import (
     call_function,
     contain_exit,
     logger,
+    no_client,
     running_task,
 )
 from paxos.tasks.details import encode_details
@@ -143,8 +144,10 @@ class _ProgressPublisher:
             await trio.sleep(PROGRESS_INTERVAL_S)
 
 
-def make_handler(function: TaskFunction[..., Any], runner: Runner) -> Handler:
-    """Return a function's handler."""
+def make_handler(
+    function: TaskFunction[..., Any], runner: Runner, get_client: Callable[[], Any] = no_client
+) -> Handler:
+    """Return a function's handler. ``get_client`` provides ``RunningTask.client``."""
 
     async def handle(work: Work) -> bytes:
         job = work.job
@@ -156,7 +159,9 @@ def make_handler(function: TaskFunction[..., Any], runner: Runner) -> Handler:
             )
         timeout_s = function._attempt_timeout_s(job.details) or math.inf
         publisher = _ProgressPublisher(work)
-        attempt = RunningTask(job, publisher.set_progress, publisher.set_awaited)
+        attempt = RunningTask(
+            job, publisher.set_progress, publisher.set_awaited, work.log, get_client
+        )
         result: Result | None = None
         async with trio.open_nursery() as nursery:
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, TypedDict
 
@@ -34,6 +34,11 @@ class TaskOptions(TypedDict, total=False):
         data_node: The worker that holds the input.
         data_bytes: The size of that input.
         policy: What to minimize when choosing a worker.
+        group: The key, such as a tenant, whose tasks of this kind run one at a time by default; see
+            ``TaskQueue.limit``.
+        on_failure: A task of the same module and parameters, which runs if this one dies or is
+            cancelled.
+        detached: Whether the task continues if the task that submits it is cancelled.
     """
 
     id: str
@@ -52,6 +57,9 @@ class TaskOptions(TypedDict, total=False):
     data_node: str
     data_bytes: int
     policy: Policy
+    group: str
+    on_failure: Callable[..., object] | None
+    detached: bool
 
 
 def to_micro_units(value: object, name: str) -> int:
@@ -74,7 +82,10 @@ def check_options(options: Mapping[str, object], allowed: Collection[str]) -> No
 
 
 def build_spec(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> TaskSpec:
-    """Build and validate a task. The caller handles ``id``, ``wait_for_node`` and ``timeout``."""
+    """Build and validate a task, whose ``on_failure`` is a task function or its kind.
+
+    The caller handles ``id``, ``wait_for_node``, ``timeout`` and ``detached``.
+    """
     check_options(options, TaskOptions.__annotations__)
     fields: dict[str, Any] = {}
     for name, value in options.items():
@@ -96,6 +107,15 @@ def build_spec(task_id: str, kind: str, payload: bytes, options: TaskOptions) ->
                 if not isinstance(value, Sequence) or not all(type(v) is str for v in value):
                     raise TypeError(f"after takes task IDs, such as [handle.id], not {value!r}")
                 fields["depends_on"] = value
+            case "group" if not isinstance(value, str):
+                raise TypeError(f"group must be a string, such as str(tenant_id), not {value!r}")
+            case "group":
+                fields[name] = str.__str__(value)  # the value of a StrEnum, for example
+            case "on_failure":
+                fields[name] = getattr(value, "kind", value or "")
+            case "detached":
+                if type(value) is not bool:
+                    raise TypeError(f"detached must be True or False, not {value!r}")
             case _ if name not in ("id", "wait_for_node"):
                 fields[name] = value
     return task_spec(task_id, kind, payload, **fields)

@@ -17,7 +17,8 @@ from functools import partial, wraps
 from typing import Any
 
 from opentelemetry import context, trace
-from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer
+from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from trio.lowlevel import current_task, in_trio_task
 
 from paxos.client.aio.client import AsyncioClient
@@ -27,9 +28,10 @@ from paxos.client.sync.wrappers import AsyncAdapter
 from paxos.core.client.events import Failed, Refused, Unknown
 from paxos.error_texts import public_class
 from paxos.tasks import attempt
+from paxos.tasks.details import split_traceparent
 from paxos.tasks.worker import EmbeddedWorker
 from statemachines import typed
-from statemachines.worker.handlers import Job
+from statemachines.worker.handlers import Job, TaskDeferred
 
 SYSTEM_NAME = "multipaxos"
 
@@ -46,6 +48,8 @@ _OPERATIONS = {
 """The traced methods of the untyped clients, and their operation names."""
 
 _CALL_SPAN = context.create_key("paxos call")
+
+_PROPAGATOR = TraceContextTextMapPropagator()
 
 _SpanContext = AbstractContextManager[Span | None]
 _Opener = Callable[..., _SpanContext]
@@ -69,6 +73,7 @@ def install(tracer: Tracer, undo: ExitStack) -> None:
     opener = partial(_open_untyped_call, tracer, "submit")  # this bypasses the blocking client
     replace(AsyncAdapter, "execute_or_undo", _wrap(AsyncAdapter.execute_or_undo, opener))
     replace(attempt, "observe_run", partial(_open_task_run, tracer))
+    replace(attempt, "current_traceparent", _current_traceparent)
     replace(EmbeddedWorker, "_run", _without_parent(EmbeddedWorker._run))
 
 
@@ -147,6 +152,12 @@ def _open_call(
     return _activate(span, context.set_value(_CALL_SPAN, span))
 
 
+def _current_traceparent() -> str:
+    carrier: dict[str, str] = {}
+    _PROPAGATOR.inject(carrier)
+    return carrier.get("traceparent", "")
+
+
 def _open_task_run(tracer: Tracer, job: Job) -> _SpanContext:
     attributes: dict[str, Any] = {  # not the task's ID, which a program may make of a value
         "messaging.system": SYSTEM_NAME,
@@ -156,8 +167,12 @@ def _open_task_run(tracer: Tracer, job: Job) -> _SpanContext:
         "multipaxos.task.attempt": job.attempt,
     }
     root = context.Context()  # the span in which the worker was started is not the task's cause
+    # A link and not a parent, because an attempt may run days after the submitter's trace ended.
+    carrier = {"traceparent": split_traceparent(job.details)[0]}
+    submitter = trace.get_current_span(_PROPAGATOR.extract(carrier, root)).get_span_context()
+    links = [Link(submitter)] if submitter.is_valid else []
     return _activate(
-        tracer.start_span(f"process {job.kind}", root, SpanKind.CONSUMER, attributes), root
+        tracer.start_span(f"process {job.kind}", root, SpanKind.CONSUMER, attributes, links), root
     )
 
 
@@ -166,6 +181,8 @@ def _activate(span: Span, base: context.Context) -> Iterator[Span]:
     token = context.attach(trace.set_span_in_context(span, base))
     try:
         yield span
+    except TaskDeferred:
+        raise
     except BaseException as error:  # a cancellation too, which leaves the outcome unknown
         _record_error(span, error)
         raise

@@ -158,8 +158,11 @@ class TaskClock:
 
 
 def waits_for_date(task: Task) -> bool:
-    """Return whether a task is waiting for a date, as opposed to a backoff or other duration."""
-    return task.state == WAITING and task.attempt == 0 and task.spec.not_before > 0
+    """Return whether a task is waiting for a date, as opposed to a backoff or other duration.
+
+    A deferred first attempt also has ``attempt`` 0, but it waits for another time.
+    """
+    return task.state == WAITING and task.attempt == 0 and task.until == task.spec.not_before
 
 
 def next_timer_time(task: Task) -> int:

@@ -17,7 +17,7 @@ from paxos.core.state_machine import (
     StoredPathPermission,
     WorkerPermission,
 )
-from statemachines.common.fields import Fields, fail_malformed, unpack_fields
+from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
 from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
@@ -38,6 +38,8 @@ _WORKER_COMMANDS = (
     fmt.RELEASE,
     fmt.DECLINE,
     fmt.EXCHANGE,
+    fmt.DEFER,
+    fmt.APPEND_LOG,
 )
 _ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN)
 
@@ -45,6 +47,11 @@ _ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN)
 class _IsolationGate(FeatureGate):
     __slots__ = ()
     feature = 9
+
+
+class _LifecycleGate(FeatureGate):
+    __slots__ = ()
+    feature = 13
 
 
 def is_administration(command: bytes) -> bool:
@@ -62,11 +69,15 @@ def command_permissions(
         yield EXACT_REQUESTS_GATE
     if is_new := kind in fmt.ISOLATION_COMMANDS:
         yield _IsolationGate("", "")
+    if kind in fmt.LIFECYCLE_COMMANDS:
+        yield _LifecycleGate("", "")
     if kind in (fmt.SUBMIT, fmt.ENQUEUE, fmt.SUBMIT_DETAILED):
         tasks = fields[2] if len(fields) == (4 if is_new else 3) else None
         specs = validation.check_submission(tasks, limits, allow_details=is_new)
         for spec in specs:
             yield RequiredPermission("submit", spec.kind)
+            if spec.on_failure:
+                yield RequiredPermission("submit", spec.on_failure)
             for other in (spec.id, *spec.depends_on):
                 yield from (
                     StoredPathPermission("read", stored_kind)
@@ -74,7 +85,13 @@ def command_permissions(
                 )
     elif kind == fmt.RELAY:
         yield RequiredPermission("claim")
-        yield RequiredPermission("submit", validation.check_relay(fields[2:], limits)[0].kind)
+        specs = validation.check_relay(fields[2:], limits)
+        for each in dict.fromkeys([specs[0].kind, *(s.on_failure for s in specs if s.on_failure)]):
+            yield RequiredPermission("submit", each)
+    elif kind == fmt.LIMIT:
+        expect_fields(fields, 6)
+        validation.check_limit(*fields[2:])
+        yield RequiredPermission("submit", fields[2])
     elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
     elif kind in (fmt.SCHEDULE, fmt.SCHEDULE_DETAILED):
@@ -82,6 +99,8 @@ def command_permissions(
             fields[2] if len(fields) == 3 else None, limits, is_new
         ).task
         yield RequiredPermission("submit", task.kind)
+        if task.on_failure:
+            yield RequiredPermission("submit", task.on_failure)
         yield _schedule_permission(schedules, task.id)
     elif kind == fmt.UNSCHEDULE:
         yield _schedule_permission(schedules, _parse_task_id(fields))
@@ -105,15 +124,15 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
         yield WorkerPermission("read")
     elif kind == fmt.NEXT_CLAIMS:
         yield RequiredPermission("claim")
-    elif kind in (fmt.GET, fmt.GET_DETAILED):
+    elif kind in (fmt.GET, fmt.GET_DETAILED, fmt.GET_FULL, fmt.READ_LOG, fmt.WATCH_LOG):
         yield _task_permission("read", store, _parse_task_id(fields))
-    elif kind == fmt.LIST:
+    elif kind in (fmt.LIST, fmt.LIST_FULL):
         yield RequiredPermission(
             "read", fields[3] if len(fields) > 3 and type(fields[3]) is str else ""
         )
     elif kind in (fmt.STATS, QUOTA):
         yield RequiredPermission("read", None)
-    elif kind in (fmt.BACKLOG, fmt.LIST_SCHEDULES):
+    elif kind in (fmt.BACKLOG, fmt.LIST_SCHEDULES, fmt.LIST_LIMITS):
         yield RequiredPermission("read")
     elif kind == fmt.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)

@@ -34,6 +34,7 @@ class WorkerEvent:
             run the task. "unable": the node is pausing because it cannot run tasks. "cut off" and
             "back": the cluster became unreachable or reachable. "waiting": the task has waited long
             for another. "abandoned": its function is still running, and keeps its slot.
+            "deferred": the task has asked to run later.
         task: The task ID, or an empty string.
         token: The claim's fencing token, or the registration for a "registered" event.
         detail: The reason, if there is one.
@@ -52,6 +53,7 @@ class WorkerEvent:
         "back",
         "waiting",
         "abandoned",
+        "deferred",
     ]
     task: str = ""
     token: int = 0

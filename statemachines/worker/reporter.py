@@ -32,13 +32,14 @@ class TaskReleased:
     """A report that this node could not run a task.
 
     The report is not written to the outbox, because it contains no result that a crash could lose.
-    A task that was only prefetched has no reason.
+    A task that was only prefetched has no reason. One that has deferred itself has a ``delay_us``.
     """
 
     task: str
     token: int
     reason: str
     is_declined: bool = False
+    delay_us: int | None = None
 
 
 class ReportSender:
@@ -102,10 +103,12 @@ class ReportSender:
                 await self._notifier.wait()
                 reports, self._write_queue = self._write_queue, []
                 await self._write([each for each in reports if not isinstance(each, TaskReleased)])
-                if self._batch is None:
-                    self._send_singly(reports)
-                else:
-                    self._batch += reports
+                for report in reports:
+                    if self._batch is None or _is_deferral(report):  # an exchange carries none
+                        self._send_singly([report])
+                    else:
+                        self._batch.append(report)
+                if self._batch is not None:
                     self._on_change()
 
     @contextmanager
@@ -181,12 +184,14 @@ class ReportSender:
 
         The task is not retried, because the next attempt's result would be rejected too. The worker
         validates results before sending them, so a rejection means that its limits differ from the
-        cluster's.
+        cluster's. A rejected deferral counts as an ordinary failed attempt.
         """
-        reason = f"its result was refused: {detail}"[: self._log.limits.reason_chars_max]
+        retry = _is_deferral(report)
+        refused = "its deferral was refused" if retry else "its result was refused"
+        reason = f"{refused}: {detail}"[: self._log.limits.reason_chars_max]
         try:
             await self._connectivity.call_with_retry(
-                self._log.fail, report.task, report.token, reason, False
+                self._log.fail, report.task, report.token, reason, retry
             )
         except CommandFailed:
             pass  # the lease will expire instead, which uses up an attempt
@@ -199,8 +204,14 @@ class ReportSender:
                 await self._log.complete(task, token, result, details)
             case Failed(task, token, reason, retry):
                 await self._log.fail(task, token, reason, retry=retry)
+            case TaskReleased(task, token, delay_us=int(delay_us)):
+                await self._log.defer(task, token, delay_us)
             case TaskReleased(task, token, reason, is_declined):
                 await (self._log.decline if is_declined else self._log.release)(task, token, reason)
+
+
+def _is_deferral(report: Report | TaskReleased) -> bool:
+    return isinstance(report, TaskReleased) and report.delay_us is not None
 
 
 def report_fields(report: Report | TaskReleased) -> Fields:
@@ -217,5 +228,7 @@ def report_fields(report: Report | TaskReleased) -> Fields:
 def _accepted_event(report: Report | TaskReleased) -> WorkerEvent:
     if isinstance(report, Done):
         return WorkerEvent("done", report.task, report.token)
+    if _is_deferral(report):
+        return WorkerEvent("deferred", report.task, report.token, report.reason)
     what: Final = "failed" if isinstance(report, Failed) else "given back"
     return WorkerEvent(what, report.task, report.token, report.reason)

@@ -45,12 +45,14 @@ from statemachines.worker.handlers import (
     Job,
     NodeUnable,
     TaskDeclined,
+    TaskDeferred,
     TaskFailed,
     Work,
     describe,
     in_trio,
     wait_future,
 )
+from statemachines.worker.logs import LogSender
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import ReportSender, TaskReleased, report_fields
 from statemachines.worker.slots import RunningClaim, Slots
@@ -197,6 +199,7 @@ class TaskWorker:
         self._consecutive_failures = 0  # consecutive task failures
         self._has_run = False
         self._nursery: trio.Nursery | None = None
+        self._log_sender: LogSender  # set by ``run``
         self._outbox = outbox
         self._stop_in_thread: Callable[[], None] = lambda: None  # see ``_run_from_asyncio``
 
@@ -246,6 +249,8 @@ class TaskWorker:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
+                self._log_sender = LogSender(self._log, self._connectivity, self._on_event)
+                nursery.start_soon(self._log_sender.run)
                 nursery.start_soon(self._report_sender.run)
                 nursery.start_soon(self._connectivity.fail_on_other_cluster)
                 nursery.start_soon(self._limit_shutdown, nursery.cancel_scope)
@@ -638,10 +643,13 @@ class TaskWorker:
     async def _run_claim(self, run: RunningClaim) -> None:
         task_id, token, started_at = run.claim.task.id, run.claim.token, trio.current_time()
         report: Report | TaskReleased | None = None
+        self._log_sender.open(run.claim)
         try:
             with run.scope:
                 report = await self._run_handler(run)
+                await self._log_sender.flush(token)
         finally:
+            self._log_sender.close(token)
             del self._slots.running[token]
         self._slots.record_duration(trio.current_time() - started_at)
         if report is None and self._is_aborted:
@@ -698,6 +706,7 @@ class TaskWorker:
             )
             work = Work(job, partial(self._report_progress, run))
             work.set_awaited = partial(self._set_awaited, run)
+            work.log = partial(self._log_sender.write, token)
             try:
                 with unwrap_groups():  # a handler's own nursery raises exception groups
                     result: object = await handler(work)
@@ -716,6 +725,9 @@ class TaskWorker:
             self._pause_reason = str(error) or "it cannot run tasks"
             self._free_slot_notifier.notify()
             return TaskReleased(spec.id, token, self._sanitize_reason(self._pause_reason))
+        except TaskDeferred as error:
+            reason = f"for {error.delay_us / fmt.MICRO:g} s"
+            return TaskReleased(spec.id, token, reason, delay_us=error.delay_us)
         except TaskDeclined as error:
             reason = self._sanitize_reason(str(error) or "a worker has declined it")
             return TaskReleased(spec.id, token, reason, is_declined=True)

@@ -85,6 +85,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE",
             "paxos.core.config.FEATURE_MIN",
             "paxos.core.config.FEATURE_SCHEMA_GUARDS",
+            "paxos.core.config.FEATURE_TASK_LIFECYCLE",
             "paxos.core.errors",
             "paxos.core.serving.recursion",  # deep values convert alike at any stack depth
             "paxos.core.serving.results.describe_failure",  # a mark keeps the text of a reply

@@ -222,7 +222,7 @@ SETUPS: dict[str, tuple[Step, ...]] = {
     r"task retry|--state dead": (ONE, dead_task),
     r"task show t-1 --raw": (ONE, worker, finished_task),
     r"task (schedules|unschedule)": (ONE, schedule),
-    r"task (explain|watch)|paxos node|--node edge-1": (ONE, worker, TASK),
+    r"task (explain|logs|watch)|paxos node|--node edge-1": (ONE, worker, TASK),
     r"paxos task": (ONE, TASK),
     r"paxos fleet": (ONE, "paxos report site-9", "paxos report eu/site-7"),
     r"rollout start": (ONE, SITE, append("--soak 0s")),

@@ -243,6 +243,18 @@ def test_task_run_starts_a_trace_and_its_worker_starts_none(traces):
     ]
     (failed,) = (each for each in traces.spans if each.name == "process bounce")
     assert (failed.kind, failed.attributes["error.type"]) == (SpanKind.CONSUMER, "LookupError")
+    assert not failed.links
+
+
+def test_each_attempt_links_to_the_span_that_submitted_its_task(traces):
+    with local(paxos.blocking) as client, client.tasks.worker(bounce):
+        with traces.span("request"):
+            handle = client.tasks.submit(bounce.options(attempts=2, backoff=0), SECRET)
+        with pytest.raises(paxos.PaxosError, match="LookupError"):
+            handle.result()
+    (request,) = (each.context.span_id for each in traces.spans if each.name == "request")
+    attempts = [each for each in traces.spans if each.name == "process bounce"]
+    assert [link.context.span_id for each in attempts for link in each.links] == [request] * 2
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """A simulated fleet of small, unequal and unreliable workers, with recurring tasks.
 
-The nodes of ``task_client`` never fill up. These compete for tasks, in a task log of their own.
+The nodes of ``task_client`` never fill up. These compete for tasks, in a task log of their own. The
+same client sends the commands of ``task_lifecycle`` to a third task log.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ from typing import get_args
 
 from jepsen_like.sim.clients.client_driver import ClientDriver
 from jepsen_like.sim.clients.pacer import WorkloadClient
+from jepsen_like.sim.clients.task_lifecycle import generate_lifecycle_command
 from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.invariants.scheduler import SchedulerChecker
+from jepsen_like.sim.invariants.task_lifecycle import LifecycleChecker
 from jepsen_like.sim.runs.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import SCHEDULER_MACHINE, numbered
+from jepsen_like.workload.registers import LIFECYCLE_MACHINE, SCHEDULER_MACHINE, numbered
 from paxos.core.client.events import Outcome
 from paxos.core.ids import Slot
 from statemachines.task_log import TaskLog, requests
@@ -31,6 +34,7 @@ from statemachines.task_log.format import (
 
 _NODE_SPECS = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and speed
 _FIRST_COMMAND_ID = 2**32  # above the numbers of the other clients' commands
+_FIRST_LIFECYCLE_ID = 2**33
 
 
 def generate_command(
@@ -105,6 +109,10 @@ class SchedulerClient(WorkloadClient):
         self._checker = invariants.machines.observers[SCHEDULER_MACHINE] = SchedulerChecker(
             reference
         )
+        reference = invariants.machines.models[LIFECYCLE_MACHINE]
+        assert isinstance(reference, TaskLog)
+        self._lifecycle = LifecycleChecker(reference)
+        invariants.machines.observers[LIFECYCLE_MACHINE] = self._lifecycle
 
     def finish(self) -> None:
         """Stop the workload."""
@@ -113,13 +121,23 @@ class SchedulerClient(WorkloadClient):
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         payload = generate_command(rng, self._checker, number, self._world.seed % 2 == 0)
         command = numbered(_FIRST_COMMAND_ID + number, payload)
-        self._record_started_ops(1)
-        callback = partial(self._on_done, command, self._history_checker.min_slot(), number)
+        payload = generate_lifecycle_command(rng, self._lifecycle, number)
+        other, min_slot = (
+            numbered(_FIRST_LIFECYCLE_ID + number, payload),
+            self._history_checker.min_slot(),
+        )
+        self._record_started_ops(2)
+        callback = partial(self._record_outcome, other, min_slot)
+        self._driver.submit(LIFECYCLE_MACHINE, [other], timeout_s, [callback])
+        callback = partial(self._on_done, command, min_slot, number)
         self._driver.submit(SCHEDULER_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
     def _on_done(self, command: bytes, min_slot: Slot, number: int, outcome: Outcome) -> None:
+        self._record_outcome(command, min_slot, outcome)
+        self._next_turn(number)
+
+    def _record_outcome(self, command: bytes, min_slot: Slot, outcome: Outcome) -> None:
         self._report_outcome(command, min_slot, outcome)
         self.completed = 0  # the other clients must still complete the planned number of commands
         self._count_finished(outcome)
-        self._next_turn(number)

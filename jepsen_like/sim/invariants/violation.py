@@ -38,6 +38,10 @@ INVARIANT_NAMES = {
     29: "a healthy quorum makes progress while a fault continues",
     30: "the run is a behavior of the specifications",
     31: "nothing is served under the rules of an old feature level",
+    32: "no group of tasks exceeds its limit, and no kind its rate",
+    33: "no limit strands a task",
+    34: "a failed task has one reaction, and a cancelled one no running subtask",
+    35: "a deferral uses no attempt, and a task's log has each line once",
 }
 
 

@@ -179,6 +179,18 @@ BATCH_EXAMPLE = (
     help="Placement policy: what to optimize when choosing a node.",
 )
 @click.option(
+    "--group",
+    default="",
+    metavar="KEY",
+    help="The group, such as a tenant, that limits its concurrency; see `paxos task limit`.",
+)
+@click.option(
+    "--on-failure",
+    default="",
+    metavar="KIND",
+    help="If the task dies or is cancelled, create a task of this kind with the same payload.",
+)
+@click.option(
     "--wait-for-node",
     is_flag=True,
     help="Queue the task even if no known node has its labels, node kind or capacity.",
@@ -208,14 +220,16 @@ def submit(
     --batch reads a JSON list of objects, or one object per line. "id" and "kind" are required. The
     optional fields are "payload" (text or any JSON) or "payload_base64", "priority", "not_before",
     "deadline", "attempts", "backoff", "after" (a list), "on", "labels" (an object), "demand",
-    "size", "data_on", "data_size" and "policy". List each task after its dependencies. Tasks are
-    submitted in order, in atomic groups of 64.
+    "size", "data_on", "data_size", "policy", "group" and "on_failure". List each task after its
+    dependencies. Tasks are submitted in order, 64 at a time, and each 64 atomically.
 
     With --wait, the exit status is 0 if every task succeeds, and 1 otherwise.
     """
     if batch is not None:
         if task_id is not None or kind is not None or file is not None:
             raise click.UsageError("--batch cannot be combined with ID, --kind or --file")
+        if fields["group"] or fields["on_failure"]:
+            raise click.UsageError('with --batch, put "group" and "on_failure" into each task')
         specs = read_document(batch, parse_tasks)
     else:
         specs = [_build_spec(task_id, payload, kind, file, fields)]
@@ -328,9 +342,9 @@ def _report_finished(target: Target, task: Task, is_only_task: bool) -> None:
 def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     """Cancel unfinished tasks.
 
-    A worker that is running the task loses its claim, and dependent tasks become dead. If a task
-    has already finished, it is left unchanged and the exit status is 1. Pass - to read IDs from
-    standard input, one per line.
+    A worker that is running the task loses its claim, its subtasks are cancelled, and dependent
+    tasks become dead. If a task has already finished, it is left unchanged and the exit status is
+    1. Pass - to read IDs from standard input, one per line.
     """
 
     async def change(log: TaskLogClient, name: str) -> Changed:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import click
 
 from paxos.cli.help_examples import GroupWithExamples
-from paxos.cli.task import changes, explain, reads, schedules, watch
+from paxos.cli.task import changes, explain, limits, logs, reads, schedules, watch
 
 EXAMPLES = [
     ("submit a task, to run on the node with the lowest cost", "paxos task submit t-1 --kind echo"),
@@ -32,10 +32,13 @@ for _command in (
     changes.submit,
     reads.list_,
     reads.show,
+    logs.logs,
     changes.cancel,
     changes.retry,
     explain.explain,
     watch.watch,
+    limits.limit,
+    limits.limits,
     schedules.schedules,
     schedules.unschedule,
 ):

@@ -188,5 +188,7 @@ _FIELD_PARSERS: Mapping[str, tuple[str, Callable[[str, object], Any]]] = {
     "data_on": ("data_node", _parse_text),
     "data_size": ("data_bytes", _parse_size),
     "policy": ("policy", _parse_text),
+    "group": ("group", _parse_text),
+    "on_failure": ("on_failure", _parse_text),
 }
 """Maps each JSON field to its ``task_spec`` argument and its parser."""

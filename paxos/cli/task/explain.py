@@ -6,6 +6,7 @@ This module only formats the result. The replicas compute costs and choose the n
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import click
@@ -50,7 +51,9 @@ def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None
 
     async def execute() -> TaskExplanation:
         async with open_task_log(target, machine) as log:
-            return await log.explain(task_id, level)
+            explanation = await log.explain(task_id, level)
+            task = (await log.get_detailed(task_id, level)).task
+        return replace(explanation, task=explanation.task._replace(hold=task.hold if task else ""))
 
     explanation = run(execute)
     if target.json:
@@ -76,6 +79,8 @@ def _placement_text(explanation: TaskExplanation) -> str:
     )
     if task.state >= DONE:
         return text
+    if task.hold:
+        return f"{text}; it waits for {task.hold}"
     if explanation.chosen is None and explanation.candidates and task.state == READY:
         return f"{text}; it waits for a node with free capacity"
     if explanation.chosen is None:
@@ -152,6 +157,7 @@ def _explanation_fields(explanation: TaskExplanation) -> dict[str, Any]:
         "state": STATE_NAMES[task.state],
         "node": task.node or None,
         "policy": POLICIES[task.spec.policy],
+        "hold": task.hold or None,
         "placed": None if placement is None else placement.fields(),
         "chosen": explanation.chosen,
         "candidates": [_candidate_fields(each) for each in explanation.candidates],

@@ -90,6 +90,10 @@ def summary_fields(task: Task) -> dict[str, Any]:
         "data_on": spec.data_node or None,
         "data_size": spec.data_bytes,
         "policy": POLICIES[spec.policy],
+        "group": spec.group or None,
+        "on_failure": spec.on_failure or None,
+        "parent": spec.parent or None,
+        "hold": task.hold or None,
         "reason": task.reason or None,
         **_bytes_fields("progress", task.progress or None),
         "payload_bytes": payload_length(spec.payload),
@@ -126,6 +130,8 @@ def task_note(task: Task, now: int) -> str:
     if task.state == DONE:
         size = None if task.result is None else payload_length(task.result)
         return f"{format_bytes(size)} in {duration_text(max(0, task.changed - task.submitted))}"
+    if task.hold:
+        return f"waits for {task.hold}"
     if task.missing:
         others = f" and {len(task.missing) - 1} more" if len(task.missing) > 1 else ""
         return f"after {task.missing[0]}{others}"
@@ -147,6 +153,9 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
     lines = [
         ("task", spec.id),
         ("kind", spec.kind),
+        ("group", spec.group),
+        ("parent", spec.parent),
+        ("on failure", spec.on_failure),
         ("state", f"{STATE_NAMES[task.state]} since {timestamp_text(task.changed)}"),
         ("note", task_note(task, now)),
         ("node", task.node),

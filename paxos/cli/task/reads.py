@@ -69,6 +69,7 @@ LIVE_TABLE_ROWS = 40
     "--state", type=click.Choice(list(STATE_NAMES.values())), help="List only tasks in this state."
 )
 @click.option("--kind", default="", metavar="KIND", help="List only tasks of this kind.")
+@click.option("--group", default="", metavar="KEY", help="List only tasks of this group.")
 @click.option("--node", default="", metavar="NODE", help="List only tasks on this node.")
 @click.option(
     "--limit",
@@ -86,6 +87,7 @@ def list_(
     level: Level,
     state: str | None,
     kind: str,
+    group: str,
     node: str,
     limit: int | None,
     ids: bool,
@@ -100,7 +102,13 @@ def list_(
     validate_live_options(target, live, refreshes)
     if ids and (live or target.json):
         raise click.UsageError("--ids cannot be used with --live or --json")
-    filters: dict[str, Any] = {"state": state or "", "kind": kind, "node": node, "level": level}
+    filters: dict[str, Any] = {
+        "state": state or "",
+        "kind": kind,
+        "group": group,
+        "node": node,
+        "level": level,
+    }
 
     async def execute() -> None:
         async with open_task_log(target, machine) as log:

@@ -280,6 +280,7 @@ def worker(
     The program receives the task's payload on standard input. If it exits with status 0, its
     standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
     or a timeout, fails the attempt; the last line of standard error is recorded as the reason.
+    `paxos task logs` shows both streams.
 
     \b
     The program's environment contains:
@@ -384,7 +385,7 @@ def program_handler(
             async with progress_pipe(progress, work.progress):
                 try:
                     return await run_program(
-                        command, job.payload, limits, environment, suspend_limit_s
+                        command, job.payload, limits, environment, suspend_limit_s, work.log
                     )
                 except ProgramMissing as error:
                     raise NodeUnable(str(error)) from error

@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any
 
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.worker.clients import process_client
 from paxos.cli.worker.processes import open_process_pool
 from paxos.tasks.attempt import Result, RunningTask, background_loop, owning_threads
 from paxos.tasks.functions import TaskFunction
@@ -47,7 +48,7 @@ class TaskModules:
             else:
                 reset_signals_after_fork()
                 runner = partial(_run_in_threads, stack.enter_context(background_loop()))
-            yield {each.kind: make_handler(each, runner) for each in self.functions}
+            yield {each.kind: make_handler(each, runner, process_client) for each in self.functions}
 
 
 async def _run_in_threads(

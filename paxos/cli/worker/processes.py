@@ -1,6 +1,6 @@
 """The supervisor of ``paxos worker --processes``: a pool of children that run task functions.
 
-Each child is a new interpreter (see ``paxos.tasks.child``) under its own watchdog, which ends it
+Each child is a new interpreter (see ``child``) under its own watchdog, which ends it
 and its descendants if the supervisor dies or is suspended. Python's process pools do not fit: they
 pickle their messages, and leave a task's descendants running.
 """
@@ -24,7 +24,14 @@ from paxos.cli.worker.program import KILL_GRACE_S
 from paxos.tasks.attempt import Result, RunningTask
 from paxos.tasks.functions import TaskFunction
 from paxos.tasks.signals import CANCEL_SIGNAL
-from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, Work
+from statemachines.worker.handlers import (
+    Job,
+    NodeUnable,
+    TaskDeclined,
+    TaskDeferred,
+    TaskFailed,
+    Work,
+)
 
 _JOB_FIELDS = [each.name for each in fields(Job)]
 _CHUNK_BYTES = 64 * 1024
@@ -69,7 +76,7 @@ class _Child:
         descriptor = self._theirs.fileno()
         arguments = str(descriptor), os.pathsep.join(sys.path), *modules
         # Unbuffered, because a child that is killed would lose what its tasks have printed.
-        command = [sys.executable, "-u", "-m", "paxos.tasks.child", *arguments]
+        command = [sys.executable, "-u", "-m", "paxos.cli.worker.child", *arguments]
         try:
             with self.scope:
                 async with open_supervised_process(
@@ -113,7 +120,7 @@ class _Child:
         await self.ended.wait()
         return None
 
-    async def interrupt(self, token: int) -> None:
+    async def interrupt(self, attempt: RunningTask) -> None:
         """Interrupt the running task, and give it ``KILL_GRACE_S`` to unwind, even if cancelled.
 
         In what remains of that time, the process may exit by itself. Its ``atexit`` hooks then
@@ -124,7 +131,9 @@ class _Child:
         with trio.CancelScope(deadline=trio.current_time() + KILL_GRACE_S, shield=True):
             await self._process.send_signal(CANCEL_SIGNAL)
             while (message := await self.receive()) is not None:
-                if message[0] == token and message[1] not in ("progress", "awaited"):
+                if message[:2] == [attempt.token, "log"]:
+                    attempt.log(message[2])
+                elif message[0] == attempt.token and message[1] not in ("progress", "awaited"):
                     self.dismiss()
                     await self.ended.wait()
                     return
@@ -194,6 +203,8 @@ class ProcessPool:
                     return result, details
                 case ["failed", reason, retry]:
                     raise TaskFailed(reason, retry=retry)
+                case ["deferred", seconds]:
+                    raise TaskDeferred(seconds)
                 case ["declined", reason]:
                     raise TaskDeclined(reason)
                 case ["unable", reason]:
@@ -234,13 +245,15 @@ class ProcessPool:
                         on_start()
                     case [_, "progress", data]:
                         attempt._on_progress(data)
+                    case [_, "log", text]:
+                        attempt.log(text)
                     case [_, "awaited", task_ids]:
                         attempt._on_awaited(task_ids)
                     case _:
                         return True, message[1:]
         except trio.Cancelled:
             if has_started:
-                await child.interrupt(job.token)
+                await child.interrupt(attempt)
             raise
         return has_started, None
 

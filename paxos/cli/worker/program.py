@@ -12,12 +12,13 @@ from __future__ import annotations
 import math
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 import trio
 
 from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised_process
+from statemachines.worker.logs import MESSAGE_BYTES_MAX
 
 NO_RETRY_EXIT_STATUS = os.EX_DATAERR
 """Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
@@ -69,6 +70,7 @@ async def run_program(
     limits: ProgramLimits,
     environment: Mapping[str, str],
     suspend_limit_s: float = math.inf,
+    log: Callable[[str], None] = lambda _line: None,
 ) -> bytes:
     """Run a program to completion and return its standard output.
 
@@ -81,6 +83,8 @@ async def run_program(
         environment: The program's complete environment.
         suspend_limit_s: How long the program may keep running while this process is suspended. If
             this process dies, the program is killed immediately.
+        log: Called with each line of standard error. If the program fails, standard output follows,
+            because it does not become a result.
 
     Raises:
         ProgramMissing: The program could not be started.
@@ -90,7 +94,7 @@ async def run_program(
         async with open_supervised_process(
             command, environment, seconds_left=lambda: suspend_limit_s, use_pipes=True
         ) as program:
-            execution = _ProgramExecution(program, limits.output_bytes_max)
+            execution = _ProgramExecution(program, limits.output_bytes_max, log)
             try:
                 with trio.move_on_after(limits.seconds):
                     await execution.communicate(payload)
@@ -98,13 +102,20 @@ async def run_program(
                 await execution.terminate()
     except StartFailed as error:
         raise ProgramMissing(str(error)) from error
-    return execution.result(limits.seconds)
+    try:
+        return execution.result(limits.seconds)
+    except ProgramFailed:
+        execution.log_output()
+        raise
 
 
 class _ProgramExecution:
     """A running program, with its output so far and its exit status."""
 
-    def __init__(self, program: SupervisedProcess, output_bytes_max: int) -> None:
+    def __init__(
+        self, program: SupervisedProcess, output_bytes_max: int, log: Callable[[str], None]
+    ) -> None:
+        self._log = log
         self._program = program
         self._process = program.process  # has the program's pipes
         self._output_bytes_max = output_bytes_max
@@ -138,9 +149,26 @@ class _ProgramExecution:
 
     async def _read_stderr(self) -> None:
         assert self._process.stderr is not None
-        while chunk := await self._process.stderr.receive_some(_CHUNK_BYTES):
-            self._stderr_tail += chunk
-            del self._stderr_tail[:-STDERR_TAIL_BYTES]
+        unfinished = b""
+        try:
+            while chunk := await self._process.stderr.receive_some(_CHUNK_BYTES):
+                self._stderr_tail += chunk
+                del self._stderr_tail[:-STDERR_TAIL_BYTES]
+                lines, newline, unfinished = (unfinished + chunk).rpartition(b"\n")
+                self._log_lines(lines + newline)
+                if len(unfinished) > MESSAGE_BYTES_MAX:
+                    self._log_lines(unfinished)
+                    unfinished = b""
+        finally:
+            self._log_lines(unfinished)
+
+    def log_output(self) -> None:
+        """Log the standard output so far."""
+        self._log_lines(bytes(self._output))
+
+    def _log_lines(self, data: bytes) -> None:
+        for line in data.splitlines():
+            self._log(line.decode(errors="replace"))
 
     async def terminate(self) -> None:
         """Send SIGTERM and wait up to KILL_GRACE_S. The watchdog then kills what remains."""

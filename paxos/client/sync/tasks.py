@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
@@ -12,8 +12,16 @@ from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 from paxos import tasks
 from paxos.client.bridge.requests import NO_TARGET, CallRequest
 from paxos.client.sync.interface import BlockingClient
-from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, run_sync, sync_method
+from paxos.client.sync.wrappers import (
+    AsyncAdapter,
+    SyncIterator,
+    SyncWrapper,
+    run_sync,
+    sync_method,
+)
+from paxos.support.event_loops import in_asyncio
 from paxos.tasks import Schedule, TaskCall, TaskFunction, TaskStatus, WorkerOptions
+from paxos.tasks.attempt import no_client
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration
 from paxos.tasks.worker import EmbeddedWorker
@@ -40,8 +48,12 @@ class TaskHandle(SyncWrapper[tasks.TaskHandle[R]], Generic[R]):
         """Return the task's current state, or raise ``TaskUnknown``."""
         return run_sync(self._wrapped.status())
 
+    def logs(self, *, follow: bool = False) -> Iterator[str]:
+        """Iterate over the task's log; see ``paxos.tasks.TaskHandle.logs``."""
+        return SyncIterator(self._wrapped.logs(follow=follow))
+
     def cancel(self) -> bool:
-        """Cancel the task. Return False if it was already done or dead."""
+        """Cancel the task and its subtasks. Return False if it was already done or dead."""
         return run_sync(self._wrapped.cancel())
 
 
@@ -103,6 +115,7 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
 
     unschedule = sync_method(tasks.TaskQueue.unschedule)
     list = sync_method(tasks.TaskQueue.list)
+    limit = sync_method(tasks.TaskQueue.limit)
     retry = sync_method(tasks.TaskQueue.retry)
 
     def worker(
@@ -112,8 +125,13 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
 
         Leaving the block waits for the running tasks. An exception abandons them, as a crash would.
         """
-        return EmbeddedWorker(self._machine, functions, options).run_in_thread(
+        return EmbeddedWorker(
+            self._machine, functions, options, self._client_for_task
+        ).run_in_thread(
             lambda run: self._client._client_thread().run_request(
                 NO_TARGET, b"", partial(CallRequest, run)
             )
         )
+
+    def _client_for_task(self) -> Any:
+        return no_client() if in_asyncio() else self._client

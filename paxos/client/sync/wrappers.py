@@ -187,7 +187,10 @@ class SyncIterator[T]:
         return self
 
     def __next__(self) -> T:
-        return run_sync(_await_next_item(self._wrapped))
+        try:
+            return run_sync(_await_next_item(self._wrapped))
+        except StopAsyncIteration:
+            raise StopIteration from None
 
 
 async def _await_next_item[T](items: AsyncIterator[T]) -> T:

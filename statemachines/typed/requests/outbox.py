@@ -8,7 +8,9 @@ excludes its workers until no task of the kind is left.
 
 The outbox stores only what the command passed. The task's decorator may differ between replicas
 during a deployment, so the relaying worker adds its options. The function's module may differ too,
-so it is not stored either: a replica adds the origin in its own code when it answers a watch.
+so it is not stored either: a replica adds the origin in its own code when it answers a watch. It
+adds its decorator's ``group`` and ``on_failure`` too, which a worker with older code would drop. A
+worker whose release does not know those options leaves the task in the outbox.
 """
 
 from __future__ import annotations
@@ -19,7 +21,9 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
+from paxos.core.config import FEATURE_TASK_LIFECYCLE
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import fail_malformed
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
@@ -62,22 +66,30 @@ class Entry(NamedTuple):
         return str(from_bytes(self.options).get("id") or self.number)
 
 
-def _with_seeded_ids(tasks: list[tuple[str, Entry]], at: Stamp) -> Iterator[tuple[str, Entry]]:
-    """Give the tasks of a sent command the IDs that a resend will give them too.
+def task_id(machine: str, kind: str, entry: Entry) -> str:
+    """Return the ID that an entry of a state machine's outbox has in the task log."""
+    return f"{kind}-{crc32(machine.encode()):08x}-{entry.id_suffix}"
+
+
+def _with_derived_id(kind: str, entry: Entry, counts: Counter[str], at: Stamp) -> Entry:
+    """Give a task an ID that depends on the stamp, so a resent command gives it the same one.
 
     Each kind is counted separately, so code that adds a task of another kind changes no ID. The ID
     is an option and not a field, because a worker of release 0.9.0 could not decode another field.
     """
-    counts: Counter[str] = Counter()
-    for kind, entry in tasks:
-        counts[kind] += 1
-        bits = at._derive(f"task {kind} {counts[kind]}").to_bytes(16)
-        suffix = b32encode(bits[:10]).decode().lower()  # as long as a sequence number
-        yield kind, entry._replace(options=to_bytes({**from_bytes(entry.options), "id": suffix}))
+    counts[kind] += 1
+    bits = at._derive(f"task {kind} {counts[kind]}").to_bytes(16)
+    suffix = b32encode(bits[:10]).decode().lower()  # as long as a sequence number
+    return entry._replace(options=to_bytes({**from_bytes(entry.options), "id": suffix}))
 
 
-def enqueue(kind: str, payload: bytes, options: bytes) -> None:
-    """Add a task to the transaction of the running command or timer."""
+def enqueue(
+    kind: str, payload: bytes, options: bytes, *, needs_lifecycle: bool = False
+) -> str | None:
+    """Add a task to the transaction of the running command or timer, and return its ID.
+
+    Below feature level 13, the ID is None, and ``needs_lifecycle`` is refused.
+    """
     outbox = _current_outbox.get(None)
     if outbox is None:
         raise StateError(
@@ -85,7 +97,7 @@ def enqueue(kind: str, payload: bytes, options: bytes) -> None:
             f" client.tasks.submit({kind}, ...). If this is one, the cluster is below feature level"
             " 9: run `paxos upgrade`"
         )
-    outbox.stage(kind, Entry(0, payload, options))
+    return outbox.stage(kind, Entry(0, payload, options), needs_lifecycle=needs_lifecycle)
 
 
 class Outbox:
@@ -109,38 +121,63 @@ class Outbox:
         self.staged: list[tuple[str, Entry]] = []
         # The sum of ``Entry.size`` in ``staged``, of all kinds.
         self._staged_bytes = 0
+        # How many IDs the running call has derived, by kind, and its stamp.
+        self._id_counts: Counter[str] = Counter()
+        self._at = Stamp(0, 0, 0)
 
-    def begin(self) -> None:
+    def begin(self, at: Stamp) -> None:
         """Start a call. It must run in a context of its own."""
         _current_outbox.set(self)
+        self._at = at
         if self.staged:
-            self.staged = []
-            self._staged_bytes = 0
+            self._discard_staged()
 
-    def stage(self, kind: str, entry: Entry) -> None:
-        """Add a task to the running call, or raise ``CommandFailed`` if the outbox is full."""
+    def _discard_staged(self) -> None:
+        self.staged = []
+        self._staged_bytes = 0
+        self._id_counts.clear()
+
+    def stage(self, kind: str, entry: Entry, *, needs_lifecycle: bool = False) -> str | None:
+        """Like ``enqueue``, for this outbox. Raise ``CommandFailed`` if it is full."""
+        at = self._at
+        has_lifecycle = at.feature >= FEATURE_TASK_LIFECYCLE
+        if needs_lifecycle and not has_lifecycle:
+            raise StateError(
+                f"{kind}.enqueue(): the options group and on_failure need feature level 13: upgrade"
+                " every node, then run `paxos upgrade`"
+            )
         if self._sizes.get(kind, 0) + self._staged_bytes + entry.size > KIND_BYTES_MAX:
             raise CommandFailed(
                 f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind {kind} are waiting; start"
                 " a worker for it, or enqueue fewer in one command"
             )
+        if has_lifecycle:
+            entry = _with_derived_id(kind, entry, self._id_counts, at)
         self.staged.append((kind, entry))
         self._staged_bytes += entry.size
+        return task_id(at._machine, kind, entry) if has_lifecycle else None
 
     def commit(self, at: Stamp) -> None:
         """Keep the tasks of a call that has succeeded."""
-        for kind, entry in _with_seeded_ids(self.staged, at) if at._seed else self.staged:
+        is_sent_without_ids = at._seed and at.feature < FEATURE_TASK_LIFECYCLE
+        for kind, entry in self.staged:
+            if is_sent_without_ids:
+                entry = _with_derived_id(kind, entry, self._id_counts, at)
             # The time keeps the numbers rising if a machine of this name is created again.
             self._last_number = max(self._last_number + 1, at.time)
             self._append(kind, entry._replace(number=self._last_number))
-        self.staged = []
-        self._staged_bytes = 0
+        self._discard_staged()
 
     def _append(self, kind: str, entry: Entry) -> None:
         self._queues.setdefault(kind, deque()).append(entry)
         self._sizes[kind] = self._sizes.get(kind, 0) + entry.size
 
-    def peek(self, kinds: Any, origins: Mapping[str, Any]) -> bytes | None:
+    def peek(
+        self,
+        kinds: Any,
+        origins: Mapping[str, Any],
+        declared_options: Mapping[str, Mapping[str, str]],
+    ) -> bytes | None:
         """Answer ``watch_query`` with the first tasks of each kind, or None if there are none."""
         if type(kinds) is not tuple:
             fail_malformed("the kinds are not a list")
@@ -154,6 +191,11 @@ class Outbox:
                 if entries and bytes_left < 0:
                     break
                 entries.append(entry)
+            if declared := declared_options.get(kind):
+                entries = [
+                    each._replace(options=to_bytes({**declared, **from_bytes(each.options)}))
+                    for each in entries
+                ]
             rows.append((kind, origins.get(kind), entries))
         return to_bytes(rows) if rows else None
 

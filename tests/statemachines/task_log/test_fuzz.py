@@ -52,6 +52,7 @@ specs = st.tuples(
     st.integers(0, 3),
     st.integers(0, 3),
 )
+full_specs = st.builds(lambda spec, parent: (*spec, b"", False, "g", "k", parent), specs, ids)
 node_fields = st.just(tuple(node_spec("n1")))
 valid_requests = st.one_of(
     st.tuples(st.just(fmt.SUBMIT), st.lists(specs, max_size=3)),
@@ -77,7 +78,13 @@ valid_requests = st.one_of(
     st.tuples(st.just(fmt.REPLAN), st.integers(0, 9), st.integers(1, 9)),
     st.tuples(st.just(fmt.TICK)),
     st.tuples(st.just(fmt.RETAIN), st.integers(0, 3), st.integers(0, 3)),
-    st.tuples(st.just(fmt.GET), ids),
+    st.tuples(st.just(fmt.SUBMIT_DETAILED), st.lists(full_specs, max_size=3), st.booleans()),
+    st.tuples(st.just(fmt.LIMIT), st.just("k"), *[st.integers(1, 3)] * 3),
+    st.tuples(st.just(fmt.DEFER), ids, st.integers(1, 9), st.integers(0, 9)),
+    st.tuples(st.just(fmt.APPEND_LOG), ids, st.integers(1, 9), st.integers(0, 9), st.just(b"a\n")),
+    st.tuples(st.just(fmt.READ_LOG), ids, st.integers(0, 9)),
+    st.tuples(st.just(fmt.WATCH_LOG), ids, st.integers(0, 9), st.integers(0, 9)),
+    st.tuples(st.sampled_from([fmt.GET, fmt.GET_FULL]), ids),
     st.tuples(
         st.just(fmt.LIST),
         st.integers(0, 7),
@@ -160,7 +167,7 @@ DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
 def test_decoders_raise_only_invalid_response_errors_on_arbitrary_bytes(
     data: bytes,
 ) -> None:
-    assert len(DECODERS) == 23
+    assert len(DECODERS) == 25
     for decode in DECODERS:
         with contextlib.suppress(responses.AnswerInvalid):
             decode(data)

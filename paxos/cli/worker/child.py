@@ -3,8 +3,8 @@
 The supervisor is ``paxos.cli.worker.processes``. Messages are msgpack arrays on a socket:
 
 - to the child: the fields of each ``Job``;
-- from the child: ``[token, word, ...]``. The word is "started", "progress" or "awaited", and
-  finally "done", "failed", "declined" or "unable".
+- from the child: ``[token, word, ...]``. The word is "started", "progress", "log" or "awaited",
+  and finally "done", "failed", "deferred", "declined" or "unable".
 
 To cancel an attempt, the supervisor sends ``CANCEL_SIGNAL``. The function then unwinds, and the
 supervisor closes the socket once it reports an outcome. A child that has not exited after a grace
@@ -28,6 +28,7 @@ from typing import Any
 
 import msgpack
 
+from paxos.cli.worker.clients import process_client
 from paxos.tasks.attempt import (
     Result,
     RunningTask,
@@ -41,8 +42,15 @@ from paxos.tasks.attempt import (
 from paxos.tasks.functions import TaskFunction
 from paxos.tasks.handlers import collect_task_functions
 from paxos.tasks.signals import CANCEL_SIGNAL, STOP_SIGNALS, reset_signals_after_fork
-from statemachines.task_log.format import DEFAULT_LIMITS, no_handler_reason
-from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, describe
+from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, no_handler_reason
+from statemachines.worker.handlers import (
+    Job,
+    NodeUnable,
+    TaskDeclined,
+    TaskDeferred,
+    TaskFailed,
+    describe,
+)
 
 _TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 
@@ -64,7 +72,13 @@ def serve(connection: socket.socket, modules: Iterable[str]) -> None:
         for fields in messages:
             job = Job(*fields)
             tell = partial(send, job.token)
-            attempt = RunningTask(job, partial(tell, "progress"), partial(tell, "awaited"))
+            attempt = RunningTask(
+                job,
+                partial(tell, "progress"),
+                partial(tell, "awaited"),
+                partial(tell, "log"),
+                process_client,
+            )
             running_task.set(attempt)
             signal.signal(CANCEL_SIGNAL, partial(_interrupt, attempt, pid))
             tell("started")
@@ -123,6 +137,8 @@ def _run(
         called = None if function.is_async else call_function(function, job)
         if not isinstance(called, tuple):
             called = _run_in_loop(await_result(function, job, called), loop)
+    except TaskDeferred as error:
+        return "deferred", error.delay_us / MICRO
     except TaskDeclined as error:
         return "declined", str(error)[: limits.reason_chars_max]
     except NodeUnable as error:
