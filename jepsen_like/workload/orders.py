@@ -9,6 +9,7 @@ from paxos.core.config import FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines import typed
 from statemachines.typed.requests import outbox
+from statemachines.typed.values.encoding import to_bytes
 
 KINDS = ("mail", "ship")
 
@@ -31,7 +32,7 @@ class Place(typed.Command[Orders, int]):
         """Enqueue before rejecting, so that the rejection has something to undo."""
         state.count += 1
         for kind in KINDS:
-            outbox.enqueue(kind, b"%d" % state.count, b"")
+            outbox.enqueue(kind, b"%d" % state.count, to_bytes({}))
         if self.is_rejected:
             raise CommandFailed("rejected")
         return state.count
