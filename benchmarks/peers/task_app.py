@@ -29,7 +29,6 @@ def celery_app(url: str, prefetch: int = 1) -> Any:
     app.conf.update(task_acks_late=True, worker_prefetch_multiplier=prefetch)
     app.task(name="work")(work)
 
-    @app.task(name="tenant_work", bind=True, max_retries=None)  # type: ignore[untyped-decorator]
     def tenant_work(self: Any, tenant: str, path: str, sent: float, seconds: float) -> int:
         """Run one task of a tenant at a time. Celery has no such limit, so lock or retry."""
         lock = app.backend.client.lock(f"tenant/{tenant}", timeout=60)
@@ -40,6 +39,7 @@ def celery_app(url: str, prefetch: int = 1) -> Any:
         finally:
             lock.release()
 
+    app.task(name="tenant_work", bind=True, max_retries=None, shared=False)(tenant_work)
     return app
 
 
