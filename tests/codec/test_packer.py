@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 
 import msgpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -37,6 +38,18 @@ def test_both_encoders_agree_at_every_change_of_the_header() -> None:
     sequences = [each * size for each in (b"b", "s", (0,), [0]) for size in sizes]
     for value in (*numbers, *others, *sequences):
         assert pack(value) == msgpack.packb(value)
+
+
+@pytest.mark.parametrize("value", ["bank", b"command", 7])
+def test_subclass_of_a_scalar_is_encoded_as_its_value(value: object) -> None:
+    """For example, tomlkit returns the name of a state machine as a subclass of ``str``."""
+    subclass = type("Subclass", (type(value),), {"__str__": lambda _: "other"})
+    assert pack([subclass(value)]) == msgpack.packb([value])
+
+
+def test_other_types_are_refused() -> None:
+    with pytest.raises(TypeError, match="object"):
+        pack([object()])
 
 
 @given(st.recursive(st.integers(0, 2**63) | st.binary() | st.text(), st.lists, max_leaves=20))
