@@ -417,12 +417,13 @@ class ConfigCopy(EdgeConfig):
         _, revision, items, next_key = super()._query_range(fields)
         format_id, _, prefix, start, stop, limit, requested_revision, keys_only = fields
         overlay: Mapping[str, Version] = self._outbox.overlay
-        if requested_revision is None:
+        is_current = revision == self._store.revision
+        if requested_revision is None or (is_current and not start):
             self._overlays.record(revision, overlay, self._store.oldest)
         elif not start:  # not a later page, but a read of the cluster's history
             self._overlays.record_first_page(revision)
-            overlay = overlay if revision == self._store.revision else {}
-        elif revision != self._store.revision and self._outbox.last_write_number:
+            overlay = {}
+        elif not is_current and self._outbox.last_write_number:
             overlay = self._overlays.at_revision(revision)
         if not overlay:
             return FORMAT, revision, items, next_key

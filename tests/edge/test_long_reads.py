@@ -144,6 +144,26 @@ def test_historical_listing_of_several_pages_works_at_an_edge_with_its_own_write
     assert [(each.key, each.value) for each in listing.items] == expected
 
 
+def test_listing_at_the_current_revision_shows_pending_writes_on_all_its_pages():
+    cluster, edge, catch_up = paged_edge(random.Random(0))
+    for number in range(1, 5):
+        cluster.apply(client.put_command(f"a/b/{number}", b"before"))
+    catch_up()
+    for key in ("a/b/0", "a/b/9"):
+        edge.apply(client.put_command(key, b"mine"))
+    queries = count()
+
+    def upload_after_the_first_page():
+        if next(queries) == 1:
+            edge.send()
+            edge.send()
+            catch_up()
+
+    store = client.EdgeConfigClient(InterleavingClient(edge, upload_after_the_first_page))
+    listing = run_sync(read_listing(store, ["a/b/"], revision=4))
+    assert [each.key for each in listing.items if each.value == b"mine"] == ["a/b/0", "a/b/9"]
+
+
 def test_historical_listing_at_an_edge_excludes_pending_writes():
     cluster, edge, catch_up = paged_edge(random.Random(0))
     cluster.apply(client.put_command("a/b/1", b"before"))
