@@ -30,6 +30,11 @@ _IDLE_ARCHIVE_ADVICE = (
     f" (or, on a node, set PAXOS_RESTORE={LATEST})."
 )
 
+_NOT_IN_LOG_YET = (
+    "is not in the archive's log yet, although a snapshot includes it. If the cluster is running,"
+    " try again in a few seconds. Otherwise that part of the log is lost."
+)
+
 
 class Timeline:
     """The usable files of a source.
@@ -164,7 +169,7 @@ class Timeline:
                     yield contents
                     after = file.last
         if after < through:
-            state = "is missing" if after < self.log_end else "is not in the archive's log yet"
+            state = "is missing" if after < self.log_end else _NOT_IN_LOG_YET
             raise self.unreachable(
                 after + 1, f"slot {through} cannot be restored, because slot {after + 1} {state}"
             )

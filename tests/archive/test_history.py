@@ -265,16 +265,23 @@ def test_damaged_log_file_names_the_last_time_that_can_be_restored(
     assert restored_money(copy.archive, tmp_path / "r", "--until", time)["ann"] == 10
 
 
-def test_snapshot_that_has_arrived_before_its_log_is_no_corruption(recorded, copy):
+def test_log_that_ends_before_a_snapshot_is_neither_corrupt_nor_taken_for_whole(recorded, copy):
     (snapshot,) = copy.files.list_snapshots()
     log_end = recorded.slots[1]
     copy.files.delete(each for each in copy.log.values() if each.last > log_end)
     history = paxos.open_history(copy.archive)
-    assert [each.command for each in history.commands()][-1] == Add("ann", 2)
+    assert [each.command for each in history.commands(until=log_end)][-1] == Add("ann", 2)
     assert history.state("bank").money == {"ann": 6}
-    with pytest.raises(paxos.HistoryUnavailable, match="log yet") as refusal:
-        list(history.commands(until=snapshot.last))
-    assert type(refusal.value) is paxos.HistoryUnavailable
+    for read in (
+        lambda: list(history.commands()),
+        lambda: list(history.commands(until=snapshot.last)),
+        lambda: history.find("bank", lambda bank: bank.money.get("ann") == 6),
+    ):
+        with pytest.raises(
+            paxos.HistoryUnavailable, match=f"slot {log_end + 1} .* log yet"
+        ) as stop:
+            read()
+        assert type(stop.value) is paxos.HistoryUnavailable
 
 
 def test_corrupt_last_file_is_not_taken_for_the_end(recorded, copy, tmp_path):

@@ -245,7 +245,12 @@ def test_node_appends_to_the_recorded_archive(
         results = await hotel.run_round(client, 4)
 
         async def list_added() -> list[str] | None:
-            history = await trio.to_thread.run_sync(hotel.list_history, archive)
+            try:
+                history = await trio.to_thread.run_sync(hotel.list_history, archive)
+            except paxos.HistoryUnavailable as error:
+                if type(error) is not paxos.HistoryUnavailable:
+                    raise
+                return None  # the raise's snapshot can arrive before the slots below it
             assert history[: len(before)] == before
             return history[len(before) :] if len(history) >= len(before) + len(results) else None
 
