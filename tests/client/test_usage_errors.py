@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
@@ -13,6 +14,7 @@ import pytest
 import trio
 
 import paxos
+from tests.client.flavors import FLAVORS
 
 ROOT = Path(__file__).parents[2]
 
@@ -74,6 +76,17 @@ async def test_client_used_from_a_plain_thread_suggests_from_thread() -> None:
             return trio.from_thread.run(client.submit, "counter", b"x").data
 
         assert await trio.to_thread.run_sync(elsewhere) == b"1"
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+def test_timeout_of_nan_is_rejected(flavor: str) -> None:
+    async def scenario(client: Any) -> None:
+        for call in (client.submit, client.read, client.watch_once):
+            with pytest.raises(paxos.RequestInvalid, match="timeout must be a number of seconds"):
+                await call("counter", b"x", timeout=math.nan)
+        assert (await client.submit("counter", b"x")).data == b"1"
+
+    FLAVORS[flavor](scenario)
 
 
 FORK = """
