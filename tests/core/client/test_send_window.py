@@ -139,6 +139,22 @@ def test_burst_beyond_the_timeout_is_refused_in_the_client():
     assert refused == list(range(refused[0], 4002)), "no later command was applied"
 
 
+def test_command_that_expires_in_an_idle_client_reports_no_overload():
+    model = warm()
+    (token,) = model.submit([b"c"], timeout_s=0.0)
+    assert model.outcomes[token] == Refused(
+        "it was not accepted before the deadline: the timeout was too short to send it"
+    )
+
+
+def test_command_that_expires_behind_a_full_window_reports_the_overload():
+    model = warm(command_s=0.003)
+    model.submit([b"c"] * 4000)
+    (token,) = model.submit([b"c"], timeout_s=0.01)
+    model.run(0.02)
+    assert "the cluster is overloaded" in model.outcomes[token].reason
+
+
 @pytest.mark.parametrize(("command_s", "per_tick"), [(0.03, 10), (0.01, 20), (0.3, 1)])
 def test_sustained_overload_keeps_the_throughput_and_has_definite_outcomes(command_s, per_tick):
     model = warm(command_s=command_s)
