@@ -26,6 +26,8 @@ _COLON_PATTERN = re.compile(r"\s*:")
 _MEMBER_START_PATTERN = re.compile(r'[ \t\r\n\ufeff]*+([{,])[ \t\r\n]*+(?=")')
 _VALUE_START_PATTERN = re.compile(r"[ \t\r\n]*+:[ \t\r\n]*+")
 _MEMBER_END_PATTERN = re.compile(r"[ \t\r\n]*+(?=[,}])")
+_TRUNCATED_ESCAPE_PATTERN = re.compile(r"u[0-9a-fA-F]{0,4}\s*+\Z")
+_TRUNCATED_HINT = "unexpected end of input; is it truncated?"
 _OPENING_BRACKETS: Final[dict[str, str | int]] = {"{": "", "[": 0}
 """The initial path element inside each kind of opening bracket."""
 _CLOSING_BRACKETS = ("}", "]")
@@ -392,12 +394,14 @@ def _location_suffix(text: str, position: int) -> str:
 
 
 def _syntax_hint(text: str, position: int, message: str) -> str:
+    if message.startswith("Invalid \\u") and _TRUNCATED_ESCAPE_PATTERN.match(text, position):
+        return _TRUNCATED_HINT
     for start, hint in _HINTS_BY_MESSAGE.items():
         if message.startswith(start):
             return hint
     before, excerpt = text[:position].rstrip(), text[position : position + 80].partition("\n")[0]
     if not text[position:].strip():
-        return "unexpected end of input; is it truncated?" if before else "the input is empty"
+        return _TRUNCATED_HINT if before else "the input is empty"
     for pattern, hint in _HINTS_BY_PATTERN:
         if pattern.match(excerpt):
             return hint

@@ -59,6 +59,8 @@ def test_number_round_trips_with_its_original_digits(number: str) -> None:
         ('{"a": 1 // one\n}', "no comments"),
         ('{"a": True}', "write true"),
         ('{"a": "C:\\dir"}', "must be escaped"),
+        ('{"a": "C:\\users"}', "must be escaped"),
+        ('{"a": "caf\\u00', "is it truncated?"),
         ('{"a": "x\ty"}', r"\t"),
         ('{"a": "x', "not closed"),
         ('{"a": 01}', "invalid number; write it like"),
