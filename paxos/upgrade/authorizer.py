@@ -10,7 +10,6 @@ from paxos.core import acl
 from paxos.core.ids import SessionId
 from paxos.core.serving.authorizer import DEFAULT_COMMAND_PERMISSIONS, Authorizer
 from paxos.core.state_machine import (
-    FeatureGate,
     Ownership,
     RequiredPermission,
     Stamp,
@@ -53,9 +52,7 @@ class OldAuthorizer(Authorizer):
             requirements = ()
         else:
             requirements = guarded_machine.command_needs(command)
-        known = takewhile(
-            lambda each: not isinstance(each, FeatureGate) or each.feature <= level, requirements
-        )
+        known = takewhile(self._passes_gate, requirements)
         self._check_permissions(name, machine, map(self._as_it_was_checked, known))
 
     def _as_it_was_checked(self, requirement: Requirement) -> Requirement:

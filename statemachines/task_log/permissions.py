@@ -73,6 +73,7 @@ def command_permissions(
         yield _LifecycleGate("", "")
     if kind in (fmt.SUBMIT, fmt.ENQUEUE, fmt.SUBMIT_DETAILED):
         tasks = fields[2] if len(fields) == (4 if is_new else 3) else None
+        yield from _gate_new_fields(tasks)
         specs = validation.check_submission(tasks, limits, allow_details=is_new)
         for spec in specs:
             yield RequiredPermission("submit", spec.kind)
@@ -85,6 +86,7 @@ def command_permissions(
                 )
     elif kind == fmt.RELAY:
         yield RequiredPermission("claim")
+        yield from _gate_new_fields(fields[-1])
         specs = validation.check_relay(fields[2:], limits)
         for each in dict.fromkeys([specs[0].kind, *(s.on_failure for s in specs if s.on_failure)]):
             yield RequiredPermission("submit", each)
@@ -95,9 +97,9 @@ def command_permissions(
     elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
     elif kind in (fmt.SCHEDULE, fmt.SCHEDULE_DETAILED):
-        task = validation.check_schedule(
-            fields[2] if len(fields) == 3 else None, limits, is_new
-        ).task
+        schedule = fields[2] if len(fields) == 3 else None
+        yield from _gate_new_fields(schedule[:1] if type(schedule) is tuple else None)
+        task = validation.check_schedule(schedule, limits, is_new).task
         yield RequiredPermission("submit", task.kind)
         if task.on_failure:
             yield RequiredPermission("submit", task.on_failure)
@@ -151,6 +153,17 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
             )
     else:
         fail_malformed("unknown query")
+
+
+def _gate_new_fields(tasks: object) -> Iterator[FeatureGate]:
+    """Yield a gate if an unvalidated task has the fields of feature level 13.
+
+    A replica of the previous release rejects such a command as malformed, whoever has sent it.
+    """
+    if type(tasks) is tuple and any(
+        type(each) is tuple and len(each) == len(fmt.TaskSpec._fields) for each in tasks
+    ):
+        yield _LifecycleGate("", "")
 
 
 def _parse_task_id(fields: Fields) -> str:

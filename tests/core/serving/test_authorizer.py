@@ -6,18 +6,19 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 
-from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import Change, Configuration, Governing
+from paxos.core.acl import ACCESS, ADMINISTER, AccessControlList, Grant, NotAllowed, change
+from paxos.core.config import FEATURE, Change, Configuration, Governing
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import Value
 from paxos.core.errors import InvariantBroken
 from paxos.core.ids import Voter
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
+from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import Applied
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS_SECTION
-from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
+from paxos.core.state_machine import CommandFailed, FeatureGate, RequiredPermission, Stamp
 
 INITIAL_CONFIGURATION = Configuration(1, Quorums.majority([Voter(1, 1)]))
 
@@ -287,3 +288,26 @@ def test_membership_change_is_audited_with_its_requester() -> None:
 def test_reserved_acl_state_machine_name_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="can be named"):
         Executor({ACCESS: PathStore()}, lambda *_: [], 1, 1)
+
+
+class NewestGate(FeatureGate):
+    feature = FEATURE
+
+
+class Gated:
+    """Needs ``write`` for a command that only the newest feature level knows."""
+
+    def command_needs(self, command: bytes) -> list[object]:
+        return [NewestGate("", ""), RequiredPermission("write")]
+
+    query_needs = command_needs
+
+
+def test_needs_behind_a_gate_apply_only_to_queries_at_the_previous_level() -> None:
+    authorizer = Authorizer({"m": Gated()}, SessionTable(1), AccessControlList())
+    with pytest.raises(NotAllowed):
+        authorizer.check_command("ann", "m", b"", Stamp(1, 0, 0))
+    authorizer.acl.feature = FEATURE - 1
+    authorizer.check_command("ann", "m", b"", Stamp(1, 0, 0))
+    with pytest.raises(NotAllowed):
+        authorizer.check_query("ann", "m", b"")

@@ -7,7 +7,10 @@ from typing import Any
 
 import pytest
 
-from paxos.core.state_machine import CommandFailed, RequiredPermission
+from paxos.core.acl import AccessControlList, NotAllowed
+from paxos.core.serving.authorizer import Authorizer
+from paxos.core.serving.sessions import SessionTable
+from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from statemachines.task_log import format as fmt
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import LOG_BYTES_MAX, MICRO, TaskLogLimits, TaskSpec
@@ -71,6 +74,16 @@ def test_each_ending_but_success_creates_one_reaction_even_with_a_full_log(endin
     assert len(log.ids()) == 2
     with pytest.raises(CommandFailed, match=r"full|deadline"):
         log.retry("t")
+
+
+def test_repeated_submission_succeeds_although_a_reaction_has_overfilled_the_log() -> None:
+    log = Driver(TaskLogLimits(tasks_max=1), lead=0)
+    log.task("t", on_failure="undo")
+    log.cancel("t")
+    log.task("t", on_failure="undo")
+    assert len(log.ids()) == 2
+    with pytest.raises(CommandFailed, match="full"):
+        log.task("new")
 
 
 def test_retried_task_has_a_reaction_for_each_death_and_none_for_its_success(log: Driver) -> None:
@@ -203,6 +216,21 @@ def test_new_command_needs_its_permissions_and_level_13(log: Driver, command: by
     assert list(log.log.snapshot()) == before
     log.feature = 13
     log.apply(command)
+
+
+@pytest.mark.parametrize("command", NEW_COMMANDS, ids=range(len(NEW_COMMANDS)))
+def test_new_command_is_malformed_at_level_12_even_without_its_permissions(
+    log: Driver, command: bytes
+) -> None:
+    """The previous release cannot parse it, and its replicas must get the same result."""
+    authorizer = Authorizer({"tasks": log.log}, SessionTable(1), AccessControlList())
+    with pytest.raises(NotAllowed):
+        authorizer.check_command("ann", "tasks", command, Stamp(1, 0, 0))
+    authorizer.acl.feature = log.feature = 12
+    is_relay = command[2] == fmt.RELAY  # that release checks ``claim`` before it parses the tasks
+    with pytest.raises(CommandFailed, match="not allowed" if is_relay else "malformed"):
+        authorizer.check_command("ann", "tasks", command, Stamp(1, 0, 0))
+        log.apply(command)
 
 
 def test_log_is_read_with_the_permission_on_its_tasks_kind(log: Driver) -> None:
