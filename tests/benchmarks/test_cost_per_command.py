@@ -32,15 +32,14 @@ from paxos.core.messages import (
 # event loop iterations, one for the client's frame and the local write, and one from the votes of
 # two peers to the reply frame. Follower: one iteration, from the Accept frame to the vote frame,
 # which also applies the previous slot. Client: from the commands to the frame, and from the reply
-# frame to the outcomes. Socket I/O and polling are excluded. Counted on Python 3.11; 3.12 and 3.13
-# inline comprehensions and make one or two fewer Python calls.
+# frame to the outcomes. Socket I/O and polling are excluded. Counted on Python 3.14.
 CALL_BUDGETS = {
     # path, machine: {commands: (Python calls, C calls)}
-    ("leader", MINIMAL): {1: (314, 222), 8: (335, 250), 40: (369, 318)},
-    ("leader", CONFIG): {1: (323, 232), 8: (371, 310), 40: (531, 599)},
-    ("follower", MINIMAL): {1: (153, 98), 8: (161, 114), 40: (193, 178)},
-    ("follower", CONFIG): {1: (162, 108), 8: (198, 177), 40: (358, 465)},
-    ("client", "any"): {1: (53, 45), 8: (74, 87), 40: (170, 280)},
+    ("leader", MINIMAL): {1: (278, 227), 8: (294, 254), 40: (329, 323)},
+    ("leader", CONFIG): {1: (277, 225), 8: (287, 307), 40: (289, 599)},
+    ("follower", MINIMAL): {1: (125, 99), 8: (132, 114), 40: (164, 178)},
+    ("follower", CONFIG): {1: (132, 114), 8: (133, 187), 40: (133, 475)},
+    ("client", "any"): {1: (38, 46), 8: (45, 60), 40: (77, 125)},
 }
 BUDGET_TOLERANCE = 1.03
 GROWTH = 1.1

@@ -17,7 +17,7 @@ import msgpack
 import pytest
 
 from paxos.core.acl import Grant
-from paxos.core.config import FEATURE_KV, FEATURE_SCHEDULER, FEATURE_TASK_ISOLATION
+from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_SCHEDULER, FEATURE_TASK_ISOLATION
 from paxos.core.messages import Status
 from statemachines.common.quota import QUOTA, quota_command
 from statemachines.common.requests import request
@@ -138,6 +138,8 @@ class World:
                 [claim],
                 [claim],
                 [tasks.progress_command(task_id, token, text.encode())],
+                [tasks.append_log_command(task_id, token, 0, f"{text}\n".encode())],
+                [tasks.limit_command(kind, 2)],
                 [tasks.complete_command(task_id, token, text.encode())],
                 [tasks.fail_command(task_id, token, text, retry=False)],
                 [tasks.cancel_command(task_id)],
@@ -202,6 +204,7 @@ def config_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes
     queries = [
         config.get_query(key, rng.choice((None, past))),
         config.range_query(prefix, limit=rng.choice((1, 9)), keys_only=rng.random() < 0.5),
+        config.internal_range_query(prefix, "", None, config_form.DEFAULT_LIMITS),
         config.history_query(key),
         config.stats_query(),
         config.watch_query(prefix, past),
@@ -300,6 +303,10 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
         tasks.decline_command(task_id, token, "eve"),
         tasks.exchange_command("n", registration, 0, [], task_form.Wanted(1, 1, 1, (task_id,))),
         tasks.relay_command("shop", {past + 1: detailed}),
+        tasks.submit_command([detailed._replace(group="g", on_failure=rng.choice(("open", "x")))]),
+        tasks.limit_command(kind, 2),
+        tasks.defer_command(task_id, token, 1),
+        tasks.append_log_command(task_id, token, 0, b"eve\n"),
         quota_command(2**20, None),
     ]
     queries = [
@@ -316,6 +323,11 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
         tasks.work_query("n", registration),
         tasks.get_query(task_id, detailed=True),
         tasks.next_claims_query("n", registration, 0),
+        tasks.full_get_query(task_id),
+        tasks.list_query(kind=rng.choice(("", kind)), group=rng.choice(("", "g"))),
+        tasks.limits_query(),
+        tasks.read_log_query(task_id, 0),
+        tasks.watch_log_query(task_id, 0, past),
         request(1, QUOTA),
     ]
     return commands, queries
@@ -373,6 +385,7 @@ def run(profile: str, seed: int, feature: int) -> None:
         (FEATURE_KV, range(1)),
         (FEATURE_SCHEDULER, range(2)),
         (FEATURE_TASK_ISOLATION, range(2)),
+        (FEATURE, range(4)),
         pytest.param(6, range(3, 15), marks=pytest.mark.slow),
         pytest.param(FEATURE_KV, range(1, 5), marks=pytest.mark.slow),
     ],
@@ -394,4 +407,5 @@ def test_generated_requests_cover_every_command_and_query() -> None:
     drawn = task_requests(rng, World("site", 0))
     commands, queries = ({each[2] for each in part} for part in drawn)
     assert commands == {*log._commands, QUOTA}
-    assert queries == {*log._queries._queries, task_form.WATCH, task_form.NEXT_CLAIMS, QUOTA}
+    watches = task_form.WATCH, task_form.WATCH_LOG, task_form.NEXT_CLAIMS
+    assert queries == {*log._queries._queries, *watches, QUOTA}
