@@ -207,6 +207,10 @@ class ReadTimedOut(RequestRefused):
     """No replica has answered the read, and none has said why."""
 
 
+class NothingToSnapshot(RequestRefused):
+    """The node takes no snapshot, because it has applied no slot yet."""
+
+
 class SnapshotUnconfirmed(RequestRefused):
     """The node takes no snapshot, because no majority has confirmed its results."""
 
@@ -226,6 +230,7 @@ _REFUSALS: _Table[RequestRefused] = _compile(
         ConnectionDenied: r"the connection was denied",
         ReplicasDisagree: r".*the replicas disagree on the result of",
         ReadTimedOut: r"no answer before the deadline",
+        NothingToSnapshot: r"nothing has been decided yet",
         SnapshotUnconfirmed: r"no majority has confirmed this node's results; ",
         ArchiveNotOwned: r".*`paxos archive take-over`",
     }

@@ -72,6 +72,7 @@ def test_failure_gets_its_class_and_keeps_its_text(text, expected, detail):
         (f"the archive is foreign: run {TAKE_OVER}", texts.ArchiveNotOwned),
         (READ_TIMEOUT_TEXT, texts.ReadTimedOut),
         (UNCONFIRMED_TEXT, texts.SnapshotUnconfirmed),
+        ("nothing has been decided yet", texts.NothingToSnapshot),
     ],
 )
 def test_refusal_gets_its_class(text, expected):

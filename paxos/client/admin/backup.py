@@ -11,8 +11,10 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from paxos.client.admin.requests import AdminRefused
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
+from paxos.error_texts import NothingToSnapshot, parse_refusal
 from paxos.errors import NoReplicaReachable, RequestRefused
 
 POLL_INTERVAL_S = 0.25
@@ -62,13 +64,19 @@ async def wait_for_snapshot(
         NoReplicaReachable: The node is not catching up.
     """
     last_slot, deadline = -1, 0.0
-    while (name := await take_snapshot()).through < slot:
+    while True:
+        try:
+            if (through := (name := await take_snapshot()).through) >= slot:
+                return name
+        except AdminRefused as error:
+            if not (slot and isinstance(parse_refusal(error.reason), NothingToSnapshot)):
+                raise
+            through = 0  # the node lags like any other
         now = trio.current_time()
-        if name.through > last_slot:
-            last_slot, deadline = name.through, now + stall_timeout_s
+        if through > last_slot:
+            last_slot, deadline = through, now + stall_timeout_s
         elif now >= deadline:
             raise NoReplicaReachable(
                 f"{node} is at slot {last_slot}, behind slot {slot}, and is not catching up"
             )
         await trio.sleep(POLL_INTERVAL_S)
-    return name
