@@ -38,12 +38,8 @@ _process_attempts: list[RunningTask] = []
 
 
 def no_client() -> Any:
-    """Raise the error for a task that its worker's client cannot serve."""
-    raise RuntimeError(
-        "this worker has no client for this function: a worker of a trio client has one only for"
-        " async functions, and that of a blocking client only for blocking ones; open a client in"
-        " the task"
-    )
+    """Raise the error for a task whose worker was not built on one of our clients."""
+    raise RuntimeError("this worker has no client for its tasks; open one in the task")
 
 
 class RunningTask:

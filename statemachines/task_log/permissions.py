@@ -2,7 +2,8 @@
 
 A task's ACL path is its kind. The ``submit`` and ``claim`` permissions include ``read``. A worker
 needs ``claim`` on all paths, because tasks are assigned to it by label, not by kind. The kinds of
-those tasks are unknown until the worker claims them.
+those tasks are unknown until the worker claims them. Changing a kind's limits needs ``administer``,
+because they protect its submitters from each other.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from paxos.core.state_machine import (
     StoredPathPermission,
     WorkerPermission,
 )
-from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
 from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
@@ -41,7 +42,7 @@ _WORKER_COMMANDS = (
     fmt.DEFER,
     fmt.APPEND_LOG,
 )
-_ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN)
+_ADMIN_COMMANDS = (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN, fmt.LIMIT)
 
 
 class _IsolationGate(FeatureGate):
@@ -90,10 +91,6 @@ def command_permissions(
         specs = validation.check_relay(fields[2:], limits)
         for each in dict.fromkeys([specs[0].kind, *(s.on_failure for s in specs if s.on_failure)]):
             yield RequiredPermission("submit", each)
-    elif kind == fmt.LIMIT:
-        expect_fields(fields, 6)
-        validation.check_limit(*fields[2:])
-        yield RequiredPermission("submit", fields[2])
     elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
     elif kind in (fmt.SCHEDULE, fmt.SCHEDULE_DETAILED):

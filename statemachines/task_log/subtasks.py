@@ -1,6 +1,8 @@
-"""The index of unfinished subtasks, from which follow-ups cancel those of a cancelled parent.
+"""The index of unfinished subtasks, from which follow-ups cancel those of a cancelled task.
 
-A parent is older than its subtasks. A newer task with its ID has only reused that ID.
+A subtask is indexed under each of its ``ancestors``, not only under its parent. Suppose that a
+pipeline's step submits a deployment and returns. Cancelling the pipeline must still reach the
+deployment, although the step is done and may have been discarded.
 """
 
 from __future__ import annotations
@@ -10,36 +12,37 @@ from statemachines.task_log.format import CANCELLED, Task
 
 
 class SubtaskIndex:
-    """The unfinished tasks that have a parent. Everything here is derived from the tasks.
+    """The unfinished tasks that have ancestors. Everything here is derived from the tasks.
 
     Attributes:
-        by_parent: Their ``created``, by the ID of the parent.
-        cancelling: The ``created`` of each cancelled task that still has some, by its ID.
+        by_ancestor: Their ``created``, by the ``created`` of each ancestor.
+        cancelling: The ``created`` of each cancelled task that still has some.
     """
 
     def __init__(self) -> None:
-        self.by_parent: dict[str, KeyIndex[int]] = {}
-        self.cancelling: dict[str, int] = {}
-        self._order: KeyIndex[str] = KeyIndex()  # the keys of ``cancelling``
+        self.by_ancestor: dict[int, KeyIndex[int]] = {}
+        self.cancelling: set[int] = set()
+        self._order: KeyIndex[int] = KeyIndex()  # ``cancelling``, sorted
 
     def index(self, task: Task, *, is_added: bool) -> None:
-        """Add or remove a subtask. A call of ``update_parent`` must follow."""
-        if is_added:
-            self.by_parent.setdefault(task.spec.parent, KeyIndex()).add(task.created)
-        else:
-            remove_from_index(self.by_parent, task.spec.parent, task.created)
+        """Add or remove a subtask. A call of ``update_ancestor`` must follow for each ancestor."""
+        for ancestor in task.ancestors:
+            if is_added:
+                self.by_ancestor.setdefault(ancestor, KeyIndex()).add(task.created)
+            else:
+                remove_from_index(self.by_ancestor, ancestor, task.created)
 
-    def update_parent(self, parent: Task) -> None:
+    def update_ancestor(self, ancestor: Task) -> None:
         """Note a change to a task's state, or to its subtasks."""
-        name = parent.spec.id
-        if self.cancelling.pop(name, 0):
-            self._order.remove(name)
-        subtasks = self.by_parent.get(name)
-        if parent.state == CANCELLED and subtasks and subtasks.after(parent.created):
-            self.cancelling[name] = parent.created
-            self._order.add(name)
+        created = ancestor.created
+        if created in self.cancelling:
+            self.cancelling.remove(created)
+            self._order.remove(created)
+        if ancestor.state == CANCELLED and created in self.by_ancestor:
+            self.cancelling.add(created)
+            self._order.add(created)
 
-    def next_to_cancel(self) -> int:
-        """Return the ``created`` of a subtask to cancel. ``cancelling`` must not be empty."""
-        name = next(self._order.scan())
-        return next(self.by_parent[name].scan(self.cancelling[name] + 1))
+    def next_to_cancel(self) -> tuple[int, int]:
+        """Return the ``created`` of a task in ``cancelling``, and of one of its subtasks."""
+        ancestor = next(self._order.scan())
+        return ancestor, next(self.by_ancestor[ancestor].scan())

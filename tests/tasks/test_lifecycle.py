@@ -138,6 +138,24 @@ def test_enqueue_at_level_12_refuses_a_group_and_returns_no_id() -> None:
         machine.apply(typed.request_bytes(Deploy("acme")), at)
 
 
+@pytest.mark.parametrize("feature", [12, 13])
+def test_command_without_a_result_may_return_what_enqueue_returns(feature: int) -> None:
+    @dataclass(frozen=True)
+    class Terse(typed.Command[Platform, None]):
+        other_result: str = ""
+
+        def apply(self, state: Platform, at: paxos.Stamp) -> Any:
+            task_id = square.enqueue(2)
+            return self.other_result or task_id
+
+    machine, at = typed.Machine(Platform, Terse), paxos.Stamp(1, 0, 1)
+    at.feature = feature
+    assert machine.apply(typed.request_bytes(Terse()), at) == b"\xc0"
+    with pytest.raises(typed.StateError, match="the result of Terse"):
+        machine.apply(typed.request_bytes(Terse("square")), at)
+    assert machine._tables.outbox.backlog(0)["square"]["tasks"] == 1
+
+
 def test_reaction_must_be_a_task_with_the_same_parameters_and_module() -> None:
     @task
     def local(name: str) -> str:
@@ -184,8 +202,11 @@ def test_cancelling_a_task_cancels_its_subtasks_unless_they_are_detached(loop: A
     loop.run(main if loop is trio else main())
 
 
+@pytest.mark.parametrize("loop", [asyncio, trio])
 @pytest.mark.parametrize("function", [blocking_parent, async_parent])
-def test_asyncio_worker_gives_each_kind_of_function_its_client_and_log(function: Any) -> None:
+def test_async_worker_gives_each_kind_of_function_its_client_and_log(
+    function: Any, loop: Any
+) -> None:
     async def main() -> None:
         async with (
             paxos.open_local({"tasks": TaskLog}, 1) as client,
@@ -195,12 +216,37 @@ def test_asyncio_worker_gives_each_kind_of_function_its_client_and_log(function:
             assert [line async for line in handle.logs(follow=True)] == ["one", "two"]
             assert await handle.result() == 9
 
-    asyncio.run(main())
+    loop.run(main if loop is trio else main())
 
 
-def test_blocking_worker_says_that_it_has_no_client_for_an_async_function(client: Client) -> None:
-    with client.tasks.worker(lifecycle_tasks), pytest.raises(TaskNotDone, match="open a client"):
-        client.tasks.submit(async_parent.options(attempts=1), 3).result(HANG_GUARD_S)
+@pytest.mark.parametrize("function", [blocking_parent, async_parent])
+def test_blocking_worker_gives_each_kind_of_function_its_client(
+    client: Client, function: Any
+) -> None:
+    with client.tasks.worker(lifecycle_tasks):
+        assert client.tasks.submit(function.options(attempts=1), 3).result(HANG_GUARD_S) == 9
+
+
+def test_blocking_client_of_a_trio_worker_ends_with_it_and_leaves_the_trio_client_open() -> None:
+    borrowed: list[Client] = []
+
+    @task(attempts=1)
+    def locked() -> None:
+        borrowed.append(current_task().client)
+        with borrowed[0].lock("a"):
+            borrowed[0].config.put("key", 1)
+        borrowed[0].close()
+        borrowed[0].read_barrier()
+
+    async def main() -> None:
+        async with paxos.open_local() as client:
+            async with client.tasks.worker(locked):
+                await (await client.tasks.submit(locked)).result()
+            with pytest.raises(paxos.RequestRefused, match="closed"):
+                await trio.to_thread.run_sync(borrowed[0].read_barrier)
+            assert (await client.config.get("key")).value == 1
+
+    trio.run(main)
 
 
 @pytest.mark.parametrize("depth", [0, 1])

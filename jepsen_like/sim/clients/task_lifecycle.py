@@ -31,7 +31,7 @@ def generate_lifecycle_command(rng: random.Random, state: LifecycleChecker, numb
         return requests.limit_command(rng.choice(_KINDS), rng.choice((1, 1, 2, 3)), rate)
     if len(unfinished) < 2 or (sample < 0.3 and len(unfinished) < _UNFINISHED_MAX):
         count = rng.randint(1, 4)
-        specs = [_random_task(rng, f"t{number}-{each}", unfinished) for each in range(count)]
+        specs = [_random_task(rng, f"t{number}-{each}", tasks) for each in range(count)]
         return requests.submit_command(specs, wait_for_node=True)
     if sample < 0.37:
         return requests.cancel_command(rng.choice(unfinished).spec.id)
@@ -48,7 +48,7 @@ def generate_lifecycle_command(rng: random.Random, state: LifecycleChecker, numb
     return requests.exchange_command(name, node.registration, seen, reports, wanted)
 
 
-def _random_task(rng: random.Random, task_id: str, unfinished: list[Task]) -> TaskSpec:
+def _random_task(rng: random.Random, task_id: str, tasks: list[Task]) -> TaskSpec:
     spec = requests.task_spec(
         task_id,
         rng.choice(_KINDS),
@@ -60,8 +60,14 @@ def _random_task(rng: random.Random, task_id: str, unfinished: list[Task]) -> Ta
         group=rng.choice(("", "g", "g", "h")),
         on_failure=rng.choice(("", "undo", "y")),
     )
-    has_parent = unfinished and rng.random() < 0.5
-    return spec._replace(parent=rng.choice(unfinished).spec.id if has_parent else "")
+    # An attempt that has ended may still be running, and submit tasks.
+    started = [each for each in tasks if each.token and (each.state < DONE or rng.random() < 0.3)]
+    if not started or rng.random() < 0.3:
+        return spec
+    parent = rng.choice(started)
+    is_foreign = rng.random() < 0.15  # the submitter has that ID in another task log
+    token = rng.choice((parent.created, fmt.COUNT_MAX)) if is_foreign else parent.token
+    return spec._replace(parent=parent.spec.id, parent_token=token)
 
 
 def _report_command(rng: random.Random, task: Task, number: int) -> bytes:

@@ -57,6 +57,8 @@ class LifecycleChecker:
         self._claim_times: defaultdict[str, list[int]] = defaultdict(list)  # at the current rate
         self._charged_at: dict[str, int] = {}  # a kind's last claim or change of limits
         self._deferred_until: dict[str, int] = {}
+        self._claims: set[tuple[str, int]] = set()  # as (task ID, token)
+        self._ancestors: dict[str, tuple[str, ...]] = {}  # all of each task's, the nearest first
 
     def on_timers(self, at: Stamp) -> None:
         """Check the state after timers have fired."""
@@ -69,7 +71,8 @@ class LifecycleChecker:
         fields = unpack_fields(applied.command[COMMAND_ID_BYTES:], fmt.FORMAT)
         kind, before, now = fields[1], self.tasks, applied.at.time
         if kind in (fmt.SUBMIT, fmt.ENQUEUE, fmt.SUBMIT_DETAILED):
-            self._specs |= {each[0]: TaskSpec(*each) for each in fields[2]}
+            for each in fields[2]:
+                self._add_task(TaskSpec(*each))
         elif kind == fmt.LIMIT:
             self._set_limit(fields[2], _Limit(*fields[3:]), now)
         elif kind == fmt.DEFER:
@@ -78,6 +81,12 @@ class LifecycleChecker:
         is_report = kind in (fmt.DEFER, fmt.APPEND_LOG, fmt.FAIL)
         if is_report and fields[2] in self.tasks and applied.at.feature >= FEATURE_TASK_LIFECYCLE:
             self._check_report(fields, before[fields[2]])
+
+    def _add_task(self, spec: TaskSpec) -> None:
+        self._specs[spec.id] = spec
+        if spec.parent in self.tasks and (spec.parent, spec.parent_token) in self._claims:
+            ancestors = spec.parent, *self._ancestors.get(spec.parent, ())
+            self._ancestors.setdefault(spec.id, ancestors)
 
     def _set_limit(self, kind: str, limit: _Limit, now: int) -> None:
         if limit.interval != self._limits[kind].interval:
@@ -90,6 +99,7 @@ class LifecycleChecker:
             last = self._last_changes.get(change.id)
             self._last_changes[change.id] = change
             if change.state == CLAIMED and (last is None or last.token != change.token):
+                self._claims.add((change.id, change.token))
                 self._check_rate(change.kind, at.time)
             if change.state in (READY, CLAIMED):
                 is_early = at.time < self._deferred_until.get(change.id, 0)
@@ -102,8 +112,8 @@ class LifecycleChecker:
                 self._deferred_until.pop(spec.id, None)
                 failed[spec.id] += bool(spec.on_failure)
             if change.state == CANCELLED and spec.id != cancelled_id:
-                text = "{} is cancelled, but its parent is not"
-                require(self._is_cancelled(spec.parent), 34, text, spec.id)
+                has_cause = any(map(self._is_cancelled, self._ancestors.get(spec.id, ())))
+                require(has_cause, 34, "{} is cancelled, but none of its ancestors is", spec.id)
         require(failed == created, 34, "the failures {} have the reactions {}", +failed, +created)
         tasks = responses.decode_list(query(requests.list_query(group=""))).tasks
         nodes = responses.decode_nodes(query(requests.nodes_query())).nodes
@@ -155,9 +165,10 @@ class LifecycleChecker:
         reserved = {t.spec.kind for t in self.tasks.values() if t.state == READY and t.node}
         for name, task in self.tasks.items():
             spec, limit = task.spec, self._limits[task.spec.kind]
-            if task.state < DONE and spec.parent in self.tasks:
-                text = "{} outlives its cancelled parent"
-                require(not self._is_cancelled(spec.parent), 34, text, name)
+            for ancestor in self._ancestors.get(name, ())[: fmt.ANCESTORS_MAX]:
+                if task.state < DONE and ancestor in self.tasks:
+                    text = "{} outlives its cancelled ancestor {}"
+                    require(not self._is_cancelled(ancestor), 34, text, name, ancestor)
             if task.state == BLOCKED:
                 is_full = len(self._places[spec.kind, spec.group]) >= limit.per_group
                 require(is_full, 33, "{} is held, although its group has a free place", name)

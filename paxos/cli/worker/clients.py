@@ -5,40 +5,28 @@ The imports are lazy, because every child process loads this module, and most ne
 
 from __future__ import annotations
 
-import asyncio
 import threading
-from functools import cache, lru_cache
+from functools import cache
 from typing import TYPE_CHECKING
 
-from paxos.support.event_loops import in_asyncio
-
 if TYPE_CHECKING:
-    from paxos.client.aio.client import AsyncioClient
-    from paxos.client.sync.client import Client
+    from paxos.client.bridge.facade import ClientFacade
+    from paxos.client.task_clients import TaskClients
 
 _open_lock = threading.Lock()
 
 
-def process_client() -> AsyncioClient | Client:
+def process_client() -> ClientFacade:
     """Return a client that suits the caller: one for asyncio, or else a blocking one."""
-    from paxos.client.sync.borrowed import BorrowedClient
-
     with _open_lock:
-        client = _open()
-    if in_asyncio():
-        return _for_loop(client, asyncio.get_running_loop())
-    return BorrowedClient(client._client_thread())
+        clients = _open()
+    return clients.get()
 
 
 @cache
-def _open() -> Client:
+def _open() -> TaskClients:
     from paxos import blocking
+    from paxos.client.task_clients import TaskClients
 
-    return blocking.open_client()  # see ``paxos.cli.worker.environment``
-
-
-@lru_cache(maxsize=1)
-def _for_loop(client: Client, _loop: asyncio.AbstractEventLoop) -> AsyncioClient:
-    from paxos.client.aio.client import AsyncioClient
-
-    return AsyncioClient(client._client_thread())
+    client = blocking.open_client()  # see ``paxos.cli.worker.environment``
+    return TaskClients(client._client_thread)

@@ -19,9 +19,7 @@ from paxos.client.sync.wrappers import (
     run_sync,
     sync_method,
 )
-from paxos.support.event_loops import in_asyncio
 from paxos.tasks import Schedule, TaskCall, TaskFunction, TaskStatus, WorkerOptions
-from paxos.tasks.attempt import no_client
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration
 from paxos.tasks.worker import EmbeddedWorker
@@ -125,13 +123,8 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
 
         Leaving the block waits for the running tasks. An exception abandons them, as a crash would.
         """
-        return EmbeddedWorker(
-            self._machine, functions, options, self._client_for_task
-        ).run_in_thread(
+        return EmbeddedWorker(self._machine, functions, options, self._client).run_in_thread(
             lambda run: self._client._client_thread().run_request(
                 NO_TARGET, b"", partial(CallRequest, run)
             )
         )
-
-    def _client_for_task(self) -> Any:
-        return no_client() if in_asyncio() else self._client

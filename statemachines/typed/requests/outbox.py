@@ -157,6 +157,14 @@ class Outbox:
         self._staged_bytes += entry.size
         return task_id(at._machine, kind, entry) if has_lifecycle else None
 
+    def is_staged_id(self, value: object) -> bool:
+        """Return whether ``stage`` has returned this value as an ID during the running call."""
+        return (
+            type(value) is str
+            and self._at.feature >= FEATURE_TASK_LIFECYCLE
+            and any(value == task_id(self._at._machine, *each) for each in self.staged)
+        )
+
     def commit(self, at: Stamp) -> None:
         """Keep the tasks of a call that has succeeded."""
         is_sent_without_ids = at._seed and at.feature < FEATURE_TASK_LIFECYCLE

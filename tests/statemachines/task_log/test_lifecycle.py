@@ -27,8 +27,20 @@ def start(log: Driver, task_id: str = "t", **fields: Any) -> int:
     return log.token(task_id, log.node(task_id))
 
 
-def subtask(task_id: str, parent: str) -> TaskSpec:
-    return requests.task_spec(task_id, "step")._replace(parent=parent)
+def subtask(task_id: str, parent: str, token: int) -> TaskSpec:
+    return requests.task_spec(task_id, "step")._replace(parent=parent, parent_token=token)
+
+
+def start_subtask(log: Driver, task_id: str, parent: str) -> int:
+    log.drain(parent)  # or the subtask would be reserved for the parent's node
+    log.submit(subtask(task_id, parent, log.get(parent).token))
+    return log.token(task_id, log.node(task_id))
+
+
+def get_full(log: Driver, task_id: str) -> fmt.Task:
+    task = responses.decode_get(log.log.query(requests.full_get_query(task_id))).task
+    assert task is not None
+    return task
 
 
 def read(log: Driver, task_id: str = "t", offset: int = 0) -> tuple[int, bytes]:
@@ -102,22 +114,23 @@ def test_retried_task_has_a_reaction_for_each_death_and_none_for_its_success(log
 
 def test_cancellation_reaches_all_descendants_in_bounded_steps() -> None:
     log = Driver(TaskLogLimits(steps_max=4, keep_finished=0), lead=0)
-    log.task("root")
+    token = start(log, "root")
+    step_token = start_subtask(log, "step", "root")
     log.task("unrelated")
-    log.submit(*(subtask(f"s{n}", "root") for n in range(20)), subtask("leaf", "s19"))
+    log.submit(*(subtask(f"s{n}", "root", token) for n in range(20)))
+    log.submit(subtask("leaf", "step", step_token))
     log.cancel("root")
     assert len(log.ids(state="cancelled")) == 1 + 4
     with pytest.raises(CommandFailed, match="detached=True"):
-        log.submit(subtask("late", "root"))
+        log.submit(subtask("late", "root", token))
     log = log.restored()
-    while log.log.due() is not None:
+    for _ in range(5):  # for the other 18, four at a time
         log.idle(1)
     assert log.ids(state="ready") == ["unrelated"]
 
 
 def test_subtask_is_retried_after_its_parent_and_stays_its_subtask(log: Driver) -> None:
-    log.task("root")
-    log.submit(subtask("s", "root"))
+    log.submit(subtask("s", "root", start(log, "root")))
     log.cancel("root")
     with pytest.raises(CommandFailed, match="retry that first"):
         log.retry("s")
@@ -125,13 +138,74 @@ def test_subtask_is_retried_after_its_parent_and_stays_its_subtask(log: Driver) 
     log.retry("s")
     assert log.state("s") == "ready"
     log.cancel("root")
-    assert log.get("s").reason == "its parent root was cancelled"
+    assert log.get("s").reason == "it was cancelled with task root"
+
+
+@pytest.mark.parametrize("steps", [1, 3 * fmt.ANCESTORS_MAX])
+@pytest.mark.parametrize("keep_finished", [0, 100])
+def test_cancellation_passes_through_finished_steps(steps: int, keep_finished: int) -> None:
+    log = Driver(TaskLogLimits(keep_finished=keep_finished), lead=0)
+    start(log, "root")
+    node = "n", log.node("n")
+    log.submit(subtask("s0", "root", log.get("root").token))
+    log.drain("root")
+    for number in range(steps):
+        token = log.token(*node)
+        log.submit(subtask(f"s{number + 1}", f"s{number}", token))
+        log.complete(f"s{number}", token)
+    log = log.restored()
+    assert log.ids(state="ready") == [f"s{steps}"]
+    log.cancel("root")
+    assert log.ids(state="ready") == []
+
+
+def test_cancelled_ancestor_refuses_a_retry_and_a_late_subtask_of_a_done_step(log: Driver) -> None:
+    start(log, "root")
+    token = start_subtask(log, "step", "root")
+    log.submit(subtask("deploy", "step", token))
+    log.complete("step", token)
+    log.cancel("root")
+    with pytest.raises(CommandFailed, match="subtask of root, which is cancelled"):
+        log.retry("deploy")
+    with pytest.raises(CommandFailed, match="subtask of root, which is cancelled"):
+        log.submit(subtask("late", "step", token))
+
+
+def test_deep_recursion_records_few_ancestors_and_is_cancelled_whole(log: Driver) -> None:
+    start(log, "s0")
+    for number in range(2 * fmt.ANCESTORS_MAX):
+        start_subtask(log, f"s{number + 1}", f"s{number}")
+    assert len(get_full(log, f"s{2 * fmt.ANCESTORS_MAX}").ancestors) == fmt.ANCESTORS_MAX
+    log.cancel("s0")
+    assert log.ids(state="cancelled") == log.ids()
+
+
+def test_subtask_of_an_earlier_attempt_is_cancelled_too(log: Driver) -> None:
+    token = start(log, backoff=0)
+    log.fail("t", token)
+    log.token("t", log.node("t"))
+    log.submit(subtask("s", "t", token))
+    log.cancel("t")
+    assert log.state("s") == "cancelled"
+
+
+@pytest.mark.parametrize("token", [1, 1000])
+def test_subtask_from_another_task_log_has_no_parent_here(log: Driver, token: int) -> None:
+    start(log)
+    log.submit(subtask("early", "t", token))
+    log.cancel("t")
+    log.submit(subtask("late", "t", token))
+    assert log.ids(state="ready") == ["early", "late"]
+    assert not get_full(log, "early").spec.parent
 
 
 def test_task_that_reuses_a_parents_id_has_none_of_its_subtasks(log: Driver) -> None:
-    log.submit(subtask("s", "root"))
-    log.task("root")
-    log.cancel("root")
+    log.retain(0)
+    token = start(log)
+    log.submit(subtask("s", "t", token))
+    log.complete("t", token)
+    log.task("t")
+    log.cancel("t")
     assert log.state("s") == "ready"
 
 
@@ -192,13 +266,13 @@ SUBMIT_BOTH = [("submit", "work"), ("submit", "undo")]
 NEW_COMMANDS = {
     requests.submit_command([WITH_REACTION]): SUBMIT_BOTH,
     requests.submit_command([requests.task_spec("new", "work", group="a")]): [("submit", "work")],
-    requests.submit_command([subtask("new", "t")]): [("submit", "step")],
+    requests.submit_command([subtask("new", "t", 3)]): [("submit", "step")],
     requests.relay_command("shop", {1: WITH_REACTION}): [("claim", ""), *SUBMIT_BOTH],
     requests.schedule_command(fmt.ScheduleSpec(WITH_REACTION, MICRO, "latest", "allow")): [
         *SUBMIT_BOTH,
         ("submit", None),
     ],
-    requests.limit_command("work", 2): [("submit", "work")],
+    requests.limit_command("work", 2): [("administer", "")],
     requests.defer_command("t", 3, 1): [("claim", "")],
     requests.append_log_command("t", 3, 0, b"a\n"): [("claim", "")],
 }
