@@ -266,6 +266,30 @@ def test_wait_for_a_task_of_ones_own_group_is_refused(client: Client, depth: int
             handle.result(HANG_GUARD_S)
 
 
+def test_task_that_follows_a_subtasks_log_lends_its_slot(client: Client) -> None:
+    @task
+    def step() -> None:
+        current_task().log("built")
+
+    @task
+    def pipeline() -> list[str]:
+        return list(current_task().client.tasks.submit(step).logs(follow=True))
+
+    with client.tasks.worker(pipeline, step, concurrency=1):
+        assert client.tasks.submit(pipeline).result(HANG_GUARD_S) == ["built"]
+
+
+def test_following_a_task_of_ones_own_group_is_refused(client: Client) -> None:
+    @task(group="acme")
+    def pipeline() -> list[str]:
+        step = current_task().client.tasks.submit(pipeline)
+        assert not list(step.logs())  # this does not wait
+        return list(step.logs(follow=True))
+
+    with client.tasks.worker(pipeline), pytest.raises(TaskNotDone, match="can deadlock"):
+        client.tasks.submit(pipeline).result(HANG_GUARD_S)
+
+
 @pytest.mark.slow
 def test_follower_sees_a_running_tasks_lines_and_where_some_were_dropped(client: Client) -> None:
     seen = threading.Event()
