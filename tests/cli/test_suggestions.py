@@ -20,6 +20,8 @@ from tests.cli.replicas import paxos
         ("config rm k", "paxos config delete"),
         ("config lsit", "paxos config list"),
         ("task ls", "paxos task list"),
+        ("task log t", "paxos task logs"),
+        ("task tail t", "paxos task logs"),
         ("member delete 3", "paxos member remove"),
         # The right word in the wrong place.
         ("put k 1", "paxos config put"),

@@ -8,7 +8,7 @@ from paxos.cli.connect import run, translate_request_errors
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
-from paxos.cli.output import print_json, print_table
+from paxos.cli.output import print_json, print_table, warn
 from paxos.cli.task.common import open_task_log
 from paxos.cli.task.options import task_log_options
 from statemachines.task_log.format import MICRO, KindLimit
@@ -23,17 +23,15 @@ from statemachines.task_log.responses import Changed
             "run two tasks of each group at once, and start five per second in all",
             "paxos task limit detect --per-group 2 --rate 5",
         ),
-        ("return to the defaults", "paxos task limit detect"),
+        ("return to the defaults", "paxos task limit detect --per-group 1"),
     ],
 )
 @click.argument("kind")
 @click.option(
     "--per-group",
     type=click.IntRange(min=1),
-    default=1,
-    show_default=True,
     metavar="N",
-    help="How many tasks of one group may be under way at once.",
+    help="How many tasks of one group may be under way at once. Default: 1.",
 )
 @click.option(
     "--rate",
@@ -42,24 +40,49 @@ from statemachines.task_log.responses import Changed
     help="How many attempts may start per second, in the whole cluster. Default: any number.",
 )
 @task_log_options
-def limit(target: Target, *, machine: str, kind: str, per_group: int, rate: float | None) -> None:
+def limit(
+    target: Target, *, machine: str, kind: str, per_group: int | None, rate: float | None
+) -> None:
     """Set the concurrency limit and the rate limit of a task kind.
 
     This replaces both limits, so an omitted one returns to its default. They apply to queued tasks
     too. Running tasks continue.
     """
+    if per_group is None and rate is None:  # one letter away from the command that only reads
+        raise click.UsageError(
+            "give --per-group or --rate. To see the limits, run `paxos task limits`. To return to"
+            " the defaults, give --per-group 1."
+        )
+    per_group = per_group or 1
     with translate_request_errors():
         limit_command(kind, per_group, rate)  # validates them without a connection
 
-    async def execute() -> Changed:
+    async def execute() -> tuple[KindLimit | None, bool, Changed]:
         async with open_task_log(target, machine) as log:
-            return await log.set_limits(kind, per_group, rate)
+            old = next((each for each in await log.kind_limits() if each.kind == kind), None)
+            is_known = old is not None or await anext(log.tasks(kind=kind), None) is not None
+            return old, is_known, await log.set_limits(kind, per_group, rate)
 
     with report_write_errors(target):
-        result = run(execute)
-    rate_text = "any rate" if rate is None else f"{rate:g} per second"
-    text = f"limited {kind} to {per_group} per group, at {rate_text}"
+        old, is_known, result = run(execute)
+    text = f"limited {kind} to {_describe(per_group, rate)}"
+    if old is not None:
+        text += f", instead of {_describe(old.per_group, _to_rate(old.interval))}"
     report_change(target, "done", result.revision, result.slot, text, kind=kind)
+    if not is_known:
+        warn(
+            f"no task has the kind {kind} yet",
+            hint="Check its spelling. A Python task's kind is its function's name, without the"
+            " module.",
+        )
+
+
+def _describe(per_group: int, rate: float | None) -> str:
+    return f"{per_group} per group, at {'any rate' if rate is None else f'{rate:g} per second'}"
+
+
+def _to_rate(interval_us: int) -> float | None:
+    return float(f"{MICRO / interval_us:.5g}") if interval_us else None
 
 
 @click.command(cls=CommandWithExamples, examples=[("list the limits", "paxos task limits")])
@@ -71,10 +94,7 @@ def limits(target: Target, *, machine: str) -> None:
         async with open_task_log(target, machine) as log:
             return await log.kind_limits()
 
-    rows = [
-        (kind, per_group, float(f"{MICRO / interval:.5g}") if interval else None)
-        for kind, per_group, interval in run(execute)
-    ]
+    rows = [(kind, count, _to_rate(interval)) for kind, count, interval in run(execute)]
     if target.json:
         for kind, per_group, rate in rows:
             print_json({"kind": kind, "per_group": per_group, "rate": rate})

@@ -29,6 +29,22 @@ def test_limit_applies_to_a_group_and_a_bad_one_changes_nothing(task_cluster):
     assert task_cluster("task", "list", "--kind", "undo", "--ids").stdout.startswith("g3.failure-")
 
 
+def test_limit_without_an_option_resets_nothing_and_a_change_shows_the_old_limits(task_cluster):
+    task_cluster("task", "limit", "mail", "--rate", "5")
+    bare = task_cluster("task", "limit", "mail")
+    assert bare.exit_code == 2 and "paxos task limits" in bare.stderr
+    reset = task_cluster("task", "limit", "mail", "--per-group", "1")
+    assert "at any rate, instead of 1 per group, at 5 per second" in reset.stdout
+    assert "mail" not in task_cluster("task", "limits").stdout
+
+
+def test_first_limit_of_a_kind_without_tasks_warns_of_a_misspelling(task_cluster):
+    task_cluster("task", "submit", "spelled", "--kind", "resize", "--not-before", "+1h")
+    for kind, warns in (("jobs.resize", True), ("resize", False)):
+        ended = task_cluster("task", "limit", kind, "--per-group", "1")
+        assert (ended.exit_code, f"no task has the kind {kind}" in ended.stderr) == (0, warns)
+
+
 def test_logs_has_both_streams_of_a_program_and_the_errors_of_earlier_attempts(
     task_cluster, edge_1
 ):
