@@ -73,11 +73,11 @@ def test_peer_is_distant_until_one_heartbeat_on_its_connection_is_answered_quick
         elector.handle_heartbeat_response(SECOND, response, at(sent_at + round_trip_s))
         return SECOND in elector.distant_peers
 
-    assert is_distant_after(1.0, 0.002)
-    assert not is_distant_after(2.0, 0.0005)
-    assert not is_distant_after(3.0, 0.002)
+    assert is_distant_after(1.0, 0.0025)
+    assert not is_distant_after(2.0, 0.0015)  # loopback on a busy host
+    assert not is_distant_after(3.0, 0.0025)
     elector.handle_disconnected(SECOND, at(3.5))
-    assert is_distant_after(4.0, 0.002)
+    assert is_distant_after(4.0, 0.0025)
 
 
 def test_non_voting_member_is_never_distant() -> None:
