@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
-from functools import partial
 from typing import Self
 
 import trio
@@ -21,7 +20,7 @@ class GuestBridge(ClientThread):
     @asynccontextmanager
     async def open(cls, client: Client) -> AsyncIterator[Self]:
         """Serve other threads during the block. Their later requests are refused."""
-        self = cls(partial(nullcontext, client))
+        self = cls(lambda: nullcontext(client))
         self._token, self._thread_id = trio.lowlevel.current_trio_token(), threading.get_ident()
         self.started.set_result(client)
         async with trio.open_nursery() as nursery:
