@@ -33,6 +33,8 @@ def generate_lifecycle_command(rng: random.Random, state: LifecycleChecker, numb
         count = rng.randint(1, 4)
         specs = [_random_task(rng, f"t{number}-{each}", tasks) for each in range(count)]
         return requests.submit_command(specs, wait_for_node=True)
+    if sample < 0.6 and (pipelines := _with_finished_step(unfinished, state.tasks)):
+        return requests.cancel_command(rng.choice(pipelines))
     if sample < 0.37:
         return requests.cancel_command(rng.choice(unfinished).spec.id)
     if sample < 0.4 and failed:
@@ -46,6 +48,13 @@ def generate_lifecycle_command(rng: random.Random, state: LifecycleChecker, numb
     awaited = (rng.choice(unfinished).spec.id,)
     wanted = Wanted(rng.randrange(4), rng.randrange(2), rng.randrange(2), awaited)
     return requests.exchange_command(name, node.registration, seen, reports, wanted)
+
+
+def _with_finished_step(unfinished: list[Task], tasks: dict[str, Task]) -> list[str]:
+    """Return the IDs of the unfinished tasks that have an unfinished one below a finished step."""
+    steps = (tasks.get(each.spec.parent) for each in unfinished)
+    parents = {step.spec.parent for step in steps if step is not None and step.state >= DONE}
+    return [each.spec.id for each in unfinished if each.spec.id in parents]
 
 
 def _random_task(rng: random.Random, task_id: str, tasks: list[Task]) -> TaskSpec:
@@ -64,7 +73,8 @@ def _random_task(rng: random.Random, task_id: str, tasks: list[Task]) -> TaskSpe
     started = [each for each in tasks if each.token and (each.state < DONE or rng.random() < 0.3)]
     if not started or rng.random() < 0.3:
         return spec
-    parent = rng.choice(started)
+    subtasks = [each for each in started if each.spec.parent]
+    parent = rng.choice(subtasks if subtasks and rng.random() < 0.7 else started)
     is_foreign = rng.random() < 0.15  # the submitter has that ID in another task log
     token = rng.choice((parent.created, fmt.COUNT_MAX)) if is_foreign else parent.token
     return spec._replace(parent=parent.spec.id, parent_token=token)

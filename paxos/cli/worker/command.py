@@ -280,8 +280,8 @@ def worker(
     The program receives the task's payload on standard input. If it exits with status 0, its
     standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
     or a timeout, fails the attempt; the last line of standard error is recorded as the reason.
-    `paxos task logs` shows standard error, and the output of a failed attempt, to every client that
-    may view the task. So the program must not print secrets.
+    `paxos task logs` shows both streams to every client that may view the task, so the program must
+    not print secrets.
 
     \b
     The program's environment contains:
