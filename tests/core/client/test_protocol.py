@@ -339,6 +339,31 @@ def test_session_expiry_on_the_first_attempt_retries_in_a_new_session() -> None:
     assert s.flush() == [Transmit(Submit(6, 3, 0, "m", (b"late",)))]
 
 
+def test_sessions_that_expire_in_a_row_are_opened_after_growing_pauses() -> None:
+    s = client_with_session()
+    s.submit(b"a")
+    [submit] = s.flush()
+
+    def expire() -> list:
+        expired = Result(submit.message.first, Status.EXPIRED, 9, b"session expired")
+        return s.answer(Results(submit.message.session, (expired,)))
+
+    [wish], pauses = expire(), []
+    for session in (6, 7, 8):
+        [submit] = s.answer(SessionOpened(wish.message.nonce, session))
+        assert expire() == []
+        pauses.append(s.pause)
+        [wish] = s.wake()
+    assert 0 < pauses[0] < pauses[1] < pauses[2]
+
+    s.answer(SessionOpened(wish.message.nonce, 9))
+    s.answer(Results(9, (done(1),)))
+    s.submit(b"b")
+    [submit] = s.flush()
+    [wish] = expire()
+    assert isinstance(wish.message, OpenSession)
+
+
 def test_session_expiry_after_an_unanswered_attempt_gives_unknown_outcome() -> None:
     s = client_with_session()
     s.submit(b"a")
