@@ -1,4 +1,4 @@
-"""Failover of watches whose replica responds, but is partitioned from the leader.
+"""Failover of watches whose replica responds, but is partitioned from the leader or unheard.
 
 Such a replica gets no new events, and says so by refusing the keepalive probe. The client stays
 connected until it has found a better replica: it may be partitioned too, and still read locally.

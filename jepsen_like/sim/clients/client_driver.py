@@ -30,7 +30,16 @@ from paxos.core.client.events import (
 )
 from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import Slot
-from paxos.core.messages import ClientAnswer, Level, Redirect, Results, SessionOpened
+from paxos.core.messages import (
+    KEEPALIVE,
+    ClientAnswer,
+    Level,
+    ReadAnswer,
+    Redirect,
+    Results,
+    SessionOpened,
+    Status,
+)
 
 CONNECT_FAILURE_DELAY_S = 0.001
 """Delay before a connection attempt to an unknown endpoint fails."""
@@ -177,6 +186,21 @@ class ClientDriver:
         elif self._subscriber is not None and isinstance(message, Results | SessionOpened):
             self._subscriber.update(message.session, self.name)
         self._handle(Answered(message, url))
+        if self._must_move_watches(message) and self.link is link:
+            link.close()
+            self.on_disconnect(link)
+
+    def _must_move_watches(self, message: ClientAnswer) -> bool:
+        """Stand in for ``paxos.client.watch_failover``, in runs whose faults may never end.
+
+        In other runs the watches stay, which tests them at a replica that is cut off.
+        """
+        return (
+            isinstance(message, ReadAnswer)
+            and (message.number, message.status) == (KEEPALIVE.number, Status.REFUSED)
+            and self._world.plan.permanent
+            and not self.is_pinned
+        )
 
     def _on_follower_results(self, results: Results) -> None:
         self._handle(FollowerAnswered(results))

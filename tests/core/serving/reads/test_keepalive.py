@@ -6,7 +6,7 @@ from paxos.testing.stepped import SteppedCluster
 from tests.core.replica_helpers import machines
 
 
-def test_keepalive_is_refused_only_while_no_leader_is_known():
+def test_keepalive_is_refused_only_while_the_node_knows_no_leader_or_is_not_heard():
     cluster = SteppedCluster((1, 2, 3), machines=machines)
 
     def refusals():
@@ -18,3 +18,6 @@ def test_keepalive_is_refused_only_while_no_leader_is_known():
     assert refusals() == [True] * 3
     cluster.run(2.0)
     assert refusals() == [False] * 3
+    mute = min({1, 2, 3} - set(cluster.leaders()))
+    cluster.run(3.0, lambda each: each.source != mute)
+    assert refusals() == [node == mute for node in (1, 2, 3)]
