@@ -225,7 +225,8 @@ class ReadObserver:
                 elif type(message) is BarrierRequest:
                     self._request_barrier(process.me, message.number)
                 elif type(message) is BarrierAnswer:
-                    self._give_barrier(process, effect.to, message)
+                    is_shortcut = type(event) is Received and type(event.message) is BarrierRequest
+                    self._give_barrier(process, effect.to, message, is_shortcut)
             elif type(effect) is Reply and isinstance(effect.message, ReadAnswer):
                 self._serve(process, effect.client, effect.message)
 
@@ -244,17 +245,22 @@ class ReadObserver:
         reads = [self._arrive(), *self._nodes[me.node].follower_reads.values()]
         self._sent_requests[me, number] = reads, self._log.promised.get(me, BALLOT_ZERO)
 
-    def _give_barrier(self, process: Process, to: NodeId, m: BarrierAnswer) -> None:
+    def _give_barrier(
+        self, process: Process, to: NodeId, m: BarrierAnswer, is_shortcut: bool
+    ) -> None:
         reads = self._nodes[process.me.node]
         request = reads.remote[to, m.number]
         self._end(process, request, max(m.decided_through, m.shared_through))
         request.copies -= 1
-        if request in reads.waiting and request.copies <= 0:
-            for each, sender in list(reads.waiting.items()):
-                if sender == to:  # this response also serves the earlier requests of that node
-                    del reads.waiting[each]
-                if each is request:
-                    break
+        if request not in reads.waiting or request.copies > 0:
+            return
+        # Rounds end in order, so the earlier requests of that node are done too. But a shortcut
+        # overtakes the rounds in flight, which still collect confirmations and give their barriers.
+        for each, sender in [(request, to)] if is_shortcut else list(reads.waiting.items()):
+            if sender == to:
+                del reads.waiting[each]
+            if each is request:
+                break
 
     def _serve(self, process: Process, client: ClientId, m: ReadAnswer) -> None:
         taken = self._take_read(self._nodes[process.me.node], (client, m.number))
