@@ -37,7 +37,7 @@ from jepsen_like.sim.clients.stock_client import StockClient
 from jepsen_like.sim.clients.task_client import TaskClient, TaskTracker
 from jepsen_like.sim.cluster import Cluster, MachinesFactory
 from jepsen_like.sim.faults.clocks import randomize_wall_clocks
-from jepsen_like.sim.faults.fault_budget import FaultBudget
+from jepsen_like.sim.faults.fault_budget import FaultBudget, find_unconfirmed
 from jepsen_like.sim.faults.lasting import LastingFaultInjector
 from jepsen_like.sim.faults.nemesis import Nemesis
 from jepsen_like.sim.faults.targets import FaultContext
@@ -269,7 +269,8 @@ class Simulation:
 
     def _make_fault_budget(self, admin: Administrator) -> FaultBudget:
         def needed_configurations() -> list[Configuration]:
-            return [*self._invariants.needed_configurations(), *admin.pending_configurations()]
+            needed = self._invariants.needed_configurations()
+            return [*needed, *admin.pending_configurations(), *find_unconfirmed(self._nodes)]
 
         return FaultBudget(self._nodes, needed_configurations, self._plan.beyond)
 

@@ -16,6 +16,27 @@ if TYPE_CHECKING:
     from jepsen_like.sim.nodes.node import SimNode
 
 
+def find_unconfirmed(nodes: Sequence[SimNode]) -> list[Configuration]:
+    """Return the former configurations whose results no running voter knows to be confirmed.
+
+    If such a configuration loses its majority, the cluster rightly waits for an operator.
+    """
+    replicas = [
+        node.replica
+        for node in nodes
+        if node.up
+        and node.replica.confirmation.is_enabled
+        and node.voter in node.replica.agreement.configurations.latest.voters
+    ]
+    latest = max((each.agreement.configurations.latest.version for each in replicas), default=0)
+    unconfirmed = (
+        list(each.agreement.configurations.superseded(each.confirmation.votes.known_through))
+        for each in replicas
+        if each.agreement.configurations.latest.version == latest
+    )
+    return min(unconfirmed, key=len, default=[])
+
+
 class FaultBudget:
     """Tracks which nodes have lost durable state.
 
