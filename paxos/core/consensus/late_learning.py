@@ -72,7 +72,7 @@ class LateLearning:
         return False
 
     def clear(self) -> None:
-        """Forget the postponed Accept, because the caller learns its watermark now."""
+        """Forget the postponed Accept, whose watermark the caller learns now or drops."""
         self.postponed, self._postponed_bytes = None, 0
 
     def drop_late_votes(self, sends: Sequence[Send]) -> Sequence[Send]:

@@ -12,7 +12,7 @@ from paxos.core.consensus.late_learning import (
 )
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Send
-from paxos.core.events import ReadsRequested, Received
+from paxos.core.events import DiskFull, ReadsRequested, Received
 from paxos.core.messages import Accept, Accepted, Level, OpenSession, Read, Settled, SubscribeVotes
 from paxos.testing.stepped import SteppedCluster
 
@@ -64,6 +64,16 @@ def test_follower_votes_at_once_and_learns_in_bounded_passes():
         lags.append(cluster.lag)
     assert max(lags) == POSTPONED_SLOTS_MAX - 1
     assert lags[POSTPONED_SLOTS_MAX:].count(0) == 2
+
+
+def test_full_disk_drops_the_postponed_watermark():
+    cluster = Cluster()
+    for slot in (2, 3, 4):
+        cluster.accept(slot)
+    before = cluster.follower.learner.decided_through
+    assert before < 3
+    assert cluster.follower.handle(DiskFull(True), cluster.now) == []
+    assert cluster.follower.learner.decided_through == before
 
 
 def test_large_slots_end_the_postponement():
