@@ -104,12 +104,13 @@ class LifecycleChecker:
             if change.state in (READY, CLAIMED):
                 is_early = at.time < self._deferred_until.get(change.id, 0)
                 require(not is_early, 35, "{} is ready before its deferral ends", change.id)
+            elif change.state > DONE:  # a retry starts at once
+                self._deferred_until.pop(change.id, None)
             if (spec := self._specs.get(change.id)) is None:
                 created[change.id.rpartition(".")[0]] += last is None
                 continue
             self._check_place(spec, change.state)
             if change.state > DONE:
-                self._deferred_until.pop(spec.id, None)
                 failed[spec.id] += bool(spec.on_failure)
             if change.state == CANCELLED and spec.id != cancelled_id:
                 has_cause = any(map(self._is_cancelled, self._ancestors.get(spec.id, ())))
