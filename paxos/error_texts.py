@@ -219,6 +219,10 @@ class ArchiveNotOwned(RequestRefused):
     """The cluster writes nothing to its archive until it takes the archive over."""
 
 
+class ClientClosed(RequestRefused):
+    """The program has closed the client."""
+
+
 class UpstreamReplaced(_Detailed, ClusterReplaced):
     """The client's edge now follows the cluster with the ID ``detail``."""
 
@@ -229,6 +233,7 @@ _REFUSALS: _Table[RequestRefused] = _compile(
         ClusterReplaced: r"the cluster was restored or replaced",
         ConnectionDenied: r"the connection was denied",
         ReplicasDisagree: r".*the replicas disagree on the result of",
+        ClientClosed: r"the client is closed\Z",
         ReadTimedOut: r"no answer before the deadline",
         NothingToSnapshot: r"nothing has been decided yet",
         SnapshotUnconfirmed: r"no majority has confirmed this node's results; ",

@@ -45,7 +45,7 @@ from jepsen_like.verdict import Verdict
 TRACE_TAIL_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
-STANDALONE_PROFILES = ("deployments", "edges", "formation", "nodes")
+STANDALONE_PROFILES = ("deployments", "edges", "feed", "formation", "nodes")
 """The profiles that run a separate simulator instead of the protocol simulator."""
 
 VERDICT_BY_EXIT_CODE: dict[int, Verdict] = {

@@ -15,11 +15,18 @@ from jepsen_like.cli.exits import ExitCode, format_verdict
 from jepsen_like.deploy_sim import simulation as deployments
 from jepsen_like.formation_sim import simulation as formation
 from jepsen_like.node_sim.edges import simulation as edges
+from jepsen_like.node_sim.feed import simulation as feed
 from jepsen_like.node_sim.nodes import simulation as nodes
 from jepsen_like.outcome import Outcome
 from jepsen_like.time_limit import time_limit
 
-SIMULATORS = {"deployments": deployments, "edges": edges, "formation": formation, "nodes": nodes}
+SIMULATORS = {
+    "deployments": deployments,
+    "edges": edges,
+    "feed": feed,
+    "formation": formation,
+    "nodes": nodes,
+}
 """Each has ``simulate``, ``summary`` and ``REQUIRED_EVENTS``."""
 
 SEEDS_PER_CHUNK = 5

@@ -72,11 +72,11 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
         patch.setenv("PAXOS_DATA", str(node.data))
         patch.setenv("PAXOS_URL", node.url)
         patch.setenv("PAXOS_DEV", "1")
-        cleanup.callback(_close_abandoned, node.url)
+        cleanup.callback(close_abandoned, node.url)
         yield node
 
 
-def _close_abandoned(url: str) -> None:
+def close_abandoned(url: str) -> None:
     """Close the nodes and clients of ``url`` that are still open, as a factory leaves them."""
     if (module := sys.modules.get("paxos.client.bridge.thread")) is not None:
         module.stop_clients_of(url)

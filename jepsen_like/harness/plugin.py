@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from jepsen_like.harness.edge_fixture import paxos_edge as paxos_edge
 from jepsen_like.harness.node_fixture import paxos_node as paxos_node
 
 if TYPE_CHECKING:

@@ -55,6 +55,17 @@ class MachineHooks(Protocol):
     def _paxos_purge(self) -> None:
         """Discard every copy of deleted data; see ``paxos.core.serving.purge``."""
 
+    # --- the change feed, which is not replicated ---
+
+    def _find_slot_observer(self) -> Callable[[int, bytes, int, int], None] | None:
+        """Return a function to call after each slot and each restore, or None. It never raises.
+
+        It gets the slot, the results digest, the replicated time and the calendar time.
+        """
+
+    def _capture_feed(self) -> Iterable[bytes]:
+        """Return uncompared chunks to append to a snapshot that is taken now, for ``restore``."""
+
     # --- snapshots ---
 
     def _snapshot_in_place(self) -> Iterable[bytes]:
@@ -102,6 +113,7 @@ class MachineHooks(Protocol):
 
 _NOT_INHERITED = (
     MachineHooks._can_join_submissions,
+    MachineHooks._capture_feed,
     MachineHooks._snapshot_in_place,
     MachineHooks._capture_cache,
     MachineHooks._restore_with_cache,

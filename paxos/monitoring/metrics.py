@@ -88,6 +88,13 @@ KEY_GAUGES = {
 }
 """Gauges with the label ``machine``, in the order of the fields of ``KeyUsage``."""
 
+FEED_GAUGES = {
+    "paxos_feed_bytes": "Size of the recent changes that this node keeps for a change feed.",
+    "paxos_feed_limit_bytes": "Size above which the oldest of those changes are discarded.",
+    "paxos_feed_seconds": "Time that they cover. A consumer that is further behind starts over.",
+}
+"""Gauges with the label ``machine``, in the order of the fields of ``FeedUsage``."""
+
 EDGE_GAUGES = {
     "paxos_edge_connected": "1 if the edge follows its cluster.",
     "paxos_edge_staleness_seconds": "Upper bound on the age of the edge's copy; +Inf if unknown.",
@@ -155,6 +162,7 @@ class PrometheusCollector(Collector):
             yield from _usage_gauges(SEND_GAUGES, _send_queue_values(runtime.edge))
         yield from _usage_gauges(QUOTA_GAUGES, runtime.quotas)
         yield from _usage_gauges(KEY_GAUGES, runtime.idempotency_keys)
+        yield from _usage_gauges(FEED_GAUGES, runtime.feeds)
         yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", runtime.syncs)
         yield CounterMetricFamily(
             "paxos_sync_seconds_total", "Total duration of log fsyncs.", runtime.sync_s

@@ -48,6 +48,7 @@ NODE_STATUS_FIELDS = (
     "cpu_s",
     "quotas",
     "idempotency_keys",
+    "feeds",
     "is_edge",
     "edge",
     "machines",

@@ -31,6 +31,22 @@ class Generations(tuple[Generation, ...]):
         """Whether a migration leads to a version."""
         return any(version in each._migrations for each in self)
 
+    def find_fields(self, attributes: Sequence[str]) -> dict[str, str]:
+        """Return the attributes by wire name. Each is that of the latest state class that has it.
+
+        Raises:
+            TypeError: No state class has one of them.
+        """
+        names = {f.attribute: name for each in self for name, f in each.layout.fields.items()}
+        for attribute in attributes:
+            if attribute not in names:
+                state = self[-1].layout
+                raise TypeError(
+                    f"{attribute!r} is not a field of {state.cls.__qualname__}, which has:"
+                    f" {', '.join(state.attributes)}"
+                )
+        return {names[each]: each for each in attributes}
+
     def find_unmigrated(self, version: int) -> list[int]:
         """Return the latest versions up to ``version`` that no migration leads to."""
         steps = range(self[0].first_version + 1, version + 1)[-_UNMIGRATED_VERSIONS_MAX:]

@@ -11,6 +11,7 @@ import math
 import sys
 import time
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any
 
 import click
@@ -171,10 +172,26 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
         print_line(f"secret fingerprints: {secrets}")
     for machine in machine_versions(document):
         print_line(str(machine))
+    for line in _describe_feeds(document["nodes"]):
+        print_line(line)
     if document["archive"]:
         print_line(f"archive: {describe_archive(document['archive'])}")
     if (document["configuration"] or {}).get("holds_versions"):
         print_line(ON_HOLD_MESSAGE)
+
+
+def _describe_feeds(nodes: Sequence[dict[str, Any]]) -> list[str]:
+    """Describe each change feed by its shortest buffer, since any replica may become the leader."""
+    lines = []
+    feeds = [node["feeds"] for node in nodes if node["feeds"]]
+    for name in sorted({name for each in feeds for name in each}):
+        usage = min((each[name] for each in feeds if name in each), key=itemgetter("seconds"))
+        lines.append(
+            f"change feed of {name}: {format_bytes(usage['bytes'])} of"
+            f" {format_bytes(usage['bytes_max'])}, covering"
+            f" {duration_text(int(usage['seconds']) * 1_000_000)}"
+        )
+    return lines
 
 
 def _edge_row(node: dict[str, Any]) -> list[str]:

@@ -142,6 +142,7 @@ class Reporter:
             enqueued=self._machine_stats.enqueued_tasks(now.wall),
             without_worker=self._machine_stats.tasks_without_worker(now.wall),
             idempotency_keys=self._machine_stats.idempotency_keys(),
+            feeds=self._machine_stats.feeds(now.wall),
             dictionaries=self._machine_stats.dictionaries(),
             inline_calls=list(self.user_code.stalls.inline_calls.values()),
             speed=self.speed.status(now.monotonic),

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
 
+from paxos.core.state_machine import UNCOMPARED_PREFIX
 from statemachines.common.snapshot_records import (
     SnapshotDamaged,
     UncomparedSplitter,
@@ -23,6 +24,9 @@ from statemachines.typed.requests.marks import MarkTable
 from statemachines.typed.requests.outbox import Outbox
 
 _SEPARATOR = b"\0\0\0\0side tables"  # any other chunk starts with its checksum
+
+FEED_CHUNK_PREFIX = UNCOMPARED_PREFIX + b"\0\0\0\0feed"
+"""Starts each chunk of a change feed's buffer. They come last, from feature level 13 on."""
 
 
 class SideTables:
@@ -60,10 +64,15 @@ class SideTables:
 
 
 class SnapshotReader:
-    """The two parts of a snapshot, which must be read in order."""
+    """The parts of a snapshot, which must be read in order.
+
+    Attributes:
+        feed_chunks: The chunks of a change feed, once ``side_tables`` has returned.
+    """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = iter(chunks)
+        self.feed_chunks: list[bytes] = []
+        self._chunks = _divert_feed_chunks(chunks, self.feed_chunks)
         # Whether ``state_chunks`` has reached the separator. Without one, the tables are empty.
         self._has_tables = False
 
@@ -88,3 +97,11 @@ class SnapshotReader:
         splitter = UncomparedSplitter(self._chunks)
         yield from read_records(splitter.ordinary_chunks())
         yield from splitter.uncompared_records() or ()
+
+
+def _divert_feed_chunks(chunks: Iterable[bytes], feed_chunks: list[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if chunk.startswith(FEED_CHUNK_PREFIX):
+            feed_chunks.append(chunk)
+        else:
+            yield chunk

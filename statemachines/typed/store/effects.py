@@ -71,7 +71,7 @@ def dict_checksum(
     def plain(key: Any) -> Any:
         return key if type(key) in EXACT_TYPES else pack_stored_key(pack_key, old, key)
 
-    removed = _find_removed_keys(old, new)
+    removed = find_removed_keys(old, new)
     total = sum(checksum_of(to_bytes((plain(key),)), seed) for key in removed)
     added_count = 0
     for key, value in new.items():
@@ -83,7 +83,7 @@ def dict_checksum(
     return total
 
 
-def _find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:
+def find_removed_keys(old: Iterable[Any], new: Iterable[Any]) -> dict[Any, None]:
     """Return the fewest keys that must be deleted to turn ``old`` into ``new`` by assignments."""
     # A key stays in its place only if it follows the previous one in ``old`` too.
     rest = iter(old)

@@ -54,6 +54,7 @@ def test_status_has_the_documented_fields() -> None:
         "cpu_s": 1.5,
         "quotas": None,
         "idempotency_keys": None,
+        "feeds": None,
         "machines": None,
         "level_raise": None,
         "timer_errors": None,
