@@ -58,7 +58,10 @@ async def find_leader(processes: ReplicaProcesses) -> int:
 
 @asynccontextmanager
 async def open_workers(
-    system: str, directory: Path, release: Path | None = None
+    system: str,
+    directory: Path,
+    release: Path | None = None,
+    machine: str = "benchmarks.support.inventory:machine",
 ) -> AsyncIterator[ReplicaProcesses]:
     """Run a new cluster of three processes, with this tree or with an unpacked release."""
     python = [sys.executable]
@@ -66,7 +69,7 @@ async def open_workers(
         python = ["env", f"PYTHONPATH={release}:{Path(__file__).parents[1]}", *python, "-P"]
     port = free_base_port(len(NODES))
     if system == OURS:
-        machines = {"inventory": "benchmarks.support.inventory:machine"}
+        machines = {"inventory": machine}
         made = cluster.bootstrap_cluster(
             directory, replicas=len(NODES), machines=machines, base_port=port
         )

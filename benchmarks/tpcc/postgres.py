@@ -46,7 +46,7 @@ def connect(dsn: str, *, autocommit: bool = True) -> Any:
 
 
 @contextmanager
-def run_servers(owned: Children, programs: Path) -> Iterator[str]:
+def run_servers(owned: Children, programs: Path, settings: str = "") -> Iterator[str]:
     """Run three new servers on loopback, and yield the connection string of the primary."""
     root, ports, password = owned.directory, free_ports(3), secrets.token_hex(16)
     user = "postgres" if os.geteuid() == 0 else None  # the server refuses to run as root
@@ -83,7 +83,7 @@ def run_servers(owned: Children, programs: Path) -> Iterator[str]:
         authentication = "--username=tpcc", "--auth=scram-sha-256", "--pwfile=password"
         create("initdb", "--pgdata=s0", "--locale=C", "--encoding=UTF8", *authentication)
         with (root / "s0" / "postgresql.conf").open("a") as file:
-            file.write(SETTINGS)
+            file.write(f"{SETTINGS}{settings}\n")
         start("s0", ports[0])
         owned.wait_for(lambda: run("pg_isready", "-d", address) == 0 or None, "primary")
         for name, port in zip(("s1", "s2"), ports[1:], strict=True):

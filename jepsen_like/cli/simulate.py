@@ -136,7 +136,8 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
     " (the task log), outbox (enqueued tasks and idempotency keys), locks (a leased lock), rights"
     " (ACLs), versions (state machine upgrades), load (slow code and links, without faults), gray"
-    " (one node or link stays degraded), edges (edges and their uploads), formation (starting"
+    " (one node or link stays degraded), edges (edges and their uploads), feed (consumers of"
+    " a change feed), formation (starting"
     " from a peer list), deployments (edited code without a version) or nodes (whole nodes with"
     " their runtime, disks and clients).",
 )

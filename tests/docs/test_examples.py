@@ -17,6 +17,10 @@ EXERCISED_ELSEWHERE = {
     "conduit/export.py": ("tests/client/test_conduit_example.py", "conduit/export.py"),
     "counter_service.py": ("README.md", "<!-- file: examples/counter_service.py -->"),
     "extending/register.py": ("examples/extending/test_register.py", "from register import"),
+    "postgres_table.py": (
+        "tests/statemachines/typed/feed/test_postgres_example.py",
+        "postgres_table.__file__",
+    ),
     "sales.py": ("examples/edge_site.py", "from sales import"),
     "shop/app.py": ("docs/start/tutorial/http.md", "uvicorn app:app"),
     "shop/load.py": ("docs/start/tutorial/replicate.md", "python load.py"),

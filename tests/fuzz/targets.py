@@ -37,6 +37,7 @@ from paxos.core.serving.policy import Policy, Rule, policy_command
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.edge.credential import SiteCredential, parse_credential
+from paxos.errors import RequestInvalid
 from paxos.formation import messages as formation
 from paxos.formation.records import file_from_record, record_from_file
 from paxos.gateway.wire.rpc import RpcError
@@ -65,6 +66,7 @@ from statemachines.task_log import requests as task_requests
 from statemachines.task_log.format import COMPLETE, ScheduleSpec, Wanted
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
+from statemachines.typed.changes import FeedReader
 from statemachines.typed.requests.idempotency import make_key_wrapper
 from statemachines.typed.requests.marks import SentCommand, acknowledgment_command
 from statemachines.typed.requests.outbox import assignment_command, removal_command
@@ -81,6 +83,7 @@ from tests.codec.examples import (
 )
 from tests.fuzz import gateway
 from tests.statemachines.typed import typed_stock
+from tests.statemachines.typed.feed.replicas import Consumer, Replica
 from transports.forwarded_for import Forwarders
 from transports.framing import FrameDecoder, encode_frames
 from transports.http_proxy import parse_proxy
@@ -355,6 +358,13 @@ _TYPED_BUILT_IN = [
     SentCommand(b"q" * 12, 1, b"", b"digest", b"r" * 12, 0, _TYPED[0]).encode(),
     acknowledgment_command(b"q" * 12, 1),
 ]
+_FEED = Replica()
+
+
+def _feed_reader(cursor: str | None) -> FeedReader:
+    return FeedReader("shop", _FEED.machine, None, cursor)
+
+
 HISTORIES = {
     "a.edn": b"[{:type :invoke, :f :write, :value 3, :time 1, :process 0, :index 0}]\n",
     "a.jsonl": b'{"process":1,"type":"invoke","f":"write","key":"a","value":1,"time":1}\n',
@@ -464,6 +474,8 @@ TARGETS: dict[str, Target] = {
         (CommandFailed,),
         [*_TYPED, *_TYPED_BUILT_IN],
     ),
+    "feed requests": Target(_FEED.machine.query, (CommandFailed,), [_feed_reader(None).request()]),
+    "feed cursors": _text_target(_feed_reader, (RequestInvalid,), Consumer().step(_FEED).cursor),
     **{
         f"histories ({name})": Target(_in_a_file(read_file, name), (HistoryError,), [seed])
         for name, seed in HISTORIES.items()

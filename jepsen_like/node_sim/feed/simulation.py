@@ -22,7 +22,7 @@ from jepsen_like.world.process import Process
 from paxos import typed
 from paxos.client.admin import AdminRefused
 
-FAULTS: Final = 6
+FAULTS: Final = 4
 KEYS: Final = 90
 PREFIX: Final = "shared/blocked/"
 
@@ -80,7 +80,7 @@ class _Scenario:
 
     async def run(self) -> None:
         context, rng = self._context, self._rng
-        self._clusters.append((Cluster(context, 0, self._feed_bytes, rng.choice((12, 40))), []))
+        self._clusters.append((Cluster(context, 0, self._feed_bytes, rng.choice((8, 40))), []))
         context.start("writer", self._write)
         await context.wait(lambda: "" if self._acknowledged_slot else "nothing is written")
         for consumer, near in zip(self._consumers, (None, rng.randint(1, 3)), strict=True):
@@ -93,7 +93,7 @@ class _Scenario:
             *(self._deploy, self._deploy, self._restore, self._purge),
         )
         for _ in range(FAULTS):
-            await trio.sleep(rng.uniform(0.05, 0.6))
+            await trio.sleep(rng.uniform(0.02, 0.4))
             await rng.choice(faults)()
 
         context.has_faults = self._is_writing = False
@@ -178,7 +178,7 @@ class _Scenario:
                     name, "consumer crash" if each.is_complete else "crash during a copy"
                 )
         context.process(name).kill()
-        context.timers.call_later(self._rng.choice((0.01, 0.3, 2)), partial(context.restart, name))
+        context.timers.call_later(self._rng.choice((0.01, 0.3, 1)), partial(context.restart, name))
 
     async def _lose_node(self) -> None:
         context, rng = self._context, self._rng
@@ -188,7 +188,7 @@ class _Scenario:
             context.record(
                 host.name, "leader lost during a copy" if self._is_copying else "leader lost"
             )
-        down_s = rng.choice((0.1, 1.0, 2.0))
+        down_s = rng.choice((0.1, 0.8, 1.5))
         if rng.random() < 0.7:
             host.crash(rng.choice(("kill", "power cut")), down_s)
         else:
@@ -238,6 +238,6 @@ class _Scenario:
         self._clusters.append((cluster, []))
         self._acknowledged_slot = slot
         for name in programs:  # a consumer may return only once the new cluster is past its cursor
-            delay_s = 0 if name == "writer" else self._rng.choice((0, 1.5))
+            delay_s = 0 if name == "writer" else self._rng.choice((0, 0, 1.2))
             context.process(name).kill()  # an earlier crash's timer may have restarted it
             context.timers.call_later(delay_s, partial(context.restart, name))

@@ -42,6 +42,7 @@ SEEDS = {
     "load": Seeds(gate=8, batch=12, batches=1),
     "gray": Seeds(gate=7, batch=14, batches=2),
     "edges": Seeds(gate=60, batch=10, batches=30),
+    "feed": Seeds(gate=12, batch=12, batches=4),
     "formation": Seeds(gate=150, batch=100, batches=3),
     "deployments": Seeds(gate=100, batch=50, batches=6),
     "nodes": Seeds(gate=25, batch=25, batches=4),

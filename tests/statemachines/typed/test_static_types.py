@@ -33,6 +33,17 @@ class Rich(Watch[Bank, str], name="Wealthy"):
 
 def wait(bank: typed.BlockingClient) -> None:
     reveal_type(bank.watch(Rich(), timeout=1))  # is "str"
+
+def follow(bank: typed.BlockingClient, machine: typed.Machine[Bank]) -> None:
+    batch = next(bank.changes(machine))
+    reveal_type(batch.of(lambda state: state.money)[0].key)  # is "str"
+    reveal_type(batch.of(lambda state: state.money)[0].value)  # is "int"
+
+async def mirror(client: paxos.Client, machine: typed.Machine[Bank]) -> None:
+    await typed.publish(client, "bank", machine, "money", "shared/money/")
+
+def mirror_in_thread(client: paxos.blocking.Client, machine: typed.Machine[Bank]) -> None:
+    typed.publish(client, "bank", machine, "money", "shared/money/")
 """
 
 
