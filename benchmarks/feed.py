@@ -206,6 +206,11 @@ async def copy(client: Any, count: int, victim: ReplicaProcesses | None = None) 
     return time.perf_counter() - started_at
 
 
+async def read_ballots(client: Any) -> set[str]:
+    """Return the ballots that the nodes have promised. Every election changes them."""
+    return {each["promised"] for each in (await client.members_status()).values()}
+
+
 async def measure_copies(parent: Path | None, counts: Sequence[int]) -> bool:
     """Print the times of the copies. Return whether they are linear, and cause no election."""
     seconds, filled, has_elected = [], 0, False
@@ -216,15 +221,14 @@ async def measure_copies(parent: Path | None, counts: Sequence[int]) -> bool:
                 await typed.Client(client, MACHINE).submit(
                     Fill(start, min(count, start + FILL_RECORDS))
                 )
-            filled, ballot = count, (await client.status())["ballot"]
+            filled, ballot = count, await read_ballots(client)
             seconds.append(await copy(client, count))
-            is_same = (await client.status())["ballot"] == ballot
+            is_same = await read_ballots(client) == ballot
             has_elected |= not is_same
             note = "no election" if is_same else "AN ELECTION"
             print(f"  {count:>11,} records{seconds[-1]:>8.2f}  {note}", flush=True)
-        print(
-            f"  {filled:>11,} records{await copy(client, filled, processes):>8.2f}  with a failover"
-        )
+        failover_s = await copy(client, filled, processes)
+        print(f"  {filled:>11,} records{failover_s:>8.2f}  with a failover")
     ratio, growth = seconds[-1] / seconds[0], counts[-1] / counts[0]
     print(f"  {growth:g} times the records take {ratio:.2f} times as long")
     return ratio <= COPY_GROWTH_MAX * growth and not has_elected

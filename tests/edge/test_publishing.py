@@ -33,6 +33,7 @@ async def test_blocked_tenant_reaches_an_edge_in_order_also_after_an_outage(tmp_
         relay = partial(cluster.edge, "relay", await add_site("hub"), pass_on=relay_url)
         credential = await add_site("site-7")
         token = await cluster.must("access", "token", "publisher")
+        await cluster.must("access", "revoke", "everyone")
         grant = partial(cluster.must, "access", "grant", "publisher")
         for path in "shared/blocked", ".published":
             await grant("read,write", path)

@@ -37,7 +37,6 @@ from paxos.core.serving.policy import Policy, Rule, policy_command
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.edge.credential import SiteCredential, parse_credential
-from paxos.errors import RequestInvalid
 from paxos.formation import messages as formation
 from paxos.formation.records import file_from_record, record_from_file
 from paxos.gateway.wire.rpc import RpcError

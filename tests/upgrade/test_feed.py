@@ -35,8 +35,9 @@ def test_release_opens_the_directory_of_a_node_that_has_served_a_feed(unpacked, 
         assert process.returncode == 0
 
     with released_node("a"), paxos.blocking.open_client([url]) as client:
+        batches = typed.BlockingClient(client, "tenants").changes(machine())
         with pytest.raises(typed.RequestNotKnown, match="upgrade its replicas"):
-            next(typed.BlockingClient(client, "tenants").changes(machine()))
+            next(batches)
     with feed_program.open_node(data, url, machine) as node:
         tenants = typed.BlockingClient(node.client, "tenants")
         batches = tenants.changes(machine())

@@ -1,4 +1,4 @@
-"""One simulated run of a change feed: faults, then progress, then a replay of each cluster's log."""
+"""One simulated run of a change feed: faults, then progress, then a replay of each log."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ class _Scenario:
                 ]
                 if not self._acknowledged_slot:
                     steps = [shop.Step(shop.PUT, tuple(range(0, KEYS, rng.choice((1, 3)))))]
-                with suppress(*_REFUSALS, typed.SubmitIncomplete):
+                with suppress(*_REFUSALS, typed.SubmitIncomplete, paxos.PurgeIncomplete):
                     if self._wants_purge:
                         self._wants_purge = False
                         await client.purge(timeout=0.3)

@@ -146,7 +146,7 @@ class Feed:
         self._large_responses.clear()
 
     def note_restore(self) -> None:
-        """Note that a new cluster starts here. What ``skip_numbers`` changes is in its next slot."""
+        """Note that a new cluster starts here. Its next slot has what ``skip_numbers`` changes."""
         if self._buffer is not None:
             self._restored_at = self._buffer.latest.slot
 

@@ -58,13 +58,18 @@ class Recorder:
 
     def _add_items(self, cell: DictCell, new: Mapping[Any, Any], removed: Collection[Any]) -> None:
         name, old, rows = self.names[cell], cell.stored, self._rows
+        # This runs for every command, so the common cases take no call.
+        own_forms = () if cell.field.key_form.load else EXACT_TYPES
         for key in removed:
             if key not in new:
-                rows.append((name, plain_key(cell, key)))
+                rows.append((name, key if type(key) in own_forms else plain_key(cell, key)))
         for key, value in new.items():
             # A key that was deleted and added again has moved, so a copy in progress may miss it.
-            if key not in old or key in removed or not is_unchanged(old[key], value):
-                rows.append((name, plain_key(cell, key), value))
+            if key in old and key not in removed:
+                before = old[key]
+                if before == value and is_unchanged(before, value):
+                    continue
+            rows.append((name, key if type(key) in own_forms else plain_key(cell, key), value))
 
     def clear(self) -> None:
         """Discard everything that was recorded."""

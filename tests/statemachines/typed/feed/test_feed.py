@@ -265,7 +265,7 @@ def test_unreadable_buffer_is_dropped_and_the_state_opens(caplog):
 @pytest.mark.parametrize(
     ("module", "name", "command"),
     [
-        (recorder, "plain_key", Step(PUT, (1,))),
+        (recorder.Recorder, "_add_items", Step(PUT, (1,))),
         (recorder, "find_removed_keys", Step(shop.REVERSE, ())),
         (server, "to_bytes", Step(PUT, (1,))),
     ],
