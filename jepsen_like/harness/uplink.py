@@ -26,13 +26,12 @@ class Uplink:
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport``."""
         self._token = trio.lowlevel.current_trio_token()
-        if not self._cuts:
-            channel = await transports.transport_for(url).connect(url, doorbell, nursery)
-            if not self._cuts:
-                self._channels.append((channel, doorbell))
-                return channel
+        channel = await transports.transport_for(url).connect(url, doorbell, nursery)
+        if self._cuts:  # only now, because a cut may begin meanwhile
             channel.close()
-        raise TransportError(f"cannot connect to {url}: the test has taken the edge offline")
+            raise TransportError(f"cannot connect to {url}: the test has taken the edge offline")
+        self._channels.append((channel, doorbell))
+        return channel
 
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]

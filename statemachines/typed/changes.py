@@ -17,6 +17,7 @@ from statemachines.typed.feed.protocol import (
     FEED_REQUEST,
     LOST,
     PART,
+    PENDING,
     Position,
     Progress,
     parse_position,
@@ -79,7 +80,9 @@ class ChangeBatch[S]:
     _fields: frozenset[str] = field(repr=False)
 
     @overload
-    def of[K, V](self, select: Callable[[S], Mapping[K, V]]) -> list[Change[K, V]]: ...
+    def of[K, V](  # type: ignore[overload-overlap]
+        self, select: Callable[[S], Mapping[K, V]]
+    ) -> list[Change[K, V]]: ...
     @overload
     def of[V](self, select: Callable[[S], V]) -> list[Change[None, V]]: ...
     def of(self, select: Callable[[Any], Any]) -> list[Change[Any, Any]]:
@@ -181,6 +184,9 @@ class FeedReader[S]:
                     return None
                 data, self._parts = bytes(self._parts), bytearray()
                 return self.take(data) if part else None
+            if kind == PENDING:
+                self.can_wait = True
+                return None
             if kind != LOST:
                 return self._decode_batch(*response)
         except AnswerInvalid:
@@ -242,7 +248,7 @@ class FeedReader[S]:
         }
 
 
-def _select_fields(machine: Machine[Any], fields: Sequence[str] | None) -> dict[str, str]:
+def _select_fields(machine: object, fields: Sequence[str] | None) -> dict[str, str]:
     """Return the attributes of the followed fields, by wire name."""
     if not isinstance(machine, Machine):
         hint = ": call it" if callable(machine) else ""

@@ -63,7 +63,8 @@ def test_every_invariant_has_a_mutant() -> None:
         *("durable votes", "complete recovery", "covered compaction", "fresh reads"),
         *("no unexplained failure", "safe recovery", "safe removal"),
     }
-    named = edge_properties | formation_properties | node_properties
+    feed_properties = {"exact copy", "each change once", "no needless loss"}
+    named = edge_properties | formation_properties | node_properties | feed_properties
     numbered = {f"I{number}" for number in INVARIANT_NAMES}
     assert found == numbered | named | {"unchanged results", "results wait"}
 

@@ -1,7 +1,8 @@
 """The requests and responses of a change feed, as plain data.
 
-A *mark* is a slot and the digest of all results through it. A replica continues only from a mark
-that it has itself, so no consumer continues in another history. A request is one of::
+A *mark* is a slot and a digest of all results through it and of the schema in force. A replica
+continues only from a mark that it has itself, so no consumer continues in another history. A
+request is one of::
 
     CHANGES, cluster ID, mark or nil, a ``Progress`` for each field
     PART, hash, offset
@@ -11,6 +12,7 @@ A response is one of::
     CHANGES, cluster ID, mark, version, slots, pages or nil
     PART, hash, size, bytes        a part of a large response; no bytes if the replica lacks it
     LOST, reason
+    PENDING                        the feed has not started; a watch waits for that
 
 The mark of a response is the consumer's new position, and the version is the one in force. Each
 slot is (number, calendar time, encoded commits). A commit is a ``Switch`` as a dictionary, or rows:
@@ -31,6 +33,7 @@ FEED_REQUEST: Final = "\0feed"
 CHANGES: Final = 1
 PART: Final = 2
 LOST: Final = 3
+PENDING: Final = 4
 
 type Mark = tuple[int, bytes]
 

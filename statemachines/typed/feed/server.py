@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
@@ -16,6 +17,7 @@ from statemachines.typed.feed.protocol import (
     CHANGES,
     LOST,
     PART,
+    PENDING,
     Position,
     Switch,
     malformed_request,
@@ -70,6 +72,8 @@ class Feed:
         self._buffer: ChangeBuffer | None = None  # until the next slot ends
         self._version = 0  # in force
         self._state_schema: Any = None
+        # A part of each mark. Two new clusters have equal results, whatever their initial states.
+        self._schema_digest = b""
         self._last_empty_slot = 0  # before the cluster's first batch
         self._is_purging = False
         # By field, the slot after which it was recorded: ``feed=`` may have gained it since.
@@ -93,6 +97,8 @@ class Feed:
         if needs_copy or version != self._version:
             self._recorder.commits.append(Switch(version=version, needs_copy=needs_copy))
         self._version, self._state_schema = version, state_schema
+        described = json.dumps((version, state_schema), sort_keys=True).encode()
+        self._schema_digest = blake2b(described, digest_size=8).digest()
 
     def end_slot(self, store: object, slot: int, digest: bytes, time: int, calendar: int) -> None:
         """Give the commits since the previous call their slot. ``store`` is None to pause."""
@@ -102,6 +108,7 @@ class Feed:
         if not digest or not isinstance(store, ObjectStore):
             self._clear()
             return
+        digest += self._schema_digest
         if buffer is not None and store.recorder is recorder:
             if (slot, digest) == buffer.latest[:2]:
                 return  # a snapshot with this buffer was restored
@@ -210,8 +217,8 @@ class Feed:
                 raise malformed_request()
         if missing := [each.name for each in position.fields if each.name not in self.names]:
             raise no_feed_error(f"the field {missing[0]!r}")
-        if self._buffer is None:
-            raise RetryLater("the change feed has not started, because no typed.State is in force")
+        if self._buffer is None:  # for example, the cluster has yet to apply its first batch
+            return None if is_watch else to_bytes((PENDING,))
         response = self._read(self._buffer, position, cluster, skips_numbers, is_watch)
         if response is None:
             return None
@@ -251,7 +258,8 @@ class Feed:
         for name, unread, _ in position.fields:
             if unread is not None and mark[0] < self._recorded_after[name]:
                 return LOST, f"{name!r} is in the feed only since slot {self._recorded_after[name]}"
-        slots, room = [], self._page_bytes
+        slots: list[tuple[int, int, bytes]] = []
+        room = self._page_bytes
         for entry in entries:
             if room <= 0:
                 return CHANGES, cluster, mark, self._version, slots, None

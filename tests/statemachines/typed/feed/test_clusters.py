@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -15,7 +16,7 @@ from paxos.cli.cluster.status import _describe_feeds
 from paxos.monitoring.metrics import PrometheusCollector
 from paxos.testing.processes import free_base_port
 from tests.statemachines.typed.feed.tenants import Block, PardonSoon, machine, publish, published
-from tests.waiting import until
+from tests.waiting import until, wait_until
 
 MACHINES = {"tenants": machine}
 
@@ -26,9 +27,10 @@ def summary(batch):
 
 async def next_changes(batches):
     """Skip the batches in which only the cursor advances."""
-    while not (batch := await anext(batches)).changes:
-        pass
-    return batch
+    async for batch in batches:
+        if batch.changes:
+            return batch
+    raise AssertionError("the feed has ended")
 
 
 def run_in_trio(scenario):
@@ -60,12 +62,12 @@ def test_blocking_iterator_goes_on_after_a_timeout():
         with pytest.raises(paxos.RequestRefused):
             list(batches)
         tenants.submit(Block({"a": "spam"}))
-        while True:
-            try:
-                assert next(filter(None, map(summary, batches))) == [("put", "a", "spam")]
-                break
-            except paxos.RequestRefused:  # a busy machine misses the timeout
-                continue
+
+        def next_summary():
+            with suppress(paxos.RequestRefused):  # a busy machine misses the timeout
+                return summary(next(batches))
+
+        assert wait_until(next_summary) == [("put", "a", "spam")]
 
 
 @pytest.mark.slow

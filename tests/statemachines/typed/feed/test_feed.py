@@ -151,8 +151,8 @@ def test_failover_between_the_parts_of_a_response_starts_it_again():
     first.apply(Fill(2 * server.PART_BYTES))
     reader, second = FeedReader("shop", mixed("blobs"), None, None), first.restored(mixed("blobs"))
     assert reader.take(first.machine.query(reader.request())) is None
-    while not (batch := reader.take(second.machine.query(reader.request()))):
-        pass
+    responses = (reader.take(second.machine.query(reader.request())) for _ in range(9))
+    batch = next(filter(None, responses))
     assert batch.changes[-1].value == bytes(2 * server.PART_BYTES)
 
 
@@ -227,6 +227,22 @@ def test_cursor_of_another_history_is_lost_even_at_the_same_slot():
     second.apply(Step(PUT, (2,)))
     with pytest.raises(typed.CursorLost, match="other results"):
         following(first).step(second)
+
+
+def test_cursor_of_a_new_cluster_with_another_initial_state_is_lost():
+    first, second = Replica(), Replica(cluster="b", version=2)
+    assert first.digest == second.digest
+    with pytest.raises(typed.CursorLost, match="belongs to cluster a"):
+        following(first).step(second)
+
+
+def test_consumer_waits_until_the_first_batch_starts_the_feed():
+    machine = only("orders")
+    reader = FeedReader("shop", machine, None, None)
+    assert reader.take(machine.query(reader.request())) is None
+    assert reader.can_wait
+    assert machine.watch(reader.request()) is None
+    assert reader.take(Replica(machine).machine.watch(reader.request())).is_complete
 
 
 def test_watch_waits_for_a_change_and_a_lagging_replica_does_not_lose_the_cursor():

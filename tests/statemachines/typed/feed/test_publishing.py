@@ -48,9 +48,11 @@ async def publishers(client, count=1):
 
 
 async def reaches(client, expected):
+    async def is_equal():
+        return await published(client) == expected
+
     with trio.fail_after(5):
-        while await published(client) != expected:  # noqa: ASYNC110 - the time is virtual
-            await trio.sleep(0.05)
+        await until(is_equal)
 
 
 @in_virtual_time
