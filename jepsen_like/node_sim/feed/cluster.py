@@ -14,6 +14,7 @@ from jepsen_like.node_sim.context import RunContext
 from jepsen_like.node_sim.feed.shop import LATEST_VERSION, MACHINE_NAME, make_machine
 from jepsen_like.node_sim.hosts import Host
 from jepsen_like.node_sim.votes import SMALL_LIMITS
+from jepsen_like.outcome import Violation
 from jepsen_like.world.cluster import make_cluster
 from jepsen_like.world.process import Process
 from paxos import codec, service, typed
@@ -79,6 +80,8 @@ class Cluster:
     def log_through(self, slot: Slot) -> list[Value]:
         """Return the values from slot 1 through a decided slot."""
         later = range(len(self._restored) + 1, slot + 1)
+        if later and slot not in self._votes:  # only a consumer's cursor can name such a slot
+            raise Violation("exact copy", f"cluster {self.number} has no slot {slot}")
         return [*self._restored[:slot], *(self._votes[each].value for each in later)]
 
     def replay(self, slots: Sequence[Slot]) -> Iterator[Any]:
