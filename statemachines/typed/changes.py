@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, Self, overload
+from typing import Any, Literal, NamedTuple, Self, cast
 from zlib import crc32
 
 from paxos.core.errors import PaxosError
@@ -79,19 +79,13 @@ class ChangeBatch[S]:
     slot: int
     _fields: frozenset[str] = field(repr=False)
 
-    @overload
-    def of[K, V](  # type: ignore[overload-overlap]
-        self, select: Callable[[S], Mapping[K, V]]
-    ) -> list[Change[K, V]]: ...
-    @overload
-    def of[V](self, select: Callable[[S], V]) -> list[Change[None, V]]: ...
-    def of(self, select: Callable[[Any], Any]) -> list[Change[Any, Any]]:
-        """Return the changes of one field with static types, as in ``of(lambda s: s.orders)``.
+    def of[K, V](self, select: Callable[[S], Mapping[K, V]]) -> list[Change[K, V]]:
+        """Return a dictionary's changes with static types, as in ``of(lambda s: s.orders)``.
 
         Raises:
             RequestInvalid: The function does not return a field that this consumer follows.
         """
-        name = select(_FieldNames())
+        name: object = select(cast(S, _FieldNames()))
         if type(name) is not str or name not in self._fields:
             raise _unknown_field_error(name, self._fields)
         return [each for each in self.changes if each.field == name]

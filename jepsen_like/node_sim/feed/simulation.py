@@ -90,7 +90,7 @@ class _Scenario:
             context.start(name, self._publish)
         faults = (
             *(self._crash_program, self._crash_program, self._lose_node, self._lose_node),
-            *(self._deploy, self._deploy, self._restore, self._purge),
+            *(self._deploy, self._restore, self._purge),
         )
         for _ in range(FAULTS):
             await trio.sleep(rng.uniform(0.02, 0.4))
@@ -144,7 +144,7 @@ class _Scenario:
                         await client.purge(timeout=0.3)
                     await writer.submit_many(steps)
                     self._acknowledged_slot = client.seen_through
-                await trio.sleep(rng.uniform(0, 0.12))
+                await trio.sleep(rng.uniform(0, 0.14))
             await trio.sleep_forever()
 
     async def _consume(self, consumer: Consumer, near: int | None, process: Process) -> None:
@@ -216,8 +216,9 @@ class _Scenario:
             each.may_lose_cursor = True
 
     async def _restore(self) -> None:
-        context, old = self._context, self._cluster
-        latest = max(self._acknowledged_slot, *(each.slot for each in self._consumers))
+        context, (old, checkpoints) = self._context, self._clusters[-1]
+        # Not the consumers' cursors, which may still be those of an earlier cluster.
+        latest = max([self._acknowledged_slot, *(each.slot for each in checkpoints)])
         slot = max(1, latest - self._rng.choice((0, 0, 2, 10)))
         for each in self._consumers:
             is_before = slot < each.slot
