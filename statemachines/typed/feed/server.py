@@ -290,7 +290,10 @@ def no_feed_error(subject: str) -> RetryLater:
 
 def _explain_loss(buffer: ChangeBuffer, slot: int, other_cluster: str) -> str:
     if other_cluster:
-        return f"it belongs to cluster {other_cluster}, which this cluster does not continue there"
+        return (
+            f"it belongs to cluster {other_cluster} at slot {slot}. This cluster was restored to an"
+            " earlier slot, no longer keeps that slot, or is unrelated"
+        )
     if slot < (oldest := buffer.entries[0].slot):
         return f"it is at slot {slot}, and the replica keeps only the changes after slot {oldest}"
     return f"slot {slot} has other results in this cluster, or the replica no longer knows them"

@@ -186,11 +186,31 @@ def test_asyncio_task_publishes():
     asyncio.run(main())
 
 
-def test_thread_publishes_until_its_blocking_client_is_closed():
+def test_thread_publishes_until_its_blocking_client_is_closed(caplog):
     with ThreadPoolExecutor(1) as pool:
         with paxos.blocking.open_local(MACHINES, replicas=1, builtins=True) as client:
             running = pool.submit(publish, client)
             typed.BlockingClient(client, "tenants").submit(Block({"a": "x"}))
             assert wait_until(lambda: client.config.get(f"{PREFIX}a")).value == "x"
-        with pytest.raises(paxos.RequestRefused, match="closed"):
-            running.result()
+        assert running.result() is None  # a plain thread would print a traceback at every shutdown
+    assert "has stopped" not in caplog.text
+
+
+def test_failure_is_logged_although_nobody_awaits_the_task(caplog):
+    async def main():
+        async with paxos.open_local(MACHINES, replicas=1, builtins=True) as client:
+            await client.config.put(f"{PREFIX}key", 1)
+            task = asyncio.create_task(publish(client))
+            await asyncio.wait([task])
+            (message,) = [each.message for each in caplog.records if each.levelname == "ERROR"]
+            assert f"publishing {PREFIX} has stopped" in message
+            assert "already has keys" in message
+            assert isinstance(task.exception(), paxos.RequestInvalid)
+
+    asyncio.run(main())
+
+
+@in_virtual_time
+async def test_typed_client_is_refused_with_the_fix(_client, tenants, *_):
+    with pytest.raises(TypeError, match="the client that it wraps"):
+        await publish(tenants)
