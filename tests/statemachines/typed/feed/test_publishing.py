@@ -132,6 +132,23 @@ async def test_prefix_with_other_keys_or_another_owner_is_refused(client, tenant
         await typed.publish(client, "other", machine(), "blocked", PREFIX)
 
 
+@in_virtual_time
+async def test_one_of_two_overlapping_prefixes_that_start_together_is_refused(client, tenants, *_):
+    await tenants.submit(Block({"a": "x"}))
+    refused = []
+
+    async def run(prefix):
+        with pytest.raises(paxos.RequestInvalid, match="overlaps the published prefix"):
+            await publish(client, prefix)
+        refused.append(prefix)
+
+    with trio.move_on_after(2):
+        async with trio.open_nursery() as nursery:
+            for prefix in "shared/", PREFIX:
+                nursery.start_soon(run, prefix)
+    assert len(refused) == len(await client.config.list(publishing.CURSOR_PREFIX)) == 1
+
+
 @pytest.mark.parametrize(
     ("field", "prefix", "text"),
     [
