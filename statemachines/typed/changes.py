@@ -195,18 +195,19 @@ class FeedReader[S]:
         raise CursorLost(f"the cursor is lost: {response[0]}. Start again with after=None")
 
     def _decode_batch(
-        self, cluster: str, mark: Any, latest_version: int, slots: Any, pages: Any
+        self, cluster: str, mark: Any, latest_version: int, gaps: Any, slots: Any, pages: Any
     ) -> ChangeBatch[S]:
         name, version, position = self._cursor
         if position.mark is None:
             version = latest_version
         progress = {each.name: each for each in position.fields}
         fields = self._find_fields(version)
-        changes = self._resets(self._new_fields, version)
+        changes = self._resets(dict.fromkeys((*self._new_fields, *gaps)), version)
         for slot, calendar, data in slots:
             for number, commit in enumerate(from_bytes(data) if data else ()):
                 if type(commit) is not dict:
-                    changes += _decode_commit(commit, fields, version, (slot, number), calendar)
+                    rows = [row for row in commit if row[0] not in gaps] if gaps else commit
+                    changes += _decode_commit(rows, fields, version, (slot, number), calendar)
                     continue
                 fields = self._find_fields(version := commit["version"])
                 if commit["needs_copy"]:

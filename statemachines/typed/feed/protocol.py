@@ -9,7 +9,7 @@ request is one of::
 
 A response is one of::
 
-    CHANGES, cluster ID, mark, version, slots, pages or nil
+    CHANGES, cluster ID, mark, version, gaps, slots, pages or nil
     PART, hash, size, bytes        a part of a large response; no bytes if the replica lacks it
     LOST, reason
     PENDING                        the feed has not started; a watch waits for that
@@ -18,6 +18,10 @@ The mark of a response is the consumer's new position, and the version is the on
 slot is (number, calendar time, encoded commits). A commit is a ``Switch`` as a dictionary, or rows:
 (field, key, value) for a put, and (field, key) for a deletion. Each page is (progress, encoded keys
 and values). A field that is no dictionary has the key nil.
+
+The gaps are fields that the consumer has yet to copy, and that the replica has not recorded since
+the request's mark. The consumer resets them and ignores their rows, or it could keep a put whose
+deletion is missing.
 
 Fields have their wire names, and values their stored form.
 """

@@ -255,21 +255,24 @@ class Feed:
         entries = buffer.entries_after(mark)
         if entries is None or (is_foreign and skips_numbers and mark[0] > self._restored_at):
             return LOST, _explain_loss(buffer, mark[0], position.cluster if is_foreign else "")
+        gaps = []
         for name, unread, _ in position.fields:
-            if unread is not None and mark[0] < self._recorded_after[name]:
-                return LOST, f"{name!r} is in the feed only since slot {self._recorded_after[name]}"
+            if mark[0] < (start := self._recorded_after[name]):
+                if unread is not None:
+                    return LOST, f"{name!r} is in the feed only since slot {start}"
+                gaps.append(name)
         slots: list[tuple[int, int, bytes]] = []
         room = self._page_bytes
         for entry in entries:
             if room <= 0:
-                return CHANGES, cluster, mark, self._version, slots, None
+                return CHANGES, cluster, mark, self._version, gaps, slots, None
             slots.append((entry.slot, entry.calendar, entry.data))
             mark, room = entry[:2], room - len(entry.data) - _SLOT_HEADER_BYTES
         if is_watch and not (slots or is_copying or is_foreign):
             return None
         # The consumer has every change now, so a page of the current state fits its copy.
         pages = list(self._read_pages(position, buffer.entries[-1].slot))
-        return CHANGES, cluster, mark, self._version, slots, pages
+        return CHANGES, cluster, mark, self._version, gaps, slots, pages
 
     def _read_pages(self, position: Position, slot: int) -> Iterable[tuple[Any, bytes]]:
         cells = {name: cell for cell, name in self._recorder.names.items()}

@@ -363,6 +363,31 @@ def test_field_that_was_not_recorded_for_a_while_loses_the_cursor():
         consumer.step(replica.restored(only("orders", "blocked")))
 
 
+def test_added_field_gets_no_change_from_before_a_gap_in_its_recording():
+    replica = Replica(only("orders", "blocked"))
+    consumer = following(replica, only("orders"))
+    replica.apply(Step(BLOCK, (1, 2)))
+    replica = replica.restored(only("orders"))
+    replica.apply(Step(shop.UNBLOCK, (1,)))
+    consumer.machine = only("orders", "blocked")
+    consumer.catch_up(replica.restored(only("orders", "blocked")))
+    assert list(consumer.tables["blocked"]) == ["t2"]
+
+
+def test_failover_before_the_first_page_of_an_added_field_keeps_no_deleted_item(monkeypatch):
+    monkeypatch.setattr(server, "PAGE_BYTES_MAX", 1)  # one slot in each response
+    first, second = Replica(only("orders", "blocked")), Replica(only("orders"))
+    consumer = following(first, only("orders"))
+    for command in Step(BLOCK, (1, 2)), Step(shop.UNBLOCK, (1,)):
+        for each in first, second:
+            each.apply(command, Step(PUT, (each.slot,)))
+    consumer.machine = only("orders", "blocked")
+    consumer.step(first)
+    assert list(consumer.tables["blocked"]) == ["t1", "t2"]
+    consumer.catch_up(second.restored(only("orders", "blocked")))
+    assert list(consumer.tables["blocked"]) == ["t2"]
+
+
 def test_failover_keeps_the_cursor_of_a_feed_that_the_replicas_turned_on_at_different_slots():
     old = Replica(only())
     old.apply(Step(PUT, (1,)))
