@@ -206,7 +206,7 @@ class Feed:
 
         Raises:
             CommandFailed: The request is malformed.
-            RetryLater: This replica has no feed of one of the fields.
+            RetryLater: It is a read, and this replica has no feed of one of the fields.
         """
         match request:
             case (int(kind), bytes(key), int(offset)) if kind == PART and offset >= 0:
@@ -216,7 +216,7 @@ class Feed:
             case _:
                 raise malformed_request()
         if missing := [each.name for each in position.fields if each.name not in self.names]:
-            raise no_feed_error(f"the field {missing[0]!r}")
+            return refuse_consumer(f"the field {missing[0]!r}", is_watch=is_watch)
         if self._buffer is None:  # for example, the cluster has yet to apply its first batch
             return None if is_watch else to_bytes((PENDING,))
         response = self._read(self._buffer, position, cluster, skips_numbers, is_watch)
@@ -283,12 +283,22 @@ class Feed:
                 room -= len(page[1])
 
 
-def no_feed_error(subject: str) -> RetryLater:
-    """Return the refusal of a replica whose code does not list a field in ``feed=``."""
-    return RetryLater(
+def refuse_consumer(subject: str, *, is_watch: bool) -> bytes:
+    """Refuse a request, because this replica's code does not list a field in ``feed=``.
+
+    A client retries a refused read, at the leader or another replica, but not a refused watch. So a
+    watch gets ``LOST``, after which the consumer asks again with a read.
+
+    Raises:
+        RetryLater: The request is a read.
+    """
+    reason = (
         f"this replica has no change feed of {subject}: list it in typed.Machine(..., feed=[...]),"
         " and deploy that to every replica"
     )
+    if not is_watch:
+        raise RetryLater(reason)
+    return to_bytes((LOST, reason))
 
 
 def _explain_loss(buffer: ChangeBuffer, slot: int, other_cluster: str) -> str:

@@ -256,6 +256,18 @@ def test_watch_waits_for_a_change_and_a_lagging_replica_does_not_lose_the_cursor
     assert not reader.can_wait
 
 
+@pytest.mark.parametrize("fields", [(), ("blocked",)])
+def test_watch_at_a_replica_without_the_field_becomes_a_read(fields):
+    """A client retries a refused linearizable read, but not a refused watch."""
+    deployed, outdated = Replica(only("orders")), Replica(only(*fields))
+    reader = FeedReader("shop", only("orders"), None, None)
+    assert reader.take(deployed.machine.query(reader.request())).is_complete
+    assert reader.take(outdated.machine.watch(reader.request())) is None
+    assert not reader.can_wait
+    with pytest.raises(RetryLater, match="no change feed"):
+        outdated.machine.query(reader.request())
+
+
 def test_snapshot_keeps_the_buffer_outside_the_compared_state():
     replica = Replica()
     consumer = following(replica)
