@@ -72,7 +72,9 @@ def store(db: psycopg.Connection, batch: typed.ChangeBatch[Shop], previous: str 
                 elif change.kind == "delete":
                     db.execute("DELETE FROM orders WHERE number = %s", (change.key,))
                 else:
-                    db.execute(UPSERT, (change.key, change.value.customer, change.value.cents))
+                    # PostgreSQL rejects NUL in text, and one rejected row would stop the feed.
+                    customer = change.value.customer.replace("\0", "\ufffd")
+                    db.execute(UPSERT, (change.key, customer, change.value.cents))
     return True
 
 

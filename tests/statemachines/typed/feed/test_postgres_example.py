@@ -47,7 +47,7 @@ def test_batch_of_an_overtaken_copy_changes_nothing(db):
         shop = typed.BlockingClient(client, "shop")
         shop.submit(SetOrder(1, Order("ann", 1)))
         stale = next(shop.changes(machine()))
-        shop.submit(SetOrder(1, Order("ann", 2)))
+        shop.submit(SetOrder(1, Order("a\0n", 2)))
         assert postgres_table.store(db, next(shop.changes(machine())), None)
         assert not postgres_table.store(db, stale, None)
     assert rows(db) == {1: 2}
