@@ -170,7 +170,7 @@ def test_nothing_is_loaded():
     loaded = {"hypothesis", "paxos", "trio", "jinja2", "matplotlib", "msgpack"} & set(sys.modules)
     assert loaded == set()
     ours = [name for name in sys.modules if name.startswith("jepsen_like")]
-    plugin = ["jepsen_like.harness.node_fixture", "jepsen_like.harness.plugin"]
+    plugin = [f"jepsen_like.harness.{each}" for each in ("node_fixture", "edge_fixture", "plugin")]
     assert ours == ["jepsen_like", "jepsen_like.harness", *plugin]
 """
     passed = run_pytest(text, "-v")
