@@ -65,10 +65,11 @@ def documented_members(cls):
         for owner, name in ModuleAnalyzer.for_module(base.__module__).find_attr_docs()
         if owner == base.__name__
     }
+    tuple_fields = getattr(cls, "_fields", ()) if issubclass(cls, tuple) else ()
     return [
         name
         for name in public_names.visible_names(cls)
-        if is_supported(cls, name) and name not in getattr(cls, "_fields", ())
+        if is_supported(cls, name) and name not in tuple_fields
         if name in with_docstring or hasattr(cls, name)
     ]
 
